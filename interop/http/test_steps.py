@@ -265,6 +265,19 @@ class Signals(StepsCase):
         apply(self.api, record=[step(second, 1)], park=[wait(second, 1, outcomes=1)])
         self.assertEqual(self.api.task(first["id"])["state"], "parked")
 
+    def test_a_waiting_task_takes_no_answer_and_a_bare_resume_wakes_it(self) -> None:
+        lease = self.start()
+        task = lease["id"]
+        # The libraries send JSON's null for no answer.
+        for bare in ({}, {"answer": "bnVsbA=="}):
+            apply(self.api, park=[wait(lease, 0)])
+            refused = self.api.post(f"{self.path}:resume", json={"task": task, "approved": True})
+            self.assert_error(refused, 409, "tasks signal")
+            self.assertEqual(self.api.task(task)["state"], "parked")
+            ok(self.api.post(f"{self.path}:resume", json={"task": task, **bare}))
+            lease = take(self.api, self.topic)
+            self.assertEqual((lease["id"], lease.get("answer")), (task, None))
+
     def test_a_signal_does_not_answer_a_question(self) -> None:
         lease = self.start()
         apply(self.api, park=[{"receipt": lease["receipt"], "reason": "ok?"}])
@@ -312,6 +325,17 @@ class Signals(StepsCase):
         # Overdraws the rate by many minutes.
         task = self.api.call(f"{self.path}:batch", messages=[{"text": ""}] * 1000)["results"][0]["id"]
         self.assert_error(self.signal(task), 429, "max_publish_rate")
+
+    def test_a_repeated_publish_passes_the_rate_of_its_topic_and_brings_nothing_with_it(self) -> None:
+        self.create_topic()
+        self.broker.ctl("topics", "configure", self.topic, "--limit", "max_publish_rate=1")
+        first = {"producer": "p", "sequence": 1, "messages": [{"text": ""}] * 900}
+        stored = self.api.call(f"{self.path}:batch", **first)["results"]
+        self.assertEqual(self.api.call(f"{self.path}:batch", **first)["results"], stored)
+        longer = {**first, "messages": [{"text": ""}] * 901}
+        self.assert_error(self.api.post(f"{self.path}:batch", json=longer), 409, "not a repeat")
+        self.assert_error(self.api.post(f"{self.path}:batch", json={**first, "sequence": 901}), 429, "max_publish_rate")
+        self.assertEqual(len(self.broker.payloads(self.topic)), 900)
 
 
 class Durability(StepsCase):

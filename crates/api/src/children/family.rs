@@ -76,6 +76,12 @@ impl Family {
         self.handle().await?.barrier().await
     }
 
+    /// Makes the spawns pending again that a failed write and a crash have lost.
+    pub(super) async fn restore_spawns(&self) -> Result<(), Fault> {
+        let queue = self.handle().await?;
+        self.deps.topics.restore_spawns(&queue).await
+    }
+
     /// Returns an account of the parents' namespace, which pays for all of the supervisor's work.
     pub(super) fn account(&self, resource: Resource) -> Account {
         self.deps.access.shares().pool(resource).account(&self.holder())

@@ -32,6 +32,8 @@ const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often the cancellation of an abandoned parent's children is tried.
 const CANCEL_TRIES: usize = 20;
+/// How often the restoration of lost spawns is tried. All other parents wait for it.
+const RESTORE_TRIES: usize = 10;
 
 /// The result of a job.
 enum Done {
@@ -68,6 +70,12 @@ pub(super) async fn run(family: Arc<Family>, inbox: &mut UnboundedReceiver<Vec<S
 async fn supervise(family: Arc<Family>, inbox: &mut UnboundedReceiver<Vec<SpawnNews>>) {
     // The scan must cover all news that went to an earlier supervisor.
     while after_delay_if_failed(&family, family.barrier().await).await.is_err() {}
+    // Before the scan, because a spawn is refused once a later one of its producer is published.
+    for _ in 0..RESTORE_TRIES {
+        if after_delay_if_failed(&family, family.restore_spawns().await).await.is_ok() {
+            break;
+        }
+    }
     let mut supervisor = Supervisor::new(family);
     let mut sweeps = interval_at(Instant::now() + SWEEP_INTERVAL, SWEEP_INTERVAL);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -8,11 +8,12 @@ use crate::topic::{TaskSelector, TopicHandle};
 use danube_broker_access::shares::ReadBudget;
 use danube_catalog::{Companion, Subscription};
 use danube_core::delivery::TaskPhase;
-use danube_core::delivery::task_log::{LogHead, TaskLog};
+use danube_core::delivery::task_log::{LogHead, LogTable, TaskLog};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::record::Record;
 use danube_wire::task_log::StoredStep;
+use std::collections::BTreeMap;
 
 /// What has become of the steps that a message was to inherit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +31,48 @@ fn may_inherit(queue: &TopicLog, subscription: &Subscription, task: Offset) -> b
     })
 }
 
+/// Returns the tasks whose logs have more unconfirmed spawns than are pending, with their heads.
+fn lacking_spawns(logs: &LogTable) -> Vec<(Offset, LogHead)> {
+    let mut pending: BTreeMap<Offset, u32> = BTreeMap::new();
+    for (_, spawn) in logs.spawns().filter(|(_, spawn)| !spawn.is_detached) {
+        *pending.entry(spawn.task).or_default() += 1;
+    }
+    logs.iter()
+        .filter(|(task, log)| log.counts.unconfirmed > pending.get(task).copied().unwrap_or(0))
+        .filter_map(|(task, log)| Some((task, log.heads().steps?)))
+        .collect()
+}
+
 impl Topics {
+    /// Makes each spawn pending again that is unconfirmed in the log of an unfinished task. A spawn
+    /// is lost if its journal write fails, the task's next one succeeds, and the broker crashes
+    /// before it has rewritten the queue's progress.
+    ///
+    /// # Errors
+    /// `Retry` if such a log changes meanwhile, or the error of a read or a write.
+    pub async fn restore_spawns(&self, queue: &TopicHandle) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let name = &queue.identity().name;
+        let Some(topic) = view.topic(name) else { return Ok(()) };
+        let log = self.log_of(name, topic)?;
+        let mut are_restored = true;
+        for subscription in topic.subscriptions.values() {
+            let lacking = log.read_subscription(subscription.id, subscription.start, |progress| {
+                lacking_spawns(&progress.tasks().logs)
+            });
+            for (task, head) in lacking {
+                // A copy of a log makes its unconfirmed spawns pending.
+                are_restored &=
+                    self.rewrite_steps(queue, subscription.id, task, head, |_| true).await?;
+            }
+        }
+        if are_restored {
+            Ok(())
+        } else {
+            Err(Fault::retry("the step log of a task with a lost spawn has just changed"))
+        }
+    }
+
     /// Gives a task the steps of the task that it retries, unless it has them. That normally
     /// follows its publish, but a crash or a quick worker can come between. So call this before
     /// reading a task's steps or signalling it.

@@ -56,6 +56,15 @@ pub(crate) fn on_store(
     })
 }
 
+/// Makes a topic unavailable until the result is called.
+pub(crate) async fn hold_unloaded(topics: &Topics, id: TopicId) -> impl FnOnce() + '_ {
+    while !topics.table.hold(id) {
+        topics.table.handle_event(id, LifecycleEvent::Drain(DrainReason::Idle)).await;
+        tokio::task::yield_now().await;
+    }
+    move || topics.table.release(id)
+}
+
 #[tokio::test]
 async fn only_a_pinning_handle_keeps_a_topic_loaded() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,11 +1,12 @@
 //! Collects the events of a queue's history, which are written to its history topic in the same
 //! journal frame as the queue's progress.
 //!
-//! Invariant: the ack of a task with a result, and a final nack with an error, are never journaled
-//! without that *required* event. Other events are dropped rather than stop the queue.
+//! Invariant: an ack with a result, a final nack with an error, and either for a task with logs,
+//! are never journaled without that *required* event. Other events are dropped rather than stop
+//! the queue.
 
 use super::logs::StagedEntries;
-use super::{Completion, Completions};
+use super::{Completion, Completions, ReliableTopic};
 use crate::results_mark::ResultsMark;
 use crate::topic::settlement::SettleCallback;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
@@ -35,9 +36,49 @@ pub(super) struct SettleRequest {
     pub(super) staged: Option<Box<StagedEntries>>,
 }
 
-/// Returns whether any of the settlements has a result or an error.
-pub(super) fn is_needed_by(settlements: &[ClientSettlement]) -> bool {
-    settlements.iter().any(|settlement| settlement.history_bytes().is_some())
+impl ReliableTopic {
+    /// Returns whether any of the settlements may get a required event: it has a result or an
+    /// error, or it can end a task with logs. `is_staged` says that the request has entries.
+    #[inline]
+    pub(super) fn needs_history(
+        &self,
+        subscription: &SubscriptionName,
+        settlements: &[ClientSettlement],
+        is_staged: bool,
+    ) -> bool {
+        settlements.iter().any(|settlement| settlement.history_bytes().is_some())
+            || ((self.logs.is_some() || self.history.is_kept())
+                && self.may_end_logs(subscription, settlements, is_staged))
+    }
+
+    fn may_end_logs(
+        &self,
+        subscription: &SubscriptionName,
+        settlements: &[ClientSettlement],
+        is_staged: bool,
+    ) -> bool {
+        let Some(sub) = self.subscriptions.get(subscription) else { return false };
+        let logs = &sub.engine.progress().tasks().logs;
+        if !is_staged && logs.iter().next().is_none() {
+            return false;
+        }
+        let has_logs = |settlement: &ClientSettlement| {
+            (settlement.first.0..settlement.end.0).any(|task| logs.has_entries(Offset(task)))
+        };
+        settlements.iter().any(|one| may_end_task(&one.disposition) && (is_staged || has_logs(one)))
+    }
+}
+
+/// Returns whether this is an ack or a nack that need not have a result or an error.
+fn may_end_task(disposition: &ClientDisposition) -> bool {
+    matches!(
+        disposition,
+        ClientDisposition::Ack
+            | ClientDisposition::AckLatest
+            | ClientDisposition::AckAny
+            | ClientDisposition::Nack { .. }
+            | ClientDisposition::Postpone { .. }
+    )
 }
 
 fn bytes_of(settlements: &[ClientSettlement]) -> usize {
@@ -197,11 +238,12 @@ impl HistoryWriter {
         link: &HistoryLink<'_>,
         subscription: &SubscriptionName,
         settlements: Vec<ClientSettlement>,
+        needs_history: bool,
         staged: &mut Option<Box<StagedEntries>>,
         done: SettleCallback,
     ) -> Option<(Vec<ClientSettlement>, SettleCallback)> {
         let must_keep_order = self.has_deferred();
-        if !must_keep_order && !is_needed_by(&settlements) {
+        if !must_keep_order && !needs_history {
             return Some((settlements, done));
         }
         let state = self.0.get_or_insert_default();

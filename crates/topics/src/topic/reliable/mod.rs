@@ -408,9 +408,11 @@ impl ReliableTopic {
         if let Err(fault) = self.check_saved(subscription, &settlements) {
             return done(Err(fault));
         }
+        let needs_history = self.needs_history(subscription, &settlements, staged.is_some());
         let link =
             HistoryLink { deps: &self.deps, topic: &self.topic, completions: &self.completions };
-        let admitted = self.history.admit(&link, subscription, settlements, &mut staged, done);
+        let admitted =
+            self.history.admit(&link, subscription, settlements, needs_history, &mut staged, done);
         let Some((settlements, done)) = admitted else { return };
         // First record which deliveries the clients have received, since a settlement refers to one
         // of them.
@@ -453,10 +455,11 @@ impl ReliableTopic {
             }
             Completion::HistoryOpened(opened) => {
                 for request in self.history.on_opened(opened.is_ok()) {
+                    let SettleRequest { subscription, settlements, staged, .. } = &request;
+                    let needs_history =
+                        self.needs_history(subscription, settlements, staged.is_some());
                     match &opened {
-                        Err(fault) if history::is_needed_by(&request.settlements) => {
-                            (request.done)(Err(fault.clone()))
-                        }
+                        Err(fault) if needs_history => (request.done)(Err(fault.clone())),
                         _ => self.apply_request(now, request),
                     }
                 }

@@ -7,17 +7,18 @@ use crate::topic::{
     ClientDisposition, ClientSettlement, PullOrigin, PulledMessage, SettlementOutcome, TopicHandle,
     emit, park, record,
 };
-use crate::topics::tests::{on_store, standalone_catalog};
+use crate::topics::tests::{hold_unloaded, on_store, standalone_catalog};
 use crate::{Few, IfMissing, Topics};
 use danube_broker_access::shares::{Holder, ReadBudget};
 use danube_broker_node::CatalogClient;
 use danube_catalog::Companion;
+use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
-use danube_core::delivery::{PullDemand, TaskPhase};
+use danube_core::delivery::{ProgressRecord, PullDemand, TaskPhase};
 use danube_core::task::attribute;
 use danube_core::{
     Delivery, Fault, FaultKind, Incarnation, Intent, Offset, ProducerId, SubscriptionName,
-    TopicName,
+    TopicName, WalSyncMode,
 };
 use danube_store::disk::{Disk, DiskFile, OsDisk};
 use danube_store::{Store, StoreOptions};
@@ -469,6 +470,60 @@ async fn a_spawn_that_is_cut_from_its_log_stays_pending_and_is_confirmed_in_no_o
     broker.queue.confirm_spawn(subscription, id, StepEntry::default()).await.unwrap();
     assert_eq!(broker.spawns(&task), []);
     assert!(broker.logs(0).await.heads.is_empty());
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_spawn_that_only_its_log_has_after_a_crash_becomes_pending_again() {
+    let mut broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    broker.settle(&task, vec![spawn(1), step(1, "a")]).await;
+    let [(id, pending)] = broker.spawns(&task)[..] else { panic!("one spawn is pending") };
+    broker.topics.restore_spawns(&broker.queue).await.unwrap();
+    assert_eq!(broker.spawns(&task), [(id, pending)], "a sound log is not copied");
+
+    let step = TaskStep::Spawning(id, None).into();
+    let loss = vec![ProgressRecord { subscription: task.receipt.subscription, step }];
+    let queue = broker.queue.identity();
+    let log = broker.topics.deps.store.topic(queue.id, queue.epoch);
+    let (reply, response) = tokio::sync::oneshot::channel();
+    log.record(loss, WalSyncMode::FsyncBatch, |result| drop(reply.send(result)));
+    timeout(TIMEOUT, response).await.unwrap().unwrap().unwrap();
+    drop(log);
+    broker.restart().await;
+    assert_eq!(broker.spawns(&task), []);
+
+    broker.topics.restore_spawns(&broker.queue).await.unwrap();
+    let [(restored, spawn)] = broker.spawns(&task)[..] else { panic!("one spawn is pending") };
+    assert_eq!((restored, spawn), (id, PendingSpawn { record: spawn.record, ..pending }));
+    assert_eq!(broker.names(0, 0).await, ["ask", "a"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_plain_ack_of_a_task_with_logs_waits_for_the_history_topic() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    assert_eq!(broker.settle(&task, vec![step(0, "a")]).await, ["ok"]);
+    let view = broker.topics.deps.catalog.view();
+    let history = view.companion(broker.queue.identity().id, Companion::History).unwrap().id;
+    let release = timeout(TIMEOUT, hold_unloaded(&broker.topics, history)).await.unwrap();
+
+    let (reply, response) = tokio::sync::oneshot::channel();
+    let done = Box::new(move |outcomes| drop(reply.send(outcomes)));
+    let ack = vec![of(&task, ClientDisposition::Ack)];
+    broker.queue.settle_then(workers(), ack.clone(), done).await.unwrap();
+    assert_eq!(broker.queue.barrier().await, Ok(()), "the queue still journals its progress");
+
+    release();
+    let outcomes = match timeout(TIMEOUT, response).await.unwrap().unwrap() {
+        Ok(outcomes) => outcomes,
+        // On a slow machine the wait has timed out.
+        Err(_) => broker.try_settle(ack).await.unwrap(),
+    };
+    assert_eq!(Vec::from_iter(outcomes.into_iter().map(describe)), ["ok"]);
+    assert_eq!(broker.logs(0).await.last_event.unwrap().state, "done");
+    assert_eq!(broker.names(0, 0).await, ["a"]);
     broker.topics.stop_all().await;
 }
 
