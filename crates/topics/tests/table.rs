@@ -213,6 +213,7 @@ impl Harness {
         assert_eq!(self.table.len(), 0);
         assert!(self.table.if_served(KEPT).await.is_none());
         assert!(!self.table.ids().contains(&KEPT));
+        assert!(!self.table.contains(KEPT));
         for topic in &self.topics {
             assert_eq!(
                 topic.lock().expect("not poisoned").actors,
