@@ -128,11 +128,15 @@ class StepLog:
                     raise LeaseLost(f"the step log of task {self._task} is no longer kept")
 
     def _wake(self) -> None:
+        if self._claim_sending():
+            spawn(self._send_while_due())
+
+    def _claim_sending(self) -> bool:
+        """Returns whether the caller is to send the next request now."""
         if self._is_sending:
-            return
-        if self._pending or (self._is_output_watched and self._poll_output()):
-            self._is_sending = True
-            spawn(self._send_next())
+            return False
+        self._is_sending = bool(self._pending) or (self._is_output_watched and self._poll_output())
+        return self._is_sending
 
     def _poll_output(self) -> bool:
         """Returns whether there is output to send now. Before it is due, it sets the timer."""
@@ -146,6 +150,12 @@ class StepLog:
     def _output_is_due(self) -> None:
         self._output_timer = None
         self._wake()
+
+    async def _send_while_due(self) -> None:
+        """Under load the next request is due when an answer arrives. A task for each would keep the garbage collector busy."""
+        await self._send_next()
+        while self._claim_sending():
+            await self._send_next()
 
     async def _send_next(self) -> None:
         with self.lock:
@@ -164,7 +174,6 @@ class StepLog:
                 pending.stored.set_exception(self._error)
             else:
                 pending.stored.set_result(None)
-        self._wake()
 
     def _next_batch(self) -> list[_Pending]:
         batch: list[_Pending] = []
