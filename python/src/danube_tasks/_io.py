@@ -19,6 +19,7 @@ from ._selector import Selector
 
 log = logging.getLogger("danube_tasks")
 T = TypeVar("T")
+_Posted = tuple[Callable[..., object], tuple[Any, ...]]
 
 
 class Mailbox:
@@ -26,7 +27,8 @@ class Mailbox:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self._posted: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._posted: deque[_Posted] = deque()
+        self._timed: dict[float, list[_Posted]] = {}
         self._is_scheduled = False
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
@@ -42,6 +44,17 @@ class Mailbox:
                 # A signal handler has raised.
                 self._wake()
                 raise
+
+    def post_at(self, when: float, function: Callable[[], object]) -> None:
+        """Must be called on the loop, with a time of its clock. The functions for one time share a timer."""
+        if when not in self._timed:
+            self._timed[when] = []
+            self.loop.call_at(when, self._drain_timed, when)
+        self._timed[when].append((copy_context().run, (function,)))
+
+    def _drain_timed(self, when: float) -> None:
+        self._posted.extend(self._timed.pop(when))
+        self._drain()
 
     def _wake(self) -> None:
         # The loop may be closed.

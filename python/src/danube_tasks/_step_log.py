@@ -24,7 +24,7 @@ from ._wire import Settle, StepEntry
 ENTRY_LEN_MAX = 1 << 20
 # The number of entries after which a request takes no more.
 _BATCH_LEN = 256
-# Output is due at multiples of this time, in seconds, so that the records of many tasks share a frame and a sync.
+# Output is due at multiples of this time, in seconds, so that the records of many tasks share a timer, a frame and a sync.
 _TICK_S = 0.005
 
 
@@ -60,7 +60,7 @@ class StepLog:
         # Whether the I/O thread will look at the output without being woken. It does so for as long as chunks keep coming.
         self._is_output_watched = False
         self._output_due = -math.inf
-        self._output_timer: asyncio.TimerHandle | None = None
+        self._has_output_timer = False
         self._refused_output: _RefusedOutput | None = None
 
     async def load(self) -> None:
@@ -141,14 +141,16 @@ class StepLog:
     def _poll_output(self) -> bool:
         """Returns whether there is output to send now. Before it is due, it sets the timer."""
         if self._io.loop.time() < self._output_due:
-            self._output_timer = self._output_timer or self._io.loop.call_at(self._output_due, self._output_is_due)
+            if not self._has_output_timer:
+                self._has_output_timer = True
+                self._io.post_at(self._output_due, self._output_is_due)
             return False
         with self.lock:
             self._is_output_watched = self._output.size > 0
             return self._is_output_watched
 
     def _output_is_due(self) -> None:
-        self._output_timer = None
+        self._has_output_timer = False
         self._wake()
 
     async def _send_while_due(self) -> None:
