@@ -31,6 +31,8 @@ class Research(unittest.TestCase):
         self.broker = self.enterContext(Broker(secured=True, config={"http": {"allowed_origins": [self.origin]}}))
         for queue in ("research", "search"):
             self.broker.ctl("topics", "create", queue, "--intent", "task_queue")
+        # The first step must keep its lease while the broker restarts.
+        self.set_lease(60_000)
         token = self.broker.grant("app", "Lookup,Produce,Consume")
         self.environment = {
             "PYTHONPATH": os.pathsep.join(map(str, (PACKAGE, EXAMPLE, HERE))),

@@ -1,6 +1,7 @@
 """An HTTP client, and a test case with a broker."""
 
 import json
+import re
 import socket
 import time
 import unittest
@@ -9,6 +10,9 @@ from typing import Any
 
 import requests
 from brokers import TIMEOUT_S, Broker, host_port, wait_until
+
+#: A broker waits only 5 s for the topic of a queue's steps, output or history, and a stall can outlast that.
+COMPANION_IS_LATE = re.compile(r"the queue's [\w ]+ is not available")
 
 
 class Api(requests.Session):
@@ -23,10 +27,30 @@ class Api(requests.Session):
             self.headers["Authorization"] = f"Bearer {token}"
 
     def request(self, method: str, url: str, **options: Any) -> requests.Response:
-        return super().request(method, f"{self.broker.http_url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
+        deadline = time.monotonic() + TIMEOUT_S
+        while True:
+            response = super().request(method, f"{self.broker.http_url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
+            if response.status_code != 503 or not COMPANION_IS_LATE.search(response.text) or time.monotonic() > deadline:
+                return response
 
     def call(self, path: str, **body: Any) -> Any:
         return ok(self.post(path, json=body))
+
+    def settle(self, **lists: Any) -> Any:
+        """Repeats what was refused only because of a stall, and returns the responses as one."""
+        deadline = time.monotonic() + TIMEOUT_S
+        settled = self.call("/settle", **lists)
+        while late := [each["receipt"] for each in settled.get("refused", []) if COMPANION_IS_LATE.search(each["message"])]:
+            assert time.monotonic() < deadline, settled
+            if refused := [each for each in settled.pop("refused") if each["receipt"] not in late]:
+                settled["refused"] = refused
+            rest = {
+                name: [item for item in items if (item if isinstance(item, str) else item["receipt"]) in late]
+                for name, items in lists.items()
+            }
+            for name, items in self.call("/settle", **rest).items():
+                settled[name] = settled.get(name, []) + items
+        return settled
 
     def publish(self, topic: str, payload: bytes = b"job", headers: dict[str, Any] | None = None) -> str:
         return ok(self.post(f"/topics{topic}:publish", data=payload, headers=headers))["id"]
@@ -91,12 +115,15 @@ def events(response: requests.Response) -> Iterator[dict[str, str]]:
     """Yields the fields of each server-sent event that has data."""
     assert response.status_code == 200, response.text
     fields: dict[str, str] = {}
+    deadline = time.monotonic() + TIMEOUT_S
     for line in response.iter_lines(chunk_size=None):
         name, _, value = line.decode().partition(": ")
         fields[name] = value
         if name == "data":
             yield fields
-            fields = {}
+            fields, deadline = {}, time.monotonic() + TIMEOUT_S
+        # Keepalives prevent a timeout of the socket.
+        assert time.monotonic() < deadline, "no event has arrived"
 
 
 class BrokerCase(unittest.TestCase):

@@ -7,7 +7,7 @@ from harness import Api, ok
 
 
 def settle(api: Api, **lists: Any) -> None:
-    response = api.call("/settle", **lists)
+    response = api.settle(**lists)
     assert not response["stale"] and "refused" not in response, response
 
 

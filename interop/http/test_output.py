@@ -234,19 +234,24 @@ class Tokens(OutputCase):
         self.assertEqual(holder.call(f"/tasks{task}:cancel"), {"interrupted": 1})
         holder.call(f"{self.path}:cancel", root=task)
         self.assertEqual([self.api.task(each)["state"] for each in (task, other)], ["cancelled", "running"])
-        entries = self.broker.ctl_json("security", "audit", "tail", "-n", "500")
-        calls = [entry["call"].split("/")[-1] for entry in entries if (entry["on"], entry["outcome"]) == (f"task `{task}`", "ok")]
-        self.assertCountEqual(calls, ["IssueTaskToken", "CancelTasks", "CancelTasks"])
+
+        def audited() -> list[str]:
+            entries = self.broker.ctl_json("security", "audit", "tail", "-n", "500")
+            calls = [entry["call"] for entry in entries if (entry["on"], entry["outcome"]) == (f"task `{task}`", "ok")]
+            return sorted(call.split("/")[-1] for call in calls)
+
+        assert_becomes(audited, ["CancelTasks", "CancelTasks", "IssueTaskToken"])
 
     def test_a_stream_ends_when_its_token_expires_and_a_new_token_resumes_it(self) -> None:
         lease = self.start()
         apply(self.api, emit=[chunks(lease, 0, "a")])
-        # On a stalled machine, a token can expire before its stream opens.
+        # On a stalled machine, a token can expire before its stream opens, or before the first event.
         for ttl_ms in (300, 2_000, 20_000):
             reader = self.follow(lease["id"], self.browser, access_token=self.issue(lease["id"], ttl_ms=ttl_ms))
-            if reader.response.status_code != 401:
+            seen = [] if reader.response.status_code == 401 else list(reader)
+            if len(seen) > 1:
                 break
-        first, (name, data) = reader
+        first, (name, data) = seen
         self.assertEqual((first, name, data["error"]["kind"]), (more("a"), "error", "unauthenticated"))
         self.assertIn("expired", data["error"]["message"])
         apply(self.api, emit=[chunks(lease, 1, "b")], ack=[lease["receipt"]])

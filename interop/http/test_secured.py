@@ -224,7 +224,7 @@ class SecuredCluster(unittest.TestCase):
 
         def spawn(topic: str) -> Any:
             entry = {"receipt": receipt, "index": 0, "name": "ask", "spawn": {"topic": topic, "messages": [{"text": ""}]}}
-            return api.call("/settle", record=[entry], ack=[receipt]).get("refused")
+            return api.settle(record=[entry], ack=[receipt]).get("refused")
 
         foreign = f"{self.topic}-foreign"
         (missing,) = spawn(foreign)
@@ -242,7 +242,7 @@ class SecuredCluster(unittest.TestCase):
         self.api.call(f"/topics{self.topic}-children:create")
         # Overdraws the quota by more than a minute.
         children = {"topic": f"{self.topic}-children", "messages": [{"text": ""}] * 1000}
-        self.assertNotIn("refused", api.call("/settle", record=[lease | {"index": 0, "name": "ask", "spawn": children}]))
+        self.assertNotIn("refused", api.settle(record=[lease | {"index": 0, "name": "ask", "spawn": children}]))
         for lists in ({"record": [lease | {"index": 1, "name": "plan"}]}, {"emit": [lease | {"index": 0, "chunks": [1]}]}):
             (refused,) = api.call("/settle", **lists)["refused"]
             self.assertEqual((refused["type"], "auth.max_publish_rate" in refused["message"]), ("Busy", True))

@@ -17,7 +17,7 @@ def step(message: Any, index: int, name: str, text: str = "1", **fields: Any) ->
 
 
 def settle(api: Api, **lists: Any) -> None:
-    response = api.call("/settle", **lists)
+    response = api.settle(**lists)
     assert not response["stale"] and "refused" not in response, response
 
 

@@ -33,12 +33,12 @@ def take(api: Api, topic: str) -> Any:
 
 
 def apply(api: Api, **lists: Any) -> None:
-    settled = api.call("/settle", **lists)
+    settled = api.settle(**lists)
     assert settled == {"stale": [], "extended": []}, settled
 
 
 def refusal(api: Api, **lists: Any) -> tuple[str, str]:
-    (refused,) = api.call("/settle", **lists)["refused"]
+    (refused,) = api.settle(**lists)["refused"]
     return refused["type"], refused["message"]
 
 
@@ -106,7 +106,7 @@ class Recording(StepsCase):
         lost = self.start()
         apply(self.api, nack=[{"receipt": lost["receipt"]}])
         current = take(self.api, self.topic)
-        settled = self.api.call("/settle", emit=[chunks(lost, 0, "a")], record=[step(lost, 0, "late")], park=[wait(lost, 0)])
+        settled = self.api.settle(emit=[chunks(lost, 0, "a")], record=[step(lost, 0, "late")], park=[wait(lost, 0)])
         self.assertEqual(settled, {"stale": [lost["receipt"]] * 3, "extended": []})
         apply(self.api, record=[step(current, 0)])
         task = self.api.task(lost["id"])
@@ -114,8 +114,7 @@ class Recording(StepsCase):
 
     def test_a_refusal_undoes_everything_of_its_task_and_nothing_of_another(self) -> None:
         bad, good = self.start(), self.start()
-        settled = self.api.call(
-            "/settle",
+        settled = self.api.settle(
             extend=[{"receipt": bad["receipt"], "status": "almost"}],
             emit=[chunks(bad, 0, "a"), chunks(good, 0, "a")],
             record=[step(bad, 0), step(good, 0), step(bad, 2)],

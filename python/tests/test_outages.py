@@ -4,7 +4,7 @@ import asyncio
 import logging
 from unittest import mock
 
-from danube_tasks import _group, worker
+from danube_tasks import Client, _group, worker
 from support import PATIENCE_S, Case, soon
 
 
@@ -16,11 +16,12 @@ async def until(condition):
 
 class Outages(Case):
     async def test_an_outage_is_logged_once_and_so_is_its_end(self):
-        task = await self.client.submit("jobs")
-        reported = self.client._backend().cluster.outages.reported
+        client = await self.enterAsyncContext(Client(self.broker.url, timeout=2 * PATIENCE_S))
+        task = await client.submit("jobs")
+        reported = client._backend().cluster.outages.reported
         await self.broker.kill()
         with self.assertLogs("danube_tasks", logging.INFO) as logs:
-            calls = asyncio.gather(*(self.client.get(task) for _ in range(4)))
+            calls = asyncio.gather(*(client.get(task) for _ in range(4)))
             await until(lambda: sum(map(len, list(reported.values()))) == 4)
             await self.broker.start()
             await soon(calls)

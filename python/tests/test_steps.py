@@ -6,6 +6,7 @@ import itertools
 import os
 import pickle
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -352,18 +353,30 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
             values = await asyncio.gather(ctx.wait("go"), sleeper(ctx), return_exceptions=True)
             return await ctx.step("keep", lambda: [value if isinstance(value, int) else "wrong" for value in values])
 
+        def until_nap_has_begun() -> None:
+            deadline = time.monotonic() + PATIENCE_S
+            while not contexts[threaded].steps:
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.001)
+
         def threaded(ctx: SyncContext) -> Any:
+            def wait() -> Any:
+                # Otherwise the task could park while the handler's thread is starved, and the nap would begin late.
+                ctx.step("hold", until_nap_has_begun)
+                return ctx.wait("go")
+
             with ThreadPoolExecutor() as pool:
-                waiting = pool.submit(ctx.wait, "go")
+                waiting = pool.submit(wait)
                 ctx.sleep("nap", "1h")
                 return [waiting.result(), ctx.step("woken", int, 1)]
 
         async def check(handler: Any) -> None:
-            ctx = TestContext()
+            ctx = contexts[handler]
             ctx.signal("go", 7, after="2h")
             self.assertEqual((await self.run_handler(handler, ctx), ctx.elapsed), ([7, 1], 7_200))
 
-        await asyncio.gather(*map(check, (grouped, gathered, threaded)))
+        contexts = {handler: TestContext() for handler in (grouped, gathered, threaded)}
+        await asyncio.gather(*map(check, contexts))
 
     async def test_a_waiting_branch_continues_while_a_step_runs(self) -> None:
         async def handler(ctx: Context) -> Any:
@@ -498,7 +511,8 @@ class WithBroker(Case):
             ran.append(number)
             await ctx.emit(number)
             if ran == [0, 1, 2]:
-                await self.crash()
+                # A lost lease cancels the handler, and must not leave the broker down.
+                await asyncio.shield(self.crash())
             return number
 
         @worker("jobs")
