@@ -38,7 +38,9 @@ async def a_handler_continues_from_its_log(lab):
 
 async def a_handler_does_the_same_in_a_child_process(lab):
     await lab.worker("steps", "--processes", "1")
-    await _check_all(lab, *_IN_ANY_PROCESS)
+    # The one child runs a task at a time, so a check's time limit must not include the other checks.
+    for check in _IN_ANY_PROCESS:
+        await check(lab)
 
 
 async def a_kill_repeats_only_the_running_step_and_replaces_its_output(lab):
