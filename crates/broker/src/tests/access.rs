@@ -149,6 +149,13 @@ async fn attack_20_every_rpc_requires_its_permission() {
             fixture.bind(&role, &role, &Scope::Cluster).await;
         }
     }
+    // Either of two permissions allows reading steps.
+    let readers = [Permission::Consume, Permission::ReadPayload];
+    let others = Permission::ALL.into_iter().filter(|other| !readers.contains(other));
+    let permissions = Permissions::of(&others.collect::<Vec<_>>());
+    let role = Role { name: name("without-either".to_owned()), permissions };
+    fixture.change(CreateRole { role, super_admins: vec![] }).await;
+    fixture.bind("without-either", "without-either", &Scope::Cluster).await;
     for row in CALLS {
         let permission = row.permission.as_str();
         let code_for = async |token: Option<&str>| fixture.call(row.call, token).await;
@@ -161,8 +168,8 @@ async fn attack_20_every_rpc_requires_its_permission() {
             );
         }
         let needs_none = row.resource == Resource::Caller;
-        for who in ["nobody", &format!("without-{permission}")].into_iter().filter(|_| !needs_none)
-        {
+        let lacks = if row.call.ends_with("/ReadSteps") { "either" } else { permission };
+        for who in ["nobody", &format!("without-{lacks}")].into_iter().filter(|_| !needs_none) {
             let code = code_for(Some(&fixture.bearer(who, LONG_MS))).await;
             assert_eq!(code, Some(Code::PermissionDenied), "{} as {who}", row.call);
         }
