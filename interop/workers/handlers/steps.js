@@ -121,7 +121,7 @@ const handlers = {
 
   async ask_again(ctx) {
     await run(ctx, "ask");
-    return ctx.wait("answer", { timeout: existsSync(ctx.data.patience) ? "1d" : "1ms" });
+    return ctx.wait("answer", { timeout: existsSync(ctx.data.gate) ? "1d" : "1ms" });
   },
 
   async supervise(ctx) {

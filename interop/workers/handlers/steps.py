@@ -144,7 +144,7 @@ async def time_out(ctx):
 
 async def ask_again(ctx):
     await run(ctx, "ask")
-    return await ctx.wait("answer", timeout="1d" if os.path.exists(ctx.data["patience"]) else "1ms")
+    return await ctx.wait("answer", timeout="1d" if os.path.exists(ctx.data["gate"]) else "1ms")
 
 
 async def supervise(ctx):

@@ -269,12 +269,12 @@ async def _a_timeout_is_recorded(lab):
 
 
 async def _a_retry_repeats_a_wait_that_has_failed(lab):
-    task = await _submit(lab, "ask_again", patience=str(lab.directory / "patience"))
+    task = await _submit(lab, "ask_again", gate=str(lab.directory / "long-timeout"))
     with lab.test.assertRaisesRegex(TaskFailed, "WaitTimeout"):
         await _result(lab, task)
     failure = (await lab.client.steps(task))[-1]
     lab.test.assertEqual((failure.tag, failure.is_failure, failure.value["type"]), ("wait", True, "WaitTimeout"))
-    lab.open_gate("patience")
+    lab.open_gate("long-timeout")
     await lab.broker.ctl("tasks", "retry", task)
     retry = (await lab.client.get(task)).retried_as
     await _parks(lab, retry, 'waiting for signal "answer"')
