@@ -8,6 +8,7 @@ use crate::CallError;
 use crate::dispatch::CallFuture;
 use crate::new_message::PUBLISHED_MAX;
 use danube_broker_access::guard::{CallContext, may_forward};
+use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::ids::partition_of;
 use danube_core::task::attribute::DEDUP_KEY;
@@ -90,15 +91,24 @@ fn call_partition<'a>(
     publish::call(this, context, request)
 }
 
+/// Returns the partitions of `topic`, or `None` if it is missing or has none.
+///
+/// The topic may have appeared since the request arrived. Splitting a request for a topic without
+/// partitions would rename its producer, and a repeat that is not split would be stored again.
+fn partitions_of(view: &Catalog, topic: &TopicName) -> Option<Vec<TopicName>> {
+    let partitions = view.partitions(topic);
+    (partitions.first()? != topic).then_some(partitions)
+}
+
 /// Returns the positions of the request's messages by partition and the number of partitions, or
-/// `None` if the topic is missing.
+/// `None` if the request is not to be split.
 /// Messages without a key or a sequence number avoid the partitions of dead brokers, if they can.
 fn group(
     this: &QueueService,
     request: &Publish,
 ) -> Option<(BTreeMap<TopicName, Vec<usize>>, usize)> {
     let view = this.deps.catalog.view();
-    let partitions = view.partitions(&request.topic);
+    let partitions = partitions_of(&view, &request.topic)?;
     let first = view.topic(partitions.first()?)?.id;
     let is_served = |name: &&TopicName| {
         view.topic(name).is_some_and(|topic| !view.is_declared_dead(topic.owner))
@@ -123,4 +133,34 @@ fn group(
         groups.entry(partition.clone()).or_default().push(position);
     }
     Some((groups, partitions.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::change::{Change, Command, CreateTopic};
+    use danube_core::{Delivery, WallMs};
+
+    #[test]
+    fn only_a_request_for_the_whole_of_a_partitioned_topic_is_split() {
+        let name = |text: &str| TopicName::parse(text).expect("well formed");
+        let mut view = Catalog::default();
+        for (topic, partitions) in [("plain", None), ("one", Some(1)), ("two", Some(2))] {
+            let create = Change::CreateTopic(CreateTopic {
+                name: name(&format!("/default/{topic}")),
+                partitions,
+                intent: None,
+                delivery: Delivery::Reliable,
+                schema_subject: None,
+                dead_letter_topic: None,
+                implicit: false,
+            });
+            view.apply(&Command::new(create, WallMs(1))).expect("created");
+        }
+        let count = |topic: &str| {
+            partitions_of(&view, &name(&format!("/default/{topic}"))).map(|found| found.len())
+        };
+        let counts = ["missing", "plain", "two-part-0", "one", "two"].map(count);
+        assert_eq!(counts, [None, None, None, Some(1), Some(2)]);
+    }
 }
