@@ -64,4 +64,19 @@ mod tests {
         assert!(take("later").is_some());
         assert_eq!(turns.lines.lock().len(), 1);
     }
+
+    #[test]
+    fn a_rewrite_does_not_wait_for_the_line_of_another_namespace() {
+        let turns = RewriteTurns::new();
+        let take = |name| Box::pin(turns.take(NamespaceName::parse(name).unwrap()));
+        let mut greedy: Vec<_> = (0..100).map(|_| take("greedy")).collect();
+        let mut running: Vec<_> = greedy.iter_mut().filter_map(FutureExt::now_or_never).collect();
+        let waiting = &mut greedy[running.len()..];
+        let _last_turn = take("second").now_or_never().expect("the line holds no turn");
+        let mut quiet = take("quiet");
+        assert!(quiet.as_mut().now_or_never().is_none());
+        drop(running.pop());
+        assert!(waiting.iter_mut().all(|take| take.now_or_never().is_none()));
+        assert!(quiet.now_or_never().is_some());
+    }
 }
