@@ -42,6 +42,9 @@ use tokio::task::coop::consume_budget;
 
 /// Maximum delay between a turn and the update of the topic's gauges.
 pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
+/// The least time between two searches for departed consumers. It exceeds the time for which the
+/// key filters of a disconnected consumer stay in effect.
+const DEPARTURE_MS: u64 = 600_000;
 
 /// An attached consumer, which may open a stream.
 struct Consumer {
@@ -53,6 +56,8 @@ struct Consumer {
     token: Option<TokenRef>,
     /// Whether that token was revoked. The limits on consumers do not count it until it returns.
     is_released: bool,
+    /// Whether the last search found it disconnected, and it has not returned since.
+    is_absent: bool,
 }
 
 /// The owner of one topic partition's state.
@@ -60,6 +65,8 @@ pub(super) struct TopicActor {
     shared: Arc<TopicShared>,
     dispatch: Box<dyn Dispatch>,
     consumers: SmallMap<ConsumerId, Consumer>,
+    /// The earliest time of the next search for departed consumers.
+    forget_at: Tick,
     rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
@@ -90,6 +97,7 @@ impl TopicActor {
                     pattern: None,
                     token: consumer_record.token.clone().map(TokenRef),
                     is_released: false,
+                    is_absent: false,
                 };
                 consumers.insert(id, consumer);
             }
@@ -112,6 +120,7 @@ impl TopicActor {
             shared: Arc::clone(shared),
             dispatch,
             consumers,
+            forget_at: tick,
             rate_baseline,
             measure_at: None,
             footprint: Footprint::default(),
@@ -456,11 +465,39 @@ impl TopicActor {
         let id = self.admit(now, &request)?;
         self.dispatch.attach(now, id, &request, record);
         let Subscribe { subscription, consumer: name, key_filters, pattern, token, .. } = request;
-        let consumer =
-            Consumer { name, subscription, key_filters, pattern, token, is_released: false };
+        let consumer = Consumer {
+            name,
+            subscription,
+            key_filters,
+            pattern,
+            token,
+            is_released: false,
+            is_absent: false,
+        };
+        self.forget_departed(now);
         self.consumers.insert(id, consumer);
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
         Ok(id)
+    }
+
+    /// Forgets the consumers that the catalog lacks and that have been disconnected since the last
+    /// search, as an unload would. A busy topic would otherwise keep every name that ever attached.
+    fn forget_departed(&mut self, now: Tick) {
+        if self.consumers.len() <= catalog::CONSUMERS_MAX || now < self.forget_at {
+            return;
+        }
+        self.forget_at = now.after_ms(DEPARTURE_MS);
+        let view = self.shared.deps.catalog.view();
+        let Some((_, topic)) = view.topic_by_id(self.shared.topic.id) else { return };
+        self.consumers.retain(|id, consumer| {
+            let subscription = topic.subscriptions.get(&consumer.subscription);
+            let is_stored =
+                subscription.is_some_and(|stored| stored.consumers.contains_key(&consumer.name));
+            if is_stored || self.dispatch.consumer(&consumer.subscription, *id).0 {
+                return true;
+            }
+            !std::mem::replace(&mut consumer.is_absent, true)
+        });
     }
 
     fn find_consumer(&self, consumer: ConsumerId) -> Result<&Consumer, Fault> {
@@ -494,6 +531,7 @@ impl TopicActor {
         if let Some(attached) = self.consumers.get_mut(&consumer) {
             attached.token = token;
             attached.is_released = false;
+            attached.is_absent = false;
         }
         let TopicShared { deps, topic, .. } = &*self.shared;
         if let Some(ownership) = OwnershipCheck::of(deps, topic.id, topic.epoch) {
@@ -592,5 +630,61 @@ impl TopicActor {
             }
             DrainReason::Shutdown => stopped("the broker is stopping; connect again".to_owned()),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topics::tests::standalone;
+    use danube_broker_access::shares::Holder;
+    use danube_core::TopicName;
+
+    fn request(consumer: &str) -> Subscribe {
+        Subscribe {
+            subscription: SubscriptionName::parse("s").unwrap(),
+            kind: SubscriptionType::Shared,
+            consumer: ConsumerName::parse(consumer).unwrap(),
+            key_filters: Vec::new(),
+            reconnects_by_id: false,
+            pattern: None,
+            holder: Holder::Operator,
+            token: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_topic_with_many_consumers_forgets_those_that_have_departed() {
+        let dir = tempfile::tempdir().unwrap();
+        let topics = standalone(dir.path()).await;
+        let name = TopicName::parse("/default/t").unwrap();
+        let handle = topics.get_or_create(&name, Delivery::NonReliable).await.unwrap();
+        topics.attach(&name, request("stored"), None).await.unwrap();
+        let view = handle.0.deps.catalog.view();
+        let topic = view.topic(&name).unwrap();
+        let record = topic.subscriptions.values().next().unwrap();
+        // The test chooses the time for an actor of its own.
+        let mut actor = TopicActor::load(&handle.0, topic);
+        let start = actor.forget_at;
+        let attach = |actor: &mut TopicActor, after_ms: u64, consumer: &str| {
+            actor.attach(start.after_ms(after_ms), request(consumer), record).unwrap()
+        };
+        let wire = ConsumerProtocol::Compatible(None);
+        let connected = attach(&mut actor, 0, "connected");
+        let _stream = actor.open(start, connected, wire, None).unwrap();
+        let reopened = attach(&mut actor, 0, "reopened");
+        while actor.consumers.len() <= catalog::CONSUMERS_MAX {
+            let consumer = format!("c{}", actor.consumers.len());
+            attach(&mut actor, 0, &consumer);
+        }
+        attach(&mut actor, 0, "first");
+        attach(&mut actor, DEPARTURE_MS - 1, "c100");
+        actor.open(start.after_ms(DEPARTURE_MS - 1), reopened, wire, None).unwrap();
+        assert_eq!(actor.consumers.len(), catalog::CONSUMERS_MAX + 2);
+
+        attach(&mut actor, DEPARTURE_MS, "last");
+        let mut kept: Vec<_> = actor.consumers.values().map(|kept| kept.name.as_str()).collect();
+        kept.sort_unstable();
+        assert_eq!(kept, ["c100", "connected", "first", "last", "reopened", "stored"]);
     }
 }
