@@ -1,9 +1,18 @@
 //! An index of how much each namespace keeps in the catalog. It is derived from the catalog's
 //! topics and subjects, and never stored.
 
-use crate::{Map, SchemaVersion, Subject, Topic};
+use crate::{Map, SchemaVersion, Subject, Subscription, Topic};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::schema::SubjectName;
+
+/// The estimated memory of a subscription of a loaded topic, without its consumers.
+pub(crate) const SUBSCRIPTION_BYTES: u64 = 4_096;
+/// The estimated memory of a recorded consumer, without its key filters.
+const CONSUMER_BYTES: u64 = 512;
+/// The estimated memory of a key filter, without its text.
+const KEY_FILTER_BYTES: u64 = 32;
+/// The catalog, the topic's actor and the subscription's engine each keep a key filter.
+const KEY_FILTER_COPIES: u64 = 3;
 
 /// The amounts that a namespace, or all of them together, keep in the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -16,6 +25,8 @@ pub struct Footprint {
     pub schema_bytes: u64,
     /// The estimated memory of the tombstones of cancelled tasks and trees.
     pub cancellation_bytes: u64,
+    /// The estimated memory of subscriptions and their recorded consumers.
+    pub subscription_bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -36,6 +47,18 @@ pub(crate) fn schema_bytes(definition: &str, description: &str, tags: &[String])
     (definition.len() + description.len() + tags) as u64
 }
 
+/// Returns the size with which a recorded consumer counts.
+pub(crate) fn consumer_bytes(key_filters: &[String]) -> u64 {
+    let filters = key_filters.iter().map(|filter| KEY_FILTER_BYTES + filter.len() as u64);
+    CONSUMER_BYTES + KEY_FILTER_COPIES * filters.sum::<u64>()
+}
+
+/// Returns the size with which a subscription counts, including its consumers.
+pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
+    let consumers = subscription.consumers.values();
+    SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
+}
+
 impl Footprints {
     /// Builds the index for a catalog that was read from a snapshot.
     pub(crate) fn build(
@@ -44,8 +67,7 @@ impl Footprints {
     ) -> Footprints {
         let mut footprints = Footprints::default();
         for (name, topic) in topics.iter() {
-            footprints.add_topic(name);
-            footprints.resize_cancellations(name, 0, topic.cancelled.bytes());
+            footprints.add_topic(name, topic);
         }
         for (name, subject) in subjects.iter() {
             for (index, version) in subject.versions.values().enumerate() {
@@ -63,11 +85,18 @@ impl Footprints {
         self.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
-    pub(crate) fn add_topic(&mut self, name: &TopicName) {
+    /// Counts a topic with all that it has.
+    pub(crate) fn add_topic(&mut self, name: &TopicName, topic: &Topic) {
+        let subscriptions = topic.subscriptions.values().map(subscription_bytes).sum();
+        self.resize_subscriptions(name, 0, subscriptions);
+        self.resize_cancellations(name, 0, topic.cancelled.bytes());
         self.update(Some(name.namespace()), |footprint| footprint.topics += 1);
     }
 
-    pub(crate) fn remove_topic(&mut self, name: &TopicName) {
+    pub(crate) fn remove_topic(&mut self, name: &TopicName, topic: &Topic) {
+        let subscriptions = topic.subscriptions.values().map(subscription_bytes).sum();
+        self.resize_subscriptions(name, subscriptions, 0);
+        self.resize_cancellations(name, topic.cancelled.bytes(), 0);
         self.update(Some(name.namespace()), |footprint| {
             footprint.topics = footprint.topics.saturating_sub(1);
         });
@@ -81,6 +110,17 @@ impl Footprints {
         self.update(Some(name.namespace()), |footprint| {
             footprint.cancellation_bytes =
                 footprint.cancellation_bytes.saturating_sub(before) + after;
+        });
+    }
+
+    /// Records that a subscription or a consumer of the topic `name` has changed its size.
+    pub(crate) fn resize_subscriptions(&mut self, name: &TopicName, before: u64, after: u64) {
+        if before == after {
+            return;
+        }
+        self.update(Some(name.namespace()), |footprint| {
+            footprint.subscription_bytes =
+                footprint.subscription_bytes.saturating_sub(before) + after;
         });
     }
 

@@ -111,9 +111,10 @@ pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use applied::Applied;
 use danube_core::fault::{Fault, FaultKind};
-use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
-use danube_core::name::{NamespaceName, TopicName};
+use danube_core::ids::{Incarnation, NodeId, Offset, SchemaId, TopicId, WallMs};
+use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 use danube_core::pattern::TopicPattern;
+use danube_core::policy::SubscriptionType;
 use danube_core::schema::SubjectName;
 use dead_letter_sources::DeadLetterSources;
 use deleted_queues::DeletedQueues;
@@ -568,9 +569,8 @@ impl Catalog {
         }
         self.continue_deleted_queue(name, &mut topic);
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
-        self.footprints.resize_cancellations(name, 0, topic.cancelled.bytes());
+        self.footprints.add_topic(name, &topic);
         self.topics.insert_mut(name.clone(), topic);
-        self.footprints.add_topic(name);
         self.names.insert_mut(id, name.clone());
         self.recent_changes.add(id);
         Ok(TopicRef { name: name.clone(), id })
@@ -579,12 +579,12 @@ impl Catalog {
     /// Removes a topic and its index entries. Returns `None` if the topic does not exist.
     pub(crate) fn remove_topic(&mut self, name: &TopicName) -> Option<TopicRef> {
         self.remember_queue(name);
-        let Topic { id, owner, ref schema_subject, ref cancelled, .. } = *self.topics.get(name)?;
-        self.footprints.resize_cancellations(name, cancelled.bytes(), 0);
+        let topic = self.topics.get(name)?;
+        let Topic { id, owner, ref schema_subject, .. } = *topic;
+        self.footprints.remove_topic(name, topic);
         self.subject_uses.set_topic(name, schema_subject.as_deref(), None);
         self.count_owned(owner, -1);
         self.topics.remove_mut(name);
-        self.footprints.remove_topic(name);
         self.names.remove_mut(&id);
         for kind in Companion::ALL {
             if self.companion(id, kind).is_some() {
@@ -603,6 +603,22 @@ impl Catalog {
         let topic = self.topics.get_mut(name)?;
         self.recent_changes.add(topic.id);
         Some(topic)
+    }
+
+    /// Creates a subscription that the existing `topic` lacks, as [`Topic::subscribe`] does.
+    pub(crate) fn insert_subscription(
+        &mut self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+        kind: SubscriptionType,
+        start: Offset,
+        at: WallMs,
+    ) -> Result<&mut Subscription, Fault> {
+        let level = self.level;
+        self.footprints.resize_subscriptions(topic, 0, footprint::SUBSCRIPTION_BYTES);
+        let record = self.topic_mut(topic).expect("the caller has found the topic");
+        record.subscribe(topic, name, kind, start, at, level)?;
+        Ok(record.subscriptions.get_mut(name).expect("it was just created"))
     }
 
     /// Adds a schema subject with the next free ID.

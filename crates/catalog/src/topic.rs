@@ -459,12 +459,19 @@ impl Subscription {
     /// Records a consumer, evicting the one that attached longest ago if the subscription has
     /// reached [`CONSUMERS_MAX`].
     pub(crate) fn record_consumer(&mut self, name: ConsumerName, consumer: Consumer) {
-        if !self.consumers.contains_key(&name) && self.consumers.size() >= CONSUMERS_MAX {
-            let oldest = self.consumers.iter().min_by_key(|(_, record)| record.attached_at);
-            let oldest = oldest.map(|(name, _)| name.clone()).expect("the map is full");
-            self.consumers.remove_mut(&oldest);
+        if let Some(replaced) = self.replaced_by(&name).map(|(name, _)| name.clone()) {
+            self.consumers.remove_mut(&replaced);
         }
         self.consumers.insert_mut(name, consumer);
+    }
+
+    /// Returns the record that gives way when the consumer `name` is recorded.
+    pub(crate) fn replaced_by(&self, name: &ConsumerName) -> Option<(&ConsumerName, &Consumer)> {
+        let own = self.consumers.get_key_value(name);
+        if own.is_some() || self.consumers.size() < CONSUMERS_MAX {
+            return own;
+        }
+        self.consumers.iter().min_by_key(|(_, record)| record.attached_at)
     }
 }
 

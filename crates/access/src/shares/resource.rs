@@ -138,6 +138,12 @@ resources! {
         unit: Count,
         default: 1_000_000,
     }
+    SubscriptionBytes {
+        key: "subscription_bytes",
+        description: "the memory of subscriptions and their stored consumers",
+        unit: Bytes,
+        default: 8 << 30,
+    }
     SchemaSubjects {
         key: "schema_subjects",
         description: "schema subjects",

@@ -15,6 +15,7 @@ use danube_core::Fault;
 fn amount(footprint: Footprint, resource: Resource) -> u64 {
     match resource {
         Resource::Topics => footprint.topics,
+        Resource::SubscriptionBytes => footprint.subscription_bytes,
         Resource::SchemaSubjects => footprint.subjects,
         Resource::SchemaBytes => footprint.schema_bytes,
         Resource::CancellationBytes => footprint.cancellation_bytes,

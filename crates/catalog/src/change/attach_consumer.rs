@@ -1,7 +1,8 @@
 //! Records a consumer on a subscription, creating the subscription if needed.
 
 use super::{Attachment, Outcome, Stamp};
-use crate::{Catalog, Consumer, IssuedToken};
+use crate::footprint::consumer_bytes;
+use crate::{Catalog, Consumer, IssuedToken, Subscription};
 use danube_core::fault::Fault;
 use danube_core::ids::{Offset, TopicId};
 use danube_core::name::{ConsumerName, SubscriptionName, TopicName};
@@ -68,7 +69,7 @@ pub struct AttachConsumer {
 
 impl AttachConsumer {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let Some((name, _)) = catalog.topic_by_id(self.topic) else {
+        let Some((name, topic)) = catalog.topic_by_id(self.topic) else {
             return Err(Fault::not_found(format!(
                 "consumer `{}` cannot attach: topic number {} does not exist; it was deleted",
                 self.consumer, self.topic
@@ -76,31 +77,46 @@ impl AttachConsumer {
         };
         let name = name.clone();
         self.check_filters(&name)?;
-        let level = catalog.level;
-        let topic = catalog.topic_mut(&name).expect("it was found by its ID");
         let is_recorded =
             topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters)
                 && topic.consumer_token(&self.subscription, &self.consumer) == self.token.as_ref();
         let attachment = if !topic.subscriptions.contains_key(&self.subscription) {
-            topic.subscribe(&name, &self.subscription, self.kind, self.start, stamp.at, level)?;
+            catalog.insert_subscription(
+                &name,
+                &self.subscription,
+                self.kind,
+                self.start,
+                stamp.at,
+            )?;
             Attachment::SubscriptionCreated
         } else if is_recorded {
             Attachment::Unchanged
         } else {
             Attachment::Updated
         };
+        let topic = catalog.topic_mut(&name).expect("it was found by its ID");
         let subscription = topic
             .subscriptions
             .get_mut(&self.subscription)
             .expect("the subscription exists by now");
+        let id = subscription.id;
         if !is_recorded {
+            let replaced = self.replaced_bytes(subscription);
             subscription.kind = self.kind;
             let key_filters = self.key_filters.clone();
             let consumer =
                 Consumer { key_filters, attached_at: stamp.at, token: self.token.clone() };
             subscription.record_consumer(self.consumer.clone(), consumer);
+            let added = consumer_bytes(&self.key_filters);
+            catalog.footprints.resize_subscriptions(&name, replaced, added);
         }
-        Ok(Outcome::ConsumerAttached { subscription: subscription.id, attachment })
+        Ok(Outcome::ConsumerAttached { subscription: id, attachment })
+    }
+
+    /// Returns the size of the record that this consumer replaces or evicts in `subscription`.
+    pub(super) fn replaced_bytes(&self, subscription: &Subscription) -> u64 {
+        let replaced = subscription.replaced_by(&self.consumer);
+        replaced.map_or(0, |(_, record)| consumer_bytes(&record.key_filters))
     }
 
     fn check_filters(&self, topic: &TopicName) -> Result<(), Fault> {

@@ -57,7 +57,6 @@ impl CreateSubscription {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
         }
         let mut topics = Vec::new();
-        let level = catalog.level;
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if topic.delivery == Delivery::NonReliable {
@@ -71,8 +70,9 @@ impl CreateSubscription {
                 continue;
             }
             let start = self.starts.get(&name).copied().unwrap_or(Offset(0));
-            topic.subscribe(&name, &self.subscription, self.kind, start, stamp.at, level)?;
-            topics.push(TopicRef { id: topic.id, name });
+            let id = topic.id;
+            catalog.insert_subscription(&name, &self.subscription, self.kind, start, stamp.at)?;
+            topics.push(TopicRef { id, name });
         }
         Ok(Outcome::SubscriptionCreated { topics })
     }

@@ -2,6 +2,7 @@
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::Catalog;
+use crate::footprint::subscription_bytes;
 use danube_core::fault::Fault;
 use danube_core::ids::Offset;
 use danube_core::name::{SubscriptionName, TopicName};
@@ -58,8 +59,9 @@ impl DeleteSubscription {
         let mut deleted = Vec::new();
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
-            let id = topic.subscriptions.get(&self.subscription).map(|existing| existing.id);
-            if let Some(id) = id {
+            if let Some(existing) = topic.subscriptions.get(&self.subscription) {
+                let id = existing.id;
+                let bytes = subscription_bytes(existing);
                 let was_export = topic.is_for_export(&self.subscription);
                 topic.subscriptions.remove_mut(&self.subscription);
                 let was_last = if knows_exports {
@@ -70,7 +72,8 @@ impl DeleteSubscription {
                 if let Some(end) = self.ends.get(&name).filter(|_| was_last) {
                     topic.unsubscribed_from = *end;
                 }
-                deleted.push((TopicRef { name, id: topic.id }, id));
+                deleted.push((TopicRef { name: name.clone(), id: topic.id }, id));
+                catalog.footprints.resize_subscriptions(&name, bytes, 0);
             }
         }
         if deleted.is_empty() {

@@ -1,11 +1,11 @@
 //! Computes what a change would add to the catalog, so that a broker can limit each namespace
 //! before it proposes the change.
 
-use super::{AddPartitions, CancelTree, Change};
-use crate::footprint::{namespace_of_subject, schema_bytes};
+use super::{AddPartitions, AttachConsumer, CancelTree, Change, CreateTopic, UpdateQueue};
+use crate::footprint::{SUBSCRIPTION_BYTES, consumer_bytes, namespace_of_subject, schema_bytes};
 use crate::{Catalog, Footprint, SYSTEM_NAMESPACE};
 use danube_core::WallMs;
-use danube_core::name::{NamespaceName, TopicName};
+use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 
 /// What a change adds to the footprint of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,13 +22,23 @@ impl Catalog {
     pub fn growth(&self, change: &Change, now: WallMs) -> Option<Growth> {
         let growth = match change {
             Change::CreateTopic(create) if self.partitions(&create.name).is_empty() => {
-                of_topics(&create.name, create.partitions.unwrap_or(1) as usize)
+                self.growth_of_topic(create)
             }
             Change::BranchTopic(branch) => {
                 of_topics(&branch.target, self.partitions(&branch.source).len())
             }
             Change::AddPartitions(add) => self.growth_of_partitions(add),
             Change::CancelTree(cancel) => self.growth_of_cancellation(cancel, now),
+            Change::AttachConsumer(attach) => self.growth_of_consumer(attach)?,
+            Change::CreateSubscription(create) => {
+                self.growth_of_subscription(&create.topic, &create.subscription)
+            }
+            Change::SetWebhook(set) if set.set.is_some() => {
+                self.growth_of_subscription(&set.topic, &set.subscription)
+            }
+            Change::UpdateQueue(UpdateQueue::Subscribe { topic, subscription, .. }) => {
+                self.growth_of_subscription(self.topic_by_id(*topic)?.0, subscription)
+            }
             Change::RegisterSchema(new) => Growth {
                 namespace: namespace_of_subject(&new.subject)?,
                 added: Footprint {
@@ -42,7 +52,38 @@ impl Catalog {
         (growth.namespace.as_str() != SYSTEM_NAMESPACE).then_some(growth)
     }
 
-    /// A new partition gets the tombstones of the first.
+    /// A partition that a producer creates gets the webhook subscriptions of the first.
+    fn growth_of_topic(&self, create: &CreateTopic) -> Growth {
+        let mut growth = of_topics(&create.name, create.partitions.unwrap_or(1) as usize);
+        if let Some((base, _)) = create.name.partition()
+            && let Some(first) = self.first_partition(&base)
+        {
+            let webhooks = first.subscriptions.values().filter(|record| record.webhook.is_some());
+            growth.added.subscription_bytes = webhooks.count() as u64 * SUBSCRIPTION_BYTES;
+        }
+        growth
+    }
+
+    /// A subscription counts in each partition that lacks it.
+    fn growth_of_subscription(&self, base: &TopicName, name: &SubscriptionName) -> Growth {
+        let partitions = self.partitions(base);
+        let topics = partitions.iter().filter_map(|partition| self.topic(partition));
+        let missing = topics.filter(|topic| !topic.subscriptions.contains_key(name)).count();
+        of_subscriptions(base, missing as u64 * SUBSCRIPTION_BYTES)
+    }
+
+    /// The record that a consumer replaces is deducted, so a known consumer can always return.
+    fn growth_of_consumer(&self, attach: &AttachConsumer) -> Option<Growth> {
+        let (name, topic) = self.topic_by_id(attach.topic)?;
+        let consumer = consumer_bytes(&attach.key_filters);
+        let bytes = match topic.subscriptions.get(&attach.subscription) {
+            Some(subscription) => consumer.saturating_sub(attach.replaced_bytes(subscription)),
+            None => SUBSCRIPTION_BYTES + consumer,
+        };
+        Some(of_subscriptions(name, bytes))
+    }
+
+    /// A new partition gets the tombstones and the subscriptions of the first, without consumers.
     fn growth_of_partitions(&self, add: &AddPartitions) -> Growth {
         let existing = self.partitions(&add.topic);
         let count = (add.partitions as usize).saturating_sub(existing.len());
@@ -50,6 +91,8 @@ impl Catalog {
         let mut growth = of_topics(&add.topic, count);
         growth.added.cancellation_bytes =
             growth.added.topics * first.map_or(0, |topic| topic.cancelled.bytes());
+        let subscriptions = first.map_or(0, |topic| topic.subscriptions.size() as u64);
+        growth.added.subscription_bytes = growth.added.topics * subscriptions * SUBSCRIPTION_BYTES;
         growth
     }
 
@@ -63,6 +106,11 @@ impl Catalog {
         }
         Growth { namespace: cancel.topic.namespace(), added }
     }
+}
+
+fn of_subscriptions(topic: &TopicName, subscription_bytes: u64) -> Growth {
+    let added = Footprint { subscription_bytes, ..Footprint::default() };
+    Growth { namespace: topic.namespace(), added }
 }
 
 /// A count above the limit on partitions is left to the change, which refuses it as invalid.

@@ -173,12 +173,11 @@ pub(super) fn inherit(catalog: &mut Catalog, added: &TopicName, stamp: Stamp) ->
     let sibling = catalog.partitions(&base).into_iter().find(|name| name != added);
     let Some(sibling) = sibling.and_then(|name| catalog.topic(&name)) else { return Ok(()) };
     let subscriptions = sibling.subscriptions.clone();
-    let level = catalog.level;
     for (name, source) in subscriptions.iter().filter(|(_, record)| record.webhook.is_some()) {
-        let topic = catalog.topic_mut(added).filter(|topic| topic.delivery == Delivery::Reliable);
-        let Some(topic) = topic else { break };
-        topic.subscribe(added, name, source.kind, Offset(0), stamp.at, level)?;
-        let copy = topic.subscriptions.get_mut(name).expect("it was just created");
+        if catalog.topic(added).is_none_or(|topic| topic.delivery != Delivery::Reliable) {
+            break;
+        }
+        let copy = catalog.insert_subscription(added, name, source.kind, Offset(0), stamp.at)?;
         copy.webhook.clone_from(&source.webhook);
         copy.failure_policy.clone_from(&source.failure_policy);
         copy.policy_set_manually = source.policy_set_manually;

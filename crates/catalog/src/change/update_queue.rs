@@ -135,12 +135,10 @@ impl UpdateQueue {
             UpdateQueue::KeepOutput { .. } => keep(Companion::Output)?,
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
-                let level = catalog.level;
-                if let Some(queue) = catalog.topic_mut(&name)
-                    && !queue.subscriptions.contains_key(subscription)
-                {
+                let queue = catalog.topic(&name).expect("it was found by its ID");
+                if !queue.subscriptions.contains_key(subscription) {
                     let kind = SubscriptionType::Shared;
-                    queue.subscribe(&name, subscription, kind, *start, stamp.at, level)?;
+                    catalog.insert_subscription(&name, subscription, kind, *start, stamp.at)?;
                     topics.push(TopicRef { name, id });
                 }
                 return Ok(Outcome::SubscriptionCreated { topics });

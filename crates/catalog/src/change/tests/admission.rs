@@ -191,3 +191,81 @@ fn a_cancellation_grows_the_footprint_by_what_it_does_not_evict() {
     }
     assert_eq!(catalog.footprint().cancellation_bytes, 0);
 }
+
+/// Applies `change`, checks that its growth was what it added, and returns that.
+fn grow_subscriptions(catalog: &mut Catalog, change: impl Into<Change>) -> u64 {
+    let change = change.into();
+    let growth = catalog.growth(&change, WallMs(1)).expect("it is a tenant's");
+    let before = catalog.footprint_of(&growth.namespace).subscription_bytes;
+    catalog.apply(&Command::new(change, WallMs(1))).expect("it is accepted");
+    let after = catalog.footprint_of(&growth.namespace).subscription_bytes;
+    assert_eq!(growth.added.subscription_bytes, after.saturating_sub(before));
+    assert_eq!(catalog.footprint(), Catalog::decode(&catalog.encode()).unwrap().footprint());
+    growth.added.subscription_bytes
+}
+
+#[test]
+fn a_subscription_grows_the_footprint_in_each_partition_that_lacks_it() {
+    let mut catalog = after(vec![CreateTopic { partitions: Some(3), ..create(T) }.into()]);
+    let pulled = |name| UpdateQueue::Subscribe {
+        topic: TopicId(1),
+        subscription: subscription(name),
+        start: Offset(0),
+    };
+    assert_eq!(grow_subscriptions(&mut catalog, pulled("s")), 4_096);
+    assert_eq!(grow_subscriptions(&mut catalog, pulled("s")), 0);
+    let everywhere = CreateSubscription {
+        topic: topic(T),
+        subscription: subscription("s"),
+        kind: SubscriptionType::Shared,
+        starts: Default::default(),
+    };
+    assert_eq!(grow_subscriptions(&mut catalog, everywhere), 2 * 4_096);
+    assert_eq!(grow_subscriptions(&mut catalog, attach(1, "other", "c")), 4_096 + 512);
+    let wider = AddPartitions { topic: topic(T), partitions: 5 };
+    assert_eq!(grow_subscriptions(&mut catalog, wider), 2 * 2 * 4_096);
+
+    let delete = DeleteSubscription {
+        topic: topic(T),
+        subscription: subscription("other"),
+        ends: Default::default(),
+    };
+    catalog.apply(&Command::new(delete.into(), WallMs(1))).unwrap();
+    assert_eq!(catalog.footprint().subscription_bytes, 5 * 4_096);
+    for name in catalog.partitions(&topic(T)) {
+        catalog.remove_topic(&name);
+    }
+    assert_eq!(catalog.footprint().subscription_bytes, 0);
+}
+
+#[test]
+fn a_webhook_grows_the_footprint_also_in_a_partition_that_a_producer_adds() {
+    let mut catalog = after(vec![create("/default/t-part-0").into()]);
+    let secret = || Some(danube_core::Secret::from("text".to_owned()));
+    let webhook = SetWebhook {
+        topic: topic(T),
+        subscription: subscription("hook"),
+        create: Some(NewSubscription {
+            kind: SubscriptionType::Shared,
+            starts: Default::default(),
+        }),
+        set: Some(WebhookUpdate { url: secret(), secret: secret(), creator: None, seed: None }),
+    };
+    assert_eq!(grow_subscriptions(&mut catalog, webhook), 4_096);
+    assert_eq!(grow_subscriptions(&mut catalog, create("/default/t-part-1")), 4_096);
+}
+
+#[test]
+fn a_consumer_grows_the_footprint_by_what_it_does_not_replace() {
+    let mut catalog = after(vec![create(T).into(), attach(1, "s", "first").into()]);
+    let filtered = AttachConsumer { key_filters: vec!["eu".to_owned()], ..attach(1, "s", "first") };
+    assert_eq!(grow_subscriptions(&mut catalog, filtered.clone()), 3 * 34);
+    assert_eq!(grow_subscriptions(&mut catalog, filtered), 0);
+    assert_eq!(grow_subscriptions(&mut catalog, attach(1, "s", "first")), 0);
+    assert_eq!(grow_subscriptions(&mut catalog, attach(1, "s", "second")), 512);
+    for number in 2..crate::CONSUMERS_MAX {
+        let change = attach(1, "s", &format!("c{number}")).into();
+        catalog.apply(&Command::new(change, WallMs(1))).unwrap();
+    }
+    assert_eq!(grow_subscriptions(&mut catalog, attach(1, "s", "evicts")), 0);
+}
