@@ -3,21 +3,16 @@
 //!
 //! The reservation cannot wait, because HTTP/2 would go on buffering the body meanwhile.
 
-use super::message_stream::Framing;
+use super::reserving_body::{Chunk, ReservingBody};
 use super::response::dropped_response;
 use super::{CallBudget, Charge};
 use crate::guard::{AccessControl, CallContext};
-use axum::body::HttpBody;
 use bytes::Bytes;
 use danube_core::Fault;
 use danube_wire::connect::Channel;
-use danube_wire::status::to_status;
 use danube_wire::unary::{Client, Outgoing};
 use futures::future::BoxFuture;
-use http_body::Frame;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status};
@@ -53,7 +48,7 @@ impl ForwardBudget {
         let budget = Arc::new(self);
         let for_body = Arc::clone(&budget);
         let channel = MapResponse::new(channel, move |response: http::Response<_>| {
-            response.map(|body| ReservingBody::new(Body::new(body), Arc::clone(&for_body)))
+            response.map(|body| reserving(Body::new(body), Arc::clone(&for_body)))
         });
         let mut client = Client::new(channel).max_decoding_message_size(len_max);
         Box::pin(async move {
@@ -90,41 +85,11 @@ impl AsRef<[u8]> for CountedResponse {
     }
 }
 
-/// The body of a response. It fails at its first chunk if there is no memory for the rest.
-struct ReservingBody {
-    body: Body,
-    framing: Framing,
-    budget: Arc<ForwardBudget>,
-}
-
-impl ReservingBody {
-    fn new(body: Body, budget: Arc<ForwardBudget>) -> ReservingBody {
-        ReservingBody { body, framing: Framing::default(), budget }
-    }
-}
-
-impl HttpBody for ReservingBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = &frame
-            && let Some(bytes) = frame.data_ref()
-        {
-            self.framing.advance(bytes);
-            let len = self.framing.incomplete_len().unwrap_or(0);
-            self.budget.reserve(len).map_err(|fault| to_status(&dropped_response(&fault)))?;
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
+/// Returns a response body that fails at its first chunk if there is no memory for the rest.
+fn reserving(body: Body, budget: Arc<ForwardBudget>) -> Body {
+    Body::new(ReservingBody::new(body, move |chunk: Chunk| {
+        budget.reserve(chunk.announced_len).map_err(|fault| dropped_response(&fault))
+    }))
 }
 
 #[cfg(test)]
@@ -132,20 +97,22 @@ mod tests {
     use super::*;
     use crate::peer::{Identity, Peer};
     use crate::shares::{Holder, Resource, SharedLimits, Shares};
+    use axum::body::HttpBody;
     use danube_wire::status::from_status;
-    use std::task::Waker;
+    use std::pin::Pin;
+    use std::task::{Context, Poll, Waker};
 
     const MIB: usize = 1 << 20;
 
     /// Receives only the prefix of a response of 4 MiB.
-    fn announce(shares: &Shares, reserved_len: usize) -> Result<ReservingBody, Status> {
+    fn announce(shares: &Shares, reserved_len: usize) -> Result<Body, Status> {
         let peer = Peer::new("10.0.0.7:4711".parse().unwrap(), None, false, Vec::new());
         let identity = Identity::new(shares, Holder::Network(peer.address().ip()), None);
         let budget = CallBudget { peer, identity: Arc::new(identity) };
         let budget = ForwardBudget { budget, reserved_len, memory: OnceLock::new() };
         let prefix = [&[0][..], &(4 * MIB as u32 - 5).to_be_bytes()].concat();
         let prefix = Body::new(axum::body::Body::from(prefix));
-        let mut body = ReservingBody::new(prefix, Arc::new(budget));
+        let mut body = reserving(prefix, Arc::new(budget));
         let frame = Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
         let Poll::Ready(Some(frame)) = frame else { panic!("the prefix is ready") };
         frame.map(|_| body)

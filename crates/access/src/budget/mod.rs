@@ -11,6 +11,7 @@ mod message_stream;
 mod pages;
 mod peers;
 mod request;
+mod reserving_body;
 mod response;
 mod response_stream;
 

@@ -6,23 +6,17 @@
 //! Invariant: clients cannot use up the memory that Raft needs. What they cause counts against the
 //! share of a broker or a namespace, and only the Raft port may use the reserve.
 
-use super::message_stream::Framing;
+use super::reserving_body::{Chunk, ReservingBody};
 use super::response_stream::count_chunks;
 use super::{CALL_LEN, STREAM_LEN};
-use crate::peer::{Peer, WatchedBody};
+use crate::peer::Peer;
 use crate::shares::{Account, Holder, Permit, Pool};
-use axum::body::{Body, HttpBody};
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use bytes::Bytes;
 use danube_core::Fault;
-use danube_wire::status::to_status;
-use http_body::Frame;
 use parking_lot::Mutex;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tonic::Status;
 
 /// The memory for all other brokers together.
 const PEER_BYTES_MAX: u64 = 4_096 << 20;
@@ -83,43 +77,15 @@ impl PeerBudget {
         let buffers = account.try_take(STREAM_LEN)?;
         // The handler of a unary call keeps its message after it has dropped the body.
         let memory = Arc::new(Mutex::new(account.empty_permit()));
-        let body = PeerRequest {
-            body: peer.unread().watch(body, &account),
-            framing: Framing::default(),
-            memory: Arc::clone(&memory),
-        };
+        let for_body = Arc::clone(&memory);
+        let body = ReservingBody::new(peer.unread().watch(body, &account), move |chunk: Chunk| {
+            // The message, and its decoded form.
+            for_body.lock().try_grow_to(2 * chunk.announced_len.max(chunk.len) as u64)
+        });
         head.extensions.insert(PeerAccount(account.clone()));
         let response = handle(Request::from_parts(head, Body::new(body))).await;
         drop(memory);
         Ok(count_chunks(response, account, peer, buffers))
-    }
-}
-
-/// The body of a request. It fails at the beginning of a message for which there is no memory.
-struct PeerRequest {
-    body: WatchedBody,
-    framing: Framing,
-    memory: Arc<Mutex<Permit>>,
-}
-
-impl HttpBody for PeerRequest {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = &frame
-            && let Some(bytes) = frame.data_ref()
-        {
-            self.framing.advance(bytes);
-            let len = self.framing.incomplete_len().unwrap_or(0).max(bytes.len());
-            // The message, and its decoded form.
-            self.memory.lock().try_grow_to(2 * len as u64).map_err(|fault| to_status(&fault))?;
-        }
-        Poll::Ready(frame)
     }
 }
 
