@@ -5,9 +5,11 @@
 //! path.
 
 mod memory;
+mod stalls;
 mod unread;
 
 pub(crate) use memory::Identity;
+pub(crate) use stalls::{StreamProgress, UnwrittenChunk};
 pub(crate) use unread::{CONNECTION_WINDOW, STREAM_WINDOW, WatchedBody};
 
 use crate::quota::{ConnectionQuotaGuard, Quotas};
@@ -20,6 +22,7 @@ use danube_keys::CertificateDer;
 use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED};
 use memory::{ConnectionMemory, Identities};
 use parking_lot::Mutex;
+use stalls::ResponseStreams;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -148,6 +151,7 @@ struct PeerState {
     identities: Identities,
     memory: ConnectionMemory,
     unread: UnreadStreams,
+    response_streams: ResponseStreams,
 }
 
 #[derive(Default)]
@@ -191,6 +195,7 @@ impl Peer {
             identities: Identities::default(),
             memory: ConnectionMemory::default(),
             unread: UnreadStreams::default(),
+            response_streams: ResponseStreams::default(),
         }))
     }
 
@@ -208,6 +213,10 @@ impl Peer {
 
     pub(crate) fn unread(&self) -> &UnreadStreams {
         &self.0.unread
+    }
+
+    pub(crate) fn response_streams(&self) -> &ResponseStreams {
+        &self.0.response_streams
     }
 
     pub(crate) fn memory(&self) -> &ConnectionMemory {

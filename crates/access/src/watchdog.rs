@@ -5,6 +5,7 @@
 
 use crate::connections::Connections;
 use crate::guard::AccessControl;
+use crate::peer::Peer;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -16,6 +17,8 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(400);
 const GRACE_STEPS: u32 = 8;
 /// How long all large responses of an HTTP/2 connection may wait for flow-control credit.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a stream's chunk may wait for it, while the caller has its share of unread responses.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(300);
 const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Watches the connections, and forgets workers that are gone, until the future is dropped.
@@ -50,13 +53,66 @@ async fn close_revoked(access: &AccessControl, connections: &Connections) {
 async fn close_unread(connections: &Connections) {
     loop {
         sleep(UNREAD_CHECK_INTERVAL).await;
-        for peer in connections.peers() {
-            let is_stalled = UNREAD_CHECK_INTERVAL * peer.memory().count_stall() > UNREAD_TIMEOUT;
-            // One caller must not end the calls of others. Its share still bounds what it holds.
-            if is_stalled && !peer.identities().is_shared() {
-                tracing::debug!(from = %peer.address(), "closing a connection that reads nothing");
-                peer.close();
-            }
-        }
+        connections.peers().iter().for_each(close_if_unread);
+    }
+}
+
+/// Must be called once in each `UNREAD_CHECK_INTERVAL`.
+fn close_if_unread(peer: &Peer) {
+    let responses_stalled_for = UNREAD_CHECK_INTERVAL * peer.memory().count_stall();
+    let stream_stalled_for = UNREAD_CHECK_INTERVAL * peer.response_streams().count_stall();
+    // One caller must not end the calls of others. Its share still bounds what it holds.
+    if peer.identities().is_shared() {
+        return;
+    }
+    if responses_stalled_for > UNREAD_TIMEOUT {
+        tracing::debug!(from = %peer.address(), "closing a connection that reads nothing");
+        peer.close();
+    } else if stream_stalled_for > STREAM_TIMEOUT {
+        // A status would wait behind the unread chunks, so only the log can give the reason.
+        tracing::warn!(
+            from = %peer.address(),
+            principal = peer.principal(),
+            "closing a connection with a stream that was not read for {} s, while its caller had \
+             its share of unread responses; let the client read, or raise limits.response_bytes",
+            STREAM_TIMEOUT.as_secs()
+        );
+        peer.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::connections::LimitedListener;
+    use crate::shares::{Holder, Pool, Resource};
+    use crate::slots::BufferMemory;
+    use futures::StreamExt;
+    use std::pin::pin;
+    use tokio::net::{TcpListener, TcpStream};
+
+    #[tokio::test]
+    async fn a_stalled_stream_loses_its_connection_only_at_the_deadline() {
+        let connections = Connections::new(false, false, BufferMemory::separate(false).pool);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut accepted =
+            pin!(LimitedListener::new(listener, &connections.clients, None).stream());
+        let _connection = accepted.next().await.unwrap().unwrap();
+        let peer = connections.peers().pop().unwrap();
+        let open_after = |checks: u32| {
+            (0..checks).for_each(|_| close_if_unread(&peer));
+            connections.counts()[0].0
+        };
+        let pool = Pool::new(Resource::ResponseBytes, 4 << 20);
+        let account = pool.account(&Holder::Network(peer.address().ip()));
+        let _stalled = peer.response_streams().watch(account.clone()).add_chunk();
+        let _memory = account.overdraw(2 << 20);
+        assert_eq!(open_after(10_000), 1, "a consumer may pause below its share");
+        let _rest_of_share = account.overdraw(1 << 20);
+        assert_eq!(open_after(30), 1);
+        // The progress of another stream does not help.
+        drop(peer.response_streams().watch(account.clone()).add_chunk());
+        assert_eq!(open_after(1), 0);
     }
 }

@@ -1,10 +1,10 @@
 //! Counts the chunks of a gRPC response stream until the connection has written them.
 //!
-//! A consumer may stop reading for as long as it likes, so these streams have no deadline. While
-//! their caller has its share, deliveries stay with their topics.
+//! While their caller has its share, deliveries stay with their topics, and the
+//! [watchdog](crate::watchdog) gives each stream a deadline for reading its chunks.
 
 use super::CallBudget;
-use crate::peer::Peer;
+use crate::peer::{Peer, StreamProgress, UnwrittenChunk};
 use crate::shares::{Account, Permit};
 use axum::body::{Body, HttpBody};
 use axum::http::HeaderMap;
@@ -14,6 +14,7 @@ use danube_core::Fault;
 use danube_wire::status::to_status;
 use http_body::Frame;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -30,7 +31,9 @@ impl CallBudget {
         let account = self.identity.responses.clone();
         let gate = Some(DeliveryGate::new(account.clone()));
         let peer = self.peer.clone();
-        response.map(|body| Body::new(ResponseStream { body, account, gate, peer, buffers }))
+        response.map(|body| {
+            Body::new(ResponseStream { body, account, gate, peer, buffers, progress: None })
+        })
     }
 
     /// Counts a stream that carries acks, which must pass while its caller has its share. Its
@@ -47,7 +50,9 @@ pub(super) fn count_chunks(
     peer: Peer,
     buffers: Permit,
 ) -> Response {
-    response.map(|body| Body::new(ResponseStream { body, account, gate: None, peer, buffers }))
+    response.map(|body| {
+        Body::new(ResponseStream { body, account, gate: None, peer, buffers, progress: None })
+    })
 }
 
 /// Holds back a stream's deliveries while its caller has its share of unread responses.
@@ -86,11 +91,14 @@ struct ResponseStream {
     gate: Option<DeliveryGate>,
     peer: Peer,
     buffers: Permit,
+    /// Present from the first chunk that counts against `account`.
+    progress: Option<Arc<StreamProgress>>,
 }
 
 struct CountedChunk {
     bytes: Bytes,
     _memory: Permit,
+    _unwritten: Option<UnwrittenChunk>,
 }
 
 impl AsRef<[u8]> for CountedChunk {
@@ -112,14 +120,20 @@ impl ResponseStream {
             }
             // Not from the share of responses, because acks must pass while that is used up.
             let memory = self.buffers.account().try_take(len + QUEUE_ENTRY_LEN)?;
-            return Ok(Bytes::from_owner(CountedChunk { bytes, _memory: memory }));
+            return Ok(Bytes::from_owner(CountedChunk {
+                bytes,
+                _memory: memory,
+                _unwritten: None,
+            }));
         }
         // The chunk's size was not known before, and its deliveries have left their queues.
         let memory = match self.gate {
             Some(_) => self.account.overdraw(len),
             None => self.account.try_overdraw(len)?,
         };
-        Ok(Bytes::from_owner(CountedChunk { bytes, _memory: memory }))
+        let watch = || self.peer.response_streams().watch(self.account.clone());
+        let unwritten = Some(self.progress.get_or_insert_with(watch).add_chunk());
+        Ok(Bytes::from_owner(CountedChunk { bytes, _memory: memory, _unwritten: unwritten }))
     }
 
     /// Ends the call, and returns its trailers. A chunk holds whole messages, so the client has no
@@ -167,7 +181,29 @@ mod tests {
         let peer = Peer::new("10.0.0.1:4711".parse().unwrap(), None, false, Vec::new());
         let pool = Pool::new(Resource::ConnectionBytes, 1 << 20);
         let buffers = pool.account(&Holder::Operator).empty_permit();
-        ResponseStream { body, account, gate, peer, buffers }
+        ResponseStream { body, account, gate, peer, buffers, progress: None }
+    }
+
+    #[test]
+    fn a_stream_is_stalled_while_it_is_not_read_and_its_caller_has_its_share() {
+        let pool = Pool::new(Resource::ResponseBytes, 4 << 20);
+        let account = pool.account(&Holder::Network([10, 0, 0, 1].into()));
+        let mut stream = counted(Body::empty(), account.clone(), None);
+        let peer = stream.peer.clone();
+        let stalls = || [(); 2].map(|()| peer.response_streams().count_stall());
+        let [first, second] = [(); 2].map(|()| stream.count(vec![0; 1 << 20].into()).unwrap());
+        assert_eq!(stalls(), [0, 0], "a consumer may pause below its share");
+        let others = account.overdraw(2 << 20);
+        assert_eq!(stalls(), [1, 2]);
+        drop(first);
+        assert_eq!(stalls(), [1, 2], "reading a chunk is progress");
+        drop(others);
+        assert_eq!(stalls(), [0, 0]);
+        let _others = account.overdraw(3 << 20);
+        drop(stream);
+        assert_eq!(stalls(), [1, 2], "the last chunk outlives its stream");
+        drop(second);
+        assert_eq!(stalls(), [0, 0]);
     }
 
     #[test]

@@ -1,0 +1,75 @@
+//! Finds the response streams of a connection whose unread chunks keep their caller at its share.
+//!
+//! A stream that is not read counts as stalled only while its caller has that share. Otherwise it
+//! may be a consumer that has paused, whose end would use up delivery attempts and drop the
+//! messages of a `NonReliable` topic.
+
+use crate::shares::Account;
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+/// The response streams of one connection that have had a counted chunk.
+#[derive(Default)]
+pub(crate) struct ResponseStreams(Mutex<Vec<Weak<StreamProgress>>>);
+
+/// How far the client of one stream has read. The chunks keep it after the stream has ended.
+pub(crate) struct StreamProgress {
+    /// Pays for the chunks.
+    account: Account,
+    unwritten_chunks: AtomicU32,
+    /// The checks in a row that have found the stream stalled.
+    stalls: AtomicU32,
+}
+
+/// A chunk that the connection has not written. Dropping it is progress.
+pub(crate) struct UnwrittenChunk(Arc<StreamProgress>);
+
+impl ResponseStreams {
+    /// Watches a stream whose chunks count against `account`.
+    pub(crate) fn watch(&self, account: Account) -> Arc<StreamProgress> {
+        let stream = Arc::new(StreamProgress {
+            account,
+            unwritten_chunks: AtomicU32::new(0),
+            stalls: AtomicU32::new(0),
+        });
+        let mut streams = self.0.lock();
+        if streams.len() == streams.capacity() {
+            streams.retain(|stream| stream.strong_count() > 0);
+            // Room for as many again keeps these passes rare.
+            let live = streams.len();
+            streams.reserve(live);
+        }
+        streams.push(Arc::downgrade(&stream));
+        stream
+    }
+
+    /// Returns how many calls in a row, including this one, have found the same stream stalled.
+    pub(crate) fn count_stall(&self) -> u32 {
+        let streams: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        streams.iter().map(|stream| stream.count_stall()).max().unwrap_or(0)
+    }
+}
+
+impl StreamProgress {
+    pub(crate) fn add_chunk(self: &Arc<Self>) -> UnwrittenChunk {
+        self.unwritten_chunks.fetch_add(1, Relaxed);
+        UnwrittenChunk(Arc::clone(self))
+    }
+
+    fn count_stall(&self) -> u32 {
+        if self.unwritten_chunks.load(Relaxed) > 0 && self.account.has_its_share() {
+            return self.stalls.fetch_add(1, Relaxed) + 1;
+        }
+        self.stalls.store(0, Relaxed);
+        0
+    }
+}
+
+impl Drop for UnwrittenChunk {
+    fn drop(&mut self) {
+        self.0.unwritten_chunks.fetch_sub(1, Relaxed);
+        self.0.stalls.store(0, Relaxed);
+    }
+}
