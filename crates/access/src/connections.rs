@@ -10,8 +10,10 @@
 mod buffers;
 mod handshakes;
 
+pub use crate::slots::OutgoingSlot;
+
 use crate::peer::{Peer, PeerRegistration, Peers};
-use crate::shares::{Pool, SharedLimits};
+use crate::shares::{Holder, Pool, SharedLimits};
 use crate::slots::{BufferMemory, Slots, Socket};
 use buffers::Buffers;
 use danube_broker_telemetry::metrics::{HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS};
@@ -147,6 +149,12 @@ impl ConnectionSlots {
     pub fn of_brokers(is_secured: bool, buffers: Pool) -> Arc<ConnectionSlots> {
         let memory = BufferMemory { pool: buffers, is_secured };
         ConnectionSlots::new(Slots::new("raft", BROKERS_MAX, is_secured, None, memory))
+    }
+
+    /// Counts a connection that this broker opens for `holder` like one of the holder's own.
+    /// Returns `None` if the holder has its share of the connections, or of their memory.
+    pub fn take_outgoing(&self, holder: &Holder) -> Option<OutgoingSlot> {
+        self.slots.take_outgoing(holder)
     }
 
     fn new(slots: Arc<Slots>) -> Arc<ConnectionSlots> {

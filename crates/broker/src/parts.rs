@@ -138,7 +138,7 @@ impl Parts {
         ));
         let schemas = Arc::new(Schemas::new(catalog.clone(), access.clone(), clock));
 
-        let peers = Arc::new(Peers::new(catalog.clone(), links));
+        let peers = Arc::new(Peers::new(catalog.clone(), links, connections.clients.clone()));
         let lease = catalog.in_cluster().then(|| Arc::new(Lease::new(catalog.clone(), clock)));
         let topics = Topics::new(TopicsConfig {
             catalog: catalog.clone(),

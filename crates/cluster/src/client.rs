@@ -15,6 +15,7 @@ pub use links::PeerConnections;
 
 use bytes::Bytes;
 use danube_broker_access::budget::ForwardBudget;
+use danube_broker_access::connections::ConnectionSlots;
 use danube_broker_access::shares::Holder;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::cluster_hooks::RemoteTopics;
@@ -57,9 +58,14 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(catalog: CatalogClient, links: Option<Arc<PeerConnections>>) -> Peers {
+    /// The connections for a caller's relayed streams count against its share of `slots`.
+    pub fn new(
+        catalog: CatalogClient,
+        links: Option<Arc<PeerConnections>>,
+        slots: Arc<ConnectionSlots>,
+    ) -> Peers {
         let bulk_links = links.as_deref().map(PeerConnections::bulk_pool);
-        let lanes = links.as_deref().map(Lanes::new);
+        let lanes = links.as_deref().map(|links| Lanes::new(links, slots));
         Peers { catalog, links, bulk_links, lanes, tunnels: Mutex::default() }
     }
 

@@ -53,6 +53,12 @@ struct Permits {
     buffers_len: u64,
 }
 
+/// What a connection holds that this broker has opened for a caller.
+pub struct OutgoingSlot {
+    _slot: Permit,
+    _memory: Permit,
+}
+
 /// The connection slots of one listener.
 pub(crate) struct Slots {
     name: &'static str,
@@ -159,6 +165,14 @@ impl Slots {
         });
         newcomers.insert(slot.network, slot.number, Arc::clone(&slot));
         Some(Socket::new(slot))
+    }
+
+    /// Takes a slot and its memory for a connection that this broker opens for `holder`.
+    pub(crate) fn take_outgoing(&self, holder: &Holder) -> Option<OutgoingSlot> {
+        Some(OutgoingSlot {
+            _slot: self.pool.account(holder).take_if_free(1)?,
+            _memory: self.memory.pool.account(holder).take_if_free(NEWCOMER_LEN)?,
+        })
     }
 
     fn count_refusal(&self) {

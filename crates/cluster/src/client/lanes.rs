@@ -1,30 +1,47 @@
 //! Gives each caller connections of its own for the streams that this broker relays for it.
 //!
 //! HTTP/2 data that is not read keeps a part of its connection's flow-control window, so a few
-//! stalled streams stop all others of that connection. A lane is one connection to each other
-//! broker. Their number is fixed, because no share pays for their file descriptors.
+//! stalled streams stop all others of that connection. A caller's lane is one connection to each
+//! broker that it uses, which counts against its share of the client connections. Callers that can
+//! have no further connection share one.
 
 use super::PeerConnections;
+use danube_broker_access::connections::{ConnectionSlots, OutgoingSlot};
 use danube_broker_access::shares::Holder;
 use danube_wire::connect::Channel;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-/// The number of callers with open streams beyond which some share a lane.
-const LANES_MAX: usize = 16;
+/// The number of lanes beyond which none gets a connection around a cut link. The brokers that
+/// relay such connections have a limit on them, within which Raft must find room.
+const DETOURED_LANES_MAX: usize = 64;
+/// How often a lane is closed if it has no stream. Closing it at once would let a caller with short
+/// streams use up this broker's local ports.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 type Connect = BoxFuture<'static, Result<Channel, String>>;
 
 pub(super) struct Lanes {
-    lanes: [Lane; LANES_MAX],
-    assignments: Mutex<Assignments>,
+    slots: Arc<ConnectionSlots>,
+    callers: Mutex<HashMap<Holder, Arc<Lane>>>,
+    /// For the callers that can have no further connection.
+    shared: Links,
 }
 
 struct Lane {
-    links: Arc<PeerConnections>,
+    holder: Holder,
+    links: Links,
+    /// What the holder pays for the connections, by URL.
+    slots: Mutex<HashMap<String, OutgoingSlot>>,
+}
+
+/// One connection to each other broker.
+struct Links {
+    pool: Arc<PeerConnections>,
     /// The attempts to connect, by URL. Streams that open at the same time share one.
     attempts: Mutex<HashMap<String, WeakShared<Connect>>>,
 }
@@ -32,32 +49,59 @@ struct Lane {
 /// One stream's use of its caller's lane. It must be kept until the stream has ended.
 pub(crate) struct LaneUse {
     lanes: Arc<Lanes>,
-    holder: Holder,
-    index: usize,
+    lane: Arc<Lane>,
 }
 
 impl Lanes {
-    pub(super) fn new(links: &PeerConnections) -> Arc<Lanes> {
-        let lane = |_| Lane { links: Arc::new(links.separate_pool()), attempts: Mutex::default() };
-        Arc::new(Lanes { lanes: std::array::from_fn(lane), assignments: Mutex::default() })
+    pub(super) fn new(links: &PeerConnections, slots: Arc<ConnectionSlots>) -> Arc<Lanes> {
+        Arc::new(Lanes { slots, callers: Mutex::default(), shared: Links::new(links) })
     }
 
     pub(super) fn enter(self: &Arc<Lanes>, holder: &Holder) -> LaneUse {
-        let index = self.assignments.lock().add_stream(holder);
-        LaneUse { lanes: Arc::clone(self), holder: holder.clone(), index }
+        let mut callers = self.callers.lock();
+        let lane = callers.entry(holder.clone()).or_insert_with(|| {
+            tokio::spawn(close_when_idle(Arc::downgrade(self), holder.clone()));
+            let links = Links::new(&self.shared.pool);
+            Arc::new(Lane { holder: holder.clone(), links, slots: Mutex::default() })
+        });
+        LaneUse { lanes: Arc::clone(self), lane: Arc::clone(lane) }
+    }
+
+    /// Closes the lane of `holder` unless it has a stream. Returns whether the lane is gone.
+    fn close_if_idle(&self, holder: &Holder) -> bool {
+        let mut callers = self.callers.lock();
+        let is_idle = callers.get(holder).is_none_or(|lane| Arc::strong_count(lane) == 1);
+        if is_idle {
+            callers.remove(holder);
+        }
+        is_idle
     }
 }
 
-impl Lane {
+async fn close_when_idle(lanes: Weak<Lanes>, holder: Holder) {
+    loop {
+        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        if lanes.upgrade().is_none_or(|lanes| lanes.close_if_idle(&holder)) {
+            return;
+        }
+    }
+}
+
+impl Links {
+    /// Creates links with the settings and routes of `template`.
+    fn new(template: &PeerConnections) -> Links {
+        Links { pool: Arc::new(template.separate_pool()), attempts: Mutex::default() }
+    }
+
     fn connect(&self, url: &str) -> Shared<Connect> {
         let mut attempts = self.attempts.lock();
         if let Some(attempt) = attempts.get(url).and_then(WeakShared::upgrade) {
             return attempt;
         }
-        let links = Arc::clone(&self.links);
+        let pool = Arc::clone(&self.pool);
         let address = url.to_owned();
         let connect: Connect = Box::pin(async move {
-            links.channel_to(&address).await.map_err(|failed| failed.error.to_string())
+            pool.channel_to(&address).await.map_err(|failed| failed.error.to_string())
         });
         let attempt = connect.shared();
         attempts.extend(attempt.downgrade().map(|weak| (url.to_owned(), weak)));
@@ -66,84 +110,78 @@ impl Lane {
 }
 
 impl LaneUse {
-    /// Returns the lane's connection to the broker at `url`, or why there is none.
+    /// Returns the caller's connection to the broker at `url`, or why there is none.
     pub(crate) async fn channel(&self, url: &str) -> Result<Channel, String> {
-        let lane = &self.lanes.lanes[self.index];
-        match lane.links.cached(url) {
-            Some(channel) => Ok(channel),
-            None => lane.connect(url).await,
+        if let Some(channel) = self.lane.links.pool.cached(url) {
+            return Ok(channel);
         }
-    }
-}
-
-impl Drop for LaneUse {
-    fn drop(&mut self) {
-        self.lanes.assignments.lock().remove_stream(&self.holder);
-    }
-}
-
-/// Decides which lane each caller uses. A caller keeps its lane while it has a stream.
-#[derive(Default)]
-struct Assignments {
-    holders: HashMap<Holder, Assignment>,
-    /// The number of streams of each lane.
-    streams: [usize; LANES_MAX],
-}
-
-struct Assignment {
-    lane: usize,
-    streams: usize,
-}
-
-impl Assignments {
-    /// Returns the lane for a new stream. A new caller gets the one with the fewest streams.
-    fn add_stream(&mut self, holder: &Holder) -> usize {
-        let emptiest = (0..LANES_MAX).min_by_key(|lane| self.streams[*lane]).unwrap_or_default();
-        let assignment =
-            self.holders.entry(holder.clone()).or_insert(Assignment { lane: emptiest, streams: 0 });
-        assignment.streams += 1;
-        self.streams[assignment.lane] += 1;
-        assignment.lane
+        let is_detoured = !self.lanes.shared.pool.routes().path(url).relays.is_empty();
+        self.choose_links(url, is_detoured).connect(url).await
     }
 
-    fn remove_stream(&mut self, holder: &Holder) {
-        let Some(assignment) = self.holders.get_mut(holder) else { return };
-        assignment.streams -= 1;
-        self.streams[assignment.lane] -= 1;
-        if assignment.streams == 0 {
-            self.holders.remove(holder);
+    /// Returns the links that are to connect to `url`, and pays for them if they are the caller's.
+    fn choose_links(&self, url: &str, is_detoured: bool) -> &Links {
+        let LaneUse { lanes, lane } = self;
+        if is_detoured && lanes.callers.lock().len() > DETOURED_LANES_MAX {
+            return &lanes.shared;
         }
+        let mut slots = lane.slots.lock();
+        if !slots.contains_key(url) {
+            let Some(slot) = lanes.slots.take_outgoing(&lane.holder) else {
+                return &lanes.shared;
+            };
+            slots.insert(url.to_owned(), slot);
+        }
+        &lane.links
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_broker_access::SecurityOptions;
+    use danube_broker_access::shares::{Pool, Resource};
+    use std::collections::HashSet;
+    use std::ptr;
 
-    fn caller(number: usize) -> Holder {
-        Holder::Network([10, 0, 0, u8::try_from(number).unwrap()].into())
+    const URL: &str = "http://127.0.0.1:1";
+
+    fn caller(number: u8) -> Holder {
+        Holder::Network([10, 0, 0, number].into())
     }
 
-    #[test]
-    fn a_caller_keeps_its_lane_until_its_last_stream_ends() {
-        let mut assignments = Assignments::default();
-        let lanes = [0, 1, 0].map(|number| assignments.add_stream(&caller(number)));
-        assert_eq!(lanes, [0, 1, 0]);
-        assignments.remove_stream(&caller(0));
-        assert_eq!(assignments.add_stream(&caller(2)), 2);
-        assignments.remove_stream(&caller(0));
-        assert_eq!(assignments.add_stream(&caller(3)), 0);
-        assert_eq!(assignments.holders.len(), 3);
+    fn lanes_with(memory: &Pool) -> Arc<Lanes> {
+        let links = PeerConnections::new(&SecurityOptions::default(), "localhost".to_owned());
+        Lanes::new(&links.unwrap(), ConnectionSlots::of_brokers(false, memory.clone()))
     }
 
-    #[test]
-    fn further_callers_avoid_the_lane_with_many_streams() {
-        let mut assignments = Assignments::default();
-        for _ in 0..4 {
-            assignments.add_stream(&caller(0));
-        }
-        for number in 1..4 * (LANES_MAX - 1) {
-            assert_ne!(assignments.add_stream(&caller(number)), 0);
-        }
+    fn is_shared(stream: &LaneUse, url: &str, is_detoured: bool) -> bool {
+        ptr::eq(stream.choose_links(url, is_detoured), &raw const stream.lanes.shared)
+    }
+
+    #[tokio::test]
+    async fn each_of_many_callers_has_one_connection_of_its_own() {
+        let lanes = lanes_with(&Pool::new(Resource::ConnectionBytes, 1 << 30));
+        let streams: Vec<_> = (0..200).map(|number| lanes.enter(&caller(number % 100))).collect();
+        let links: HashSet<_> =
+            streams.iter().map(|stream| ptr::from_ref(stream.choose_links(URL, false))).collect();
+        assert_eq!(links.len(), 100);
+        assert!(!links.contains(&ptr::from_ref(&lanes.shared)));
+        assert!(is_shared(&streams[0], URL, true), "so many would fill a relay");
+    }
+
+    #[tokio::test]
+    async fn a_caller_pays_for_its_connections_until_its_last_stream_has_ended() {
+        // A share of three connections.
+        let memory = Pool::new(Resource::ConnectionBytes, 2 << 20);
+        let lanes = lanes_with(&memory);
+        let stream = lanes.enter(&caller(0));
+        let shared = ["a", "b", "c", "d", "a"].map(|url| is_shared(&stream, url, true));
+        assert_eq!(shared, [false, false, false, true, false]);
+        assert!(!lanes.close_if_idle(&caller(0)));
+        assert_eq!(memory.status().used, 3 << 19);
+        drop(stream);
+        assert!(lanes.close_if_idle(&caller(0)));
+        assert_eq!(memory.status().used, 0);
     }
 }
