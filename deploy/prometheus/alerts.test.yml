@@ -399,5 +399,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: b, limit: watchers}
             exp_annotations:
-              summary: "Broker b keeps refusing a caller at its share of limits.watchers"
+              summary: "Broker b keeps refusing a caller at its share of the limit watchers"
               action: "Other callers are still served. The broker's log names the caller (`refused a request at a shared limit`). Fix it, or raise the setting."

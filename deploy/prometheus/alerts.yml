@@ -239,5 +239,5 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "Broker {{ $labels.instance }} keeps refusing a caller at its share of limits.{{ $labels.limit }}"
+          summary: "Broker {{ $labels.instance }} keeps refusing a caller at its share of the limit {{ $labels.limit }}"
           action: "Other callers are still served. The broker's log names the caller (`refused a request at a shared limit`). Fix it, or raise the setting."

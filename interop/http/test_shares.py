@@ -70,7 +70,7 @@ class Shares(unittest.TestCase):
     def test_no_limit_lets_one_tenant_stop_another(self) -> None:
         limits = documented_limits()
         keys = [key_of(limit) for limit in limits]
-        settings = [key_of(limit) for limit in limits if limit.startswith("`limits.")]
+        settings = [key_of(limit) for limit in limits if limit.startswith("`limits.")] + ["peer_bytes"]
         self.assertLessEqual({path.stem for path in HERE.glob("greedy/[!_]*.py")}, set(keys), "a case has no limit")
         only = os.environ.get("ONLY_LIMITS")
         for key in only.split(",") if only else keys:

@@ -2,6 +2,7 @@
 
 use crate::replication_report;
 use danube_broker_access::AccessControl;
+use danube_broker_access::budget::PeerBudget;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::shares::{Holder, PoolStatus, Resource};
 use danube_broker_cluster::HealthMonitor;
@@ -38,6 +39,7 @@ pub struct BrokerStatus {
     pub availability: Arc<Availability>,
     pub connections: Arc<Connections>,
     pub access: Arc<AccessControl>,
+    pub peer_budget: PeerBudget,
     pub metrics: Arc<Metrics>,
     pub tls: Option<TlsServer>,
     pub clock: Clock,
@@ -103,7 +105,7 @@ impl BrokerStatus {
             health_problems: HEALTH_PROBLEM_LABELS.map(|code| count(code) as u64),
             replication: replication.unwrap_or_default(),
             connections: self.connections.counts(),
-            limits: Resource::ALL.map(|resource| self.limit_stats(resource)).into(),
+            limits: self.limit_stats(),
             handshakes_failed: self.connections.failures(),
             certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),
             backup_age_ms: backups
@@ -117,10 +119,17 @@ impl BrokerStatus {
         }
     }
 
-    fn limit_stats(&self, resource: Resource) -> LimitStats {
-        let PoolStatus { capacity, used, refusals } =
-            self.access.shares().status(resource, &self.catalog.view());
-        LimitStats { key: resource.key(), capacity, used, refusals }
+    fn limit_stats(&self) -> Vec<LimitStats> {
+        let stats = |key, status: PoolStatus| {
+            let PoolStatus { capacity, used, refusals } = status;
+            LimitStats { key, capacity, used, refusals }
+        };
+        let view = self.catalog.view();
+        let shares = self.access.shares();
+        let of_setting = |resource: Resource| stats(resource.key(), shares.status(resource, &view));
+        let mut limits = Vec::from(Resource::ALL.map(of_setting));
+        limits.push(stats("peer_bytes", self.peer_budget.pool().status()));
+        limits
     }
 
     /// Renders all metrics as OpenMetrics text.

@@ -2,6 +2,7 @@
 
 use crate::error::StartError;
 use crate::options::BrokerOptions;
+use danube_broker_access::budget::PeerBudget;
 use danube_broker_cluster::replication::ReplicationRuntime;
 use danube_broker_cluster::{ClusterJoin, ClusterOptions, JoinError, PeerConnections, PeerGuard};
 use danube_broker_node::storage::{RemoteStorage, release_reserves};
@@ -45,7 +46,7 @@ pub(crate) async fn join(
     );
     let links =
         Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
-    let guard = PeerGuard::new(Arc::clone(links.auth()));
+    let guard = PeerGuard::new(Arc::clone(links.auth()), PeerBudget::new(&options.security.limits));
     let replication = ReplicationRuntime::new().map_err(|error| {
         StartError::Options(format!("cannot start the replication threads: {error}"))
     })?;

@@ -6,6 +6,7 @@ use crate::cluster::Membership;
 use crate::options::BrokerOptions;
 use danube_broker_access::AccessControl;
 use danube_broker_access::audit::Audit;
+use danube_broker_access::budget::PeerBudget;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::push::PushPolicy;
 use danube_broker_access::shares::Resource;
@@ -200,7 +201,12 @@ impl Parts {
             storage_checks.clone(),
             peers.clone(),
         ));
+        let peer_budget = membership.as_ref().map_or_else(
+            || PeerBudget::new(&security.limits),
+            |membership| membership.guard.budget().clone(),
+        );
         let status = Arc::new(BrokerStatus {
+            peer_budget: peer_budget.clone(),
             catalog: catalog.clone(),
             store: store.clone(),
             health,
@@ -222,10 +228,7 @@ impl Parts {
             gateway: gateway.clone(),
             searches: Default::default(),
             children: Default::default(),
-            peer_budget: membership
-                .as_ref()
-                .map(|membership| membership.guard.budget().clone())
-                .unwrap_or_default(),
+            peer_budget,
         });
         let task_deps = Arc::new(TaskDeps {
             stopping: stopping.clone(),

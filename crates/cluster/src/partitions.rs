@@ -10,7 +10,7 @@ mod describe;
 mod local;
 
 use crate::gateway::{Gateway, owners};
-use danube_broker_access::budget::PeerBudget;
+use danube_broker_access::budget::{PeerAccount, PeerBudget};
 use danube_broker_access::push::PushPolicy;
 use danube_broker_access::shares::Holder;
 use danube_broker_node::CatalogClient;
@@ -160,8 +160,16 @@ impl Partitions {
     }
 
     /// Handles another broker's operation on a partition.
-    pub(crate) async fn serve(&self, call: PartitionCall) -> Result<PartitionResult, Status> {
+    pub(crate) async fn serve(
+        &self,
+        call: PartitionCall,
+        account: Option<&PeerAccount>,
+    ) -> Result<PartitionResult, Status> {
         let partition = TopicName::parse(&call.partition).map_err(|fault| to_status(&fault))?;
+        if let Some(account) = account {
+            let holder = Holder::Namespace(partition.namespace());
+            account.charge_to(&holder).map_err(|fault| to_status(&fault))?;
+        }
         let local = async {
             let operation =
                 call.operation.ok_or_else(|| Fault::invalid("unknown partition operation"))?;

@@ -24,8 +24,8 @@ pub struct PeerGuard {
 }
 
 impl PeerGuard {
-    pub fn new(auth: Arc<BrokerAuth>) -> PeerGuard {
-        PeerGuard { auth, budget: PeerBudget::default(), access: Arc::default() }
+    pub fn new(auth: Arc<BrokerAuth>, budget: PeerBudget) -> PeerGuard {
+        PeerGuard { auth, budget, access: Arc::default() }
     }
 
     pub fn budget(&self) -> &PeerBudget {

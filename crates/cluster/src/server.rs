@@ -12,7 +12,7 @@ use crate::peer_guard::PeerGuard;
 use crate::reports;
 use crate::storage_checks::StorageChecks;
 use crate::transfer::Transfers;
-use danube_broker_access::budget::PeerPort;
+use danube_broker_access::budget::{PeerAccount, PeerPort};
 use danube_broker_topics::Topics;
 use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
@@ -119,7 +119,8 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         &self,
         request: Request<PartitionCall>,
     ) -> Result<Response<PartitionResult>, Status> {
-        self.partitions.serve(request.into_inner()).await.map(Response::new)
+        let (_, extensions, call) = request.into_parts();
+        self.partitions.serve(call, extensions.get::<PeerAccount>()).await.map(Response::new)
     }
 
     async fn apply_catalog(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {

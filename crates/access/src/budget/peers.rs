@@ -1,4 +1,4 @@
-//! Counts the connections and calls of other brokers against one fixed budget.
+//! Counts the connections and calls of other brokers against one budget.
 //!
 //! A call counts at the largest size that it has had, so a stream that is in use takes no lock of
 //! the pool.
@@ -10,7 +10,7 @@ use super::reserving_body::{Chunk, ReservingBody};
 use super::response_stream::count_chunks;
 use super::{CALL_LEN, STREAM_LEN};
 use crate::peer::Peer;
-use crate::shares::{Account, Holder, Permit, Pool};
+use crate::shares::{Account, Holder, Permit, Pool, Resource, SharedLimits};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
@@ -18,8 +18,11 @@ use danube_core::Fault;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The memory for all other brokers together.
-const PEER_BYTES_MAX: u64 = 4_096 << 20;
+/// The memory for all other brokers together, as a multiple of `limits.request_bytes`. A caller's
+/// share of that setting bounds the requests that a broker forwards for it, which thus remain a
+/// small part of that broker's share here.
+const REQUEST_BYTES_FACTOR: u64 = 24;
+const PEER_BYTES_MIN: u64 = 48 << 20;
 
 /// The port at which a call of another broker arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,13 +37,18 @@ pub struct PeerBudget(Pool);
 
 impl Default for PeerBudget {
     fn default() -> PeerBudget {
-        PeerBudget(Pool::of_peer_bytes(PEER_BYTES_MAX))
+        PeerBudget::new(&SharedLimits::default())
     }
 }
 
 /// An extension of each request of another broker, for the client calls that it carries.
 #[derive(Debug, Clone)]
-pub struct PeerAccount(Account);
+pub struct PeerAccount {
+    pool: Pool,
+    account: Account,
+    /// The memory of the call itself, apart from its request.
+    buffers: Arc<Mutex<Permit>>,
+}
 
 impl PeerAccount {
     /// Counts a carried call whose request has `len` bytes, and whose response is small.
@@ -48,11 +56,26 @@ impl PeerAccount {
     /// # Errors
     /// `Exhausted` if the other broker has its share.
     pub fn count_call(&self, len: usize) -> Result<Permit, Fault> {
-        self.0.try_take((CALL_LEN + len) as u64)
+        self.account.try_take((CALL_LEN + len) as u64)
+    }
+
+    /// Counts the call's buffers against `holder`, for whom the other broker has made it. One
+    /// client call can cause many such calls, which would otherwise fill that broker's share.
+    ///
+    /// # Errors
+    /// `Exhausted` if `holder` has its share.
+    pub fn charge_to(&self, holder: &Holder) -> Result<(), Fault> {
+        self.buffers.lock().try_move(&self.pool.account(holder))
     }
 }
 
 impl PeerBudget {
+    pub fn new(limits: &SharedLimits) -> PeerBudget {
+        let capacity = limits.get(Resource::RequestBytes).saturating_mul(REQUEST_BYTES_FACTOR);
+        // Half the range leaves room for the sums of the rule that divides the pool.
+        PeerBudget(Pool::of_peer_bytes(capacity.clamp(PEER_BYTES_MIN, u64::MAX / 2)))
+    }
+
     pub fn pool(&self) -> &Pool {
         &self.0
     }
@@ -74,7 +97,7 @@ impl PeerBudget {
             PeerPort::Raft => Holder::Operator,
             PeerPort::Client => Holder::admitted(None, Some(peer.address().ip())),
         });
-        let buffers = account.try_take(STREAM_LEN)?;
+        let buffers = Arc::new(Mutex::new(account.try_take(STREAM_LEN)?));
         // The handler of a unary call keeps its message after it has dropped the body.
         let memory = Arc::new(Mutex::new(account.empty_permit()));
         let for_body = Arc::clone(&memory);
@@ -82,9 +105,14 @@ impl PeerBudget {
             // The message, and its decoded form.
             for_body.lock().try_grow_to(2 * chunk.announced_len.max(chunk.len) as u64)
         });
-        head.extensions.insert(PeerAccount(account.clone()));
+        head.extensions.insert(PeerAccount {
+            pool: self.0.clone(),
+            account: account.clone(),
+            buffers: Arc::clone(&buffers),
+        });
         let response = handle(Request::from_parts(head, Body::new(body))).await;
         drop(memory);
+        let buffers = std::mem::replace(&mut *buffers.lock(), account.empty_permit());
         Ok(count_chunks(response, account, peer, buffers))
     }
 }
@@ -94,6 +122,7 @@ mod tests {
     use super::*;
     use axum::body::to_bytes;
     use axum::response::IntoResponse;
+    use danube_core::NamespaceName;
     use futures::StreamExt;
 
     const MIB: u64 = 1 << 20;
@@ -124,6 +153,24 @@ mod tests {
         assert_eq!(used(), MIB);
         drop(unwritten);
         assert_eq!(used(), 0);
+    }
+
+    #[tokio::test]
+    async fn the_calls_for_one_namespace_leave_room_for_the_others_of_their_broker() {
+        let budget = PeerBudget(Pool::of_peer_bytes(64 * STREAM_LEN));
+        let mut open_calls = Vec::new();
+        for namespace in ["greedy"; 100].into_iter().chain(["quiet"]) {
+            let holder = Holder::Namespace(NamespaceName::parse(namespace).unwrap());
+            let mut is_admitted = false;
+            let handle = |request: Request| {
+                let account = request.extensions().get::<PeerAccount>().unwrap();
+                is_admitted = account.charge_to(&holder).is_ok();
+                std::future::ready(Response::new(Body::from("unwritten")))
+            };
+            let response = budget.serve(PeerPort::Client, announcing(5), handle).await.unwrap();
+            open_calls.extend(is_admitted.then_some(response));
+        }
+        assert_eq!(open_calls.len(), 48 + 1);
     }
 
     #[tokio::test]

@@ -25,7 +25,7 @@ enum Limited {
     Resource(Resource),
     /// The limit of open files sets their number.
     Connections,
-    /// The amount is built in.
+    /// The amount follows from the setting of `RequestBytes`.
     PeerBytes,
 }
 
@@ -241,10 +241,11 @@ impl AccountState {
                 ));
             }
             Limited::PeerBytes => format!(
-                "{} has reached its share of this broker's fixed {} for calls between brokers; \
-                 {remedy}",
+                "{} has reached its share of this broker's {} for calls between brokers; \
+                 {remedy}, or raise the setting {}, from which that amount follows",
                 self.holder,
                 Unit::Bytes.format(capacity),
+                Resource::RequestBytes.setting(),
             ),
             Limited::Resource(resource) => format!(
                 "{} has reached its share of this broker's limit on {}; {remedy}, or raise \

@@ -66,7 +66,7 @@ pub struct BrokerWideStats {
 /// One limit that the callers of a broker share.
 #[derive(Debug, Clone, Default)]
 pub struct LimitStats {
-    /// The limit's key in the configuration section `limits`.
+    /// The limit's key in the configuration section `limits`, or `peer_bytes`.
     pub key: &'static str,
     pub capacity: u64,
     pub used: u64,

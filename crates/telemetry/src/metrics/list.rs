@@ -298,7 +298,7 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     metric!(
         Gauge "danube_limit_capacity" ["limit"]
-        "Size of each shared limit, which the setting `limits.LIMIT` gives"
+        "Size of each shared limit, which the setting `limits.LIMIT` gives, except for `peer_bytes`"
             Broker(BrokerWideStats::limit_capacity)
     ),
     metric!(

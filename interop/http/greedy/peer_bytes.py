@@ -1,0 +1,60 @@
+"""Descriptions of a topic that keep the large result of one partition, while the broker of the other is down."""
+
+import grpc
+from brokers import TIMEOUT_S
+
+from greedy import MIB, Case, Tenant
+from greedy._clients import Session, field, keep_calling
+
+TOPIC = "/greedy/wide"
+KEY_SHARED = 3
+#: Their key filters make a result of 1 MiB, which counts twice.
+CONSUMERS = 16
+#: A few more than fit in the share.
+CALLS = 20
+
+
+def describe(tenant: Tenant, channel: grpc.Channel, topic: str) -> grpc.Future:
+    return channel.unary_unary("/danube.control.v1.Control/DescribeTopic").future(field(1, topic), TIMEOUT_S, tenant.metadata)
+
+
+class PeerBytes(Case):
+    limit = None
+    config = {"limits": {"request_bytes": 2 * MIB}}
+    cluster = True
+
+    def metric(self, name: str) -> int:
+        """Takes a quarter of the limit for idle, because the brokers' own connections and calls come and go."""
+        value = super().metric(name)
+        return 0 if name == "used" and value < super().metric("capacity") / 4 else value
+
+    def remedy(self) -> str:
+        return "for calls between brokers; try again later, or raise the setting limits.request_bytes"
+
+    def prepare(self, greedy: Tenant, quiet: Tenant) -> None:
+        self.broker.ctl("topics", "create", TOPIC, "--partitions", 2, "--persistence", "wal")
+        first = f"{TOPIC}-part-0"
+        session = Session(greedy)
+        filters = b"".join(field(5, f"{number:x>255}") for number in range(256))
+        for consumer in range(1, CONSUMERS + 1):
+            options = field(1, consumer) + field(2, f"s{consumer}") + field(3, "consumer") + field(4, KEY_SHARED) + filters
+            session.send(field(4, options) + field(5, field(1, consumer) + field(2, first)))
+        session.read_until(first.encode(), CONSUMERS)
+        victim = self.brokers[2]
+        node = next(line.split()[0] for line in self.broker.ctl("brokers", "list").splitlines() if victim.grpc in line)
+        self.broker.ctl("brokers", "activate", "--broker-id", node)
+        self.broker.ctl("topics", "unload", f"{TOPIC}-part-1")
+        victim.kill()
+
+    def exhaust(self, greedy: Tenant) -> str:
+        channel = greedy.channel()
+
+        def call() -> str | None:
+            error = describe(greedy, channel, TOPIC).exception()
+            assert error, "both partitions are served"
+            return error.details() if "limits." in error.details() else None
+
+        return keep_calling(greedy, CALLS, call)
+
+    def use(self, quiet: Tenant) -> None:
+        assert quiet.queue.encode() in describe(quiet, quiet.channel(), quiet.queue).result()
