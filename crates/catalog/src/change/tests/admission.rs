@@ -240,7 +240,8 @@ fn a_subscription_grows_the_footprint_in_each_partition_that_lacks_it() {
 
 #[test]
 fn a_webhook_grows_the_footprint_also_in_a_partition_that_a_producer_adds() {
-    let mut catalog = after(vec![create("/default/t-part-0").into()]);
+    let by_producer = |name| CreateTopic { implicit: true, ..create(name) };
+    let mut catalog = after(vec![by_producer("/default/t-part-0").into()]);
     let secret = || Some(danube_core::Secret::from("text".to_owned()));
     let webhook = SetWebhook {
         topic: topic(T),
@@ -252,7 +253,7 @@ fn a_webhook_grows_the_footprint_also_in_a_partition_that_a_producer_adds() {
         set: Some(WebhookUpdate { url: secret(), secret: secret(), creator: None, seed: None }),
     };
     assert_eq!(grow_subscriptions(&mut catalog, webhook), 4_096);
-    assert_eq!(grow_subscriptions(&mut catalog, create("/default/t-part-1")), 4_096);
+    assert_eq!(grow_subscriptions(&mut catalog, by_producer("/default/t-part-1")), 4_096);
 }
 
 #[test]
