@@ -21,6 +21,18 @@ def fail(api: Api, message: Any) -> None:
     settle(api, nack=[{"receipt": message["receipt"], "error": error}])
 
 
+def hold_up(api: Api, topic: str) -> None:
+    """Creates a queue, and uses up its publish rate for far longer than a test takes."""
+    api.broker.ctl("topics", "create", topic, "--intent", "task_queue")
+    api.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=1")
+    api.call(f"/topics{topic}:batch", messages=[{"text": "filler"}] * 1000)
+    api.broker.ctl("topics", "purge", topic, "--yes")
+
+
+def release(api: Api, topic: str) -> None:
+    api.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=0")
+
+
 class Parent:
     """Publishes a task, and holds its delivery."""
 

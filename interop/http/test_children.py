@@ -1,10 +1,11 @@
 """The broker publishes each child once, and gives its parent one outcome for it."""
 
 import unittest
+from typing import Any
 
 from brokers import wait_until
-from harness import BrokerCase
-from parents import Parent, echo, fail, settle
+from harness import BrokerCase, ok
+from parents import Parent, echo, fail, hold_up, release, settle
 
 PARENT = "x-danube-parent-msg-id"
 ROOT = "x-danube-root-msg-id"
@@ -15,16 +16,6 @@ class Children(BrokerCase):
     def setUp(self) -> None:
         super().setUp()
         self.target = f"{self.topic}-children"
-
-    def hold_up(self, topic: str) -> None:
-        """Uses up a topic's publish rate for far longer than a test takes."""
-        self.broker.ctl("topics", "create", topic, "--intent", "task_queue")
-        self.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=1")
-        self.api.call(f"/topics{topic}:batch", messages=[{"text": "filler"}] * 1000)
-        self.broker.ctl("topics", "purge", topic, "--yes")
-
-    def release(self, topic: str) -> None:
-        self.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=0")
 
     def test_a_parent_of_many_children_is_delivered_twice(self) -> None:
         self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "3")
@@ -119,7 +110,7 @@ class Children(BrokerCase):
 
     def test_an_unavailable_target_holds_up_only_its_own_spawns(self) -> None:
         other = f"{self.topic}-other"
-        self.hold_up(self.target)
+        hold_up(self.api, self.target)
         acked, cancelled, waiting = (Parent(self.api, self.topic) for _ in range(3))
         settle(self.api, record=[acked.entry(self.target, "after the ack")], ack=[acked.message["receipt"]])
         cancelled.spawn(self.target, "never")
@@ -133,7 +124,7 @@ class Children(BrokerCase):
 
         # This limit is newer than the spawn, so only the publish can refuse the child.
         self.broker.ctl("topics", "configure", self.target, "--limit", "max_message_size=4096")
-        self.release(self.target)
+        release(self.api, self.target)
         children = self.api.pull_all(self.target, 2)
         self.assertEqual([child["text"] for child in children], ["after the ack", "fits"])
         echo(self.api, children)
@@ -151,6 +142,77 @@ class Children(BrokerCase):
         self.api.call(f"{self.path}:cancel", root=parent.id)
         self.assertEqual(self.api.task(near)["state"], "cancelled")
         wait_until(lambda: self.api.task(far)["state"] == "cancelled")
+
+    def test_a_cancellation_reaches_another_namespace_after_a_crash(self) -> None:
+        self.broker.ctl("namespaces", "create", "overseas")
+        parent = Parent(self.api, self.topic)
+        parent.spawn("/overseas/jobs", "far")
+        [far] = parent.children()
+        self.api.call(f"{self.path}:cancel", root=parent.id, reason="its user left")
+        self.broker.restart()
+        wait_until(lambda: self.api.task(far)["state"] == "cancelled")
+        self.assertEqual(self.api.task(far)["detail"], "its user left")
+
+    def test_the_command_finds_a_subtask_in_another_namespace(self) -> None:
+        self.broker.ctl("namespaces", "create", "elsewhere")
+        self.broker.ctl("topics", "create", "/elsewhere/jobs", "--intent", "task_queue")
+        self.create_topic()
+        task = self.api.publish(self.topic)
+        lineage = {f"Danube-Attr-{ROOT}": "tree", "Danube-Attr-x-danube-ancestors": task}
+        subtask = self.api.publish("/elsewhere/jobs", headers=lineage)
+        self.assertEqual(self.api.call(f"/tasks{task}:cancel"), {"interrupted": 0})
+        self.assertEqual(self.api.task(subtask)["state"], "waiting")
+        self.assertEqual(self.broker.ctl_json("tasks", "cancel", task, "--yes")["topics"], [self.topic, "/elsewhere/jobs"])
+        self.assertEqual(self.api.task(subtask)["state"], "cancelled")
+
+    def test_a_parent_that_fails_before_its_children_are_published_joins_them_in_its_retry(self) -> None:
+        hold_up(self.api, self.target)
+        parent, other = (Parent(self.api, self.topic) for _ in range(2))
+        parent.spawn(self.target, "first")
+        fail(self.api, parent.message)
+        settle(self.api, record=[other.entry(self.target, "later") for _ in range(70)])
+        wait_until(lambda: "its children cannot be published yet" in self.api.task(parent.id)["detail"])
+        release(self.api, self.target)
+        children = self.api.pull_all(self.target, 71)
+        wait_until(lambda: self.api.task(parent.id)["state"] == "dead_lettered")
+        parent.id = self.broker.ctl_json("tasks", "retry", parent.id)["new_task"]
+        echo(self.api, children[:1])
+        self.assertEqual(parent.results(1), ["first"])
+
+    def test_a_result_that_does_not_fit_into_the_log_stays_with_its_child(self) -> None:
+        parent = Parent(self.api, self.topic)
+        parent.spawn(self.target, "large", "small")
+        parent.children()
+        large, small = self.api.pull_all(self.target, 2)
+        filler = {"receipt": parent.message["receipt"], "name": "bulk", "value": {"text": "x" * (1 << 20)}}
+        for index in range(1, 64):
+            settle(self.api, record=[{**filler, "index": index}])
+        result = {"text": "y" * ((1 << 20) - 100)}
+        settle(self.api, ack=[{"receipt": large["receipt"], "result": result}])
+        echo(self.api, [small])
+
+        def outcomes() -> list[Any]:
+            entries = ok(self.api.get(f"/tasks{parent.id}:steps", params={"after": 65}))["entries"]
+            return sorted(entries, key=lambda entry: entry["child"])
+
+        wait_until(lambda: len(outcomes()) == 2)
+        failed, kept = outcomes()
+        message = f"the result of child `{large['id']}` would take its parent's step log beyond 64 MiB; read it from the child"
+        self.assertEqual([failed["error"][name] for name in ("type", "message", "permanent")], ["StepLogFull", message, True])
+        self.assertEqual((failed["is_failure"], kept["value"]["text"]), (True, "small"))
+        self.assertEqual(self.api.task(large["id"])["result"]["text"], result["text"])
+
+    def test_a_deletion_drops_no_child_of_an_acknowledged_task(self) -> None:
+        hold_up(self.api, self.target)
+        parent = Parent(self.api, self.topic)
+        settle(self.api, record=[parent.entry(self.target, "promised")], ack=[parent.message["receipt"]])
+        why = f"the children of 1 task are still to be published or cancelled, beginning with `{parent.id}`"
+        for command in (["delete", self.topic], ["unsubscribe", self.topic, "--subscription", "workers"]):
+            with self.assertRaisesRegex(AssertionError, why):
+                self.broker.ctl("topics", *command, "--yes")
+        release(self.api, self.target)
+        wait_until(lambda: self.api.delete(self.path).ok)
+        self.assertEqual([child["text"] for child in self.api.pull_all(self.target, 1)], ["promised"])
 
     def test_a_killed_broker_continues_without_a_client_and_doubles_no_child(self) -> None:
         self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "2")

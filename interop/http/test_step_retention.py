@@ -7,6 +7,7 @@ from typing import Any
 
 from brokers import Broker, wait_until
 from harness import Api, BrokerCase, assert_becomes, ok
+from parents import Parent, hold_up, release
 
 FILE_BYTES = 1 << 20
 PERMANENT = {"message": "no", "permanent": True}
@@ -164,11 +165,15 @@ class Retention(BrokerCase):
         self.assertEqual(names(self.api, self.retry(task, "--from-start")), [])
         self.fail_after(task, "plan", state="blocked")
 
-    def test_a_sleeper_keeps_its_log_while_later_logs_are_deleted(self) -> None:
+    def test_a_sleeper_and_a_pending_spawn_keep_their_entries_while_later_logs_are_deleted(self) -> None:
         self.create_topic()
         sleeper = start_sleeper(self.api, self.topic)
         failed = self.api.publish(self.topic)
         self.fail_after(failed, "plan")
+        target = f"{self.topic}-children"
+        hold_up(self.api, target)
+        acked = Parent(self.api, self.topic)
+        settle(self.api, record=[acked.entry(target, text) for text in "ab"], ack=[acked.message["receipt"]])
         marker = "deleted with its task;"
         self.api.publish(self.topic)
         [message] = self.api.pull(self.topic)
@@ -184,6 +189,8 @@ class Retention(BrokerCase):
         self.broker.restart()
         self.assertEqual(steps(self.api, sleeper), before)
         self.assertEqual(wake(self.api, self.topic, sleeper, "go")["steps"], 2)
+        release(self.api, target)
+        self.assertEqual([child["text"] for child in self.api.pull_all(target, 2)], ["a", "b"])
 
         self.assertIn("its steps have expired", self.broker.ctl("tasks", "retry", failed))
         [retry] = self.api.pull(self.topic)

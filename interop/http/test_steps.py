@@ -5,6 +5,7 @@ from typing import Any
 
 from brokers import Broker, wait_until
 from harness import Api, BrokerCase, events, ok
+from parents import Parent
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -337,6 +338,16 @@ class Signals(StepsCase):
         self.assertEqual(len(self.broker.payloads(self.topic)), 900)
 
 
+def create_shipped_queue(api: Api, name: str, is_wanted: Callable[[str], bool]) -> str:
+    """Creates `wal_shipped` queues until one is placed on a broker whose id `is_wanted`."""
+    for number in range(40):
+        topic = f"/default/{name}-{number}"
+        api.broker.ctl("topics", "create", topic, "--intent", "task_queue", "--persistence", "wal_shipped")
+        if is_wanted(api.broker.ctl_json("topics", "describe", topic)["partitions"][0]["broker_id"]):
+            return topic
+    raise AssertionError("no queue was placed on the wanted broker")
+
+
 class Durability(StepsCase):
     def check_survival(self, api: Api, disrupt: Callable[[], None]) -> None:
         """`disrupt` ends the owner of the topic."""
@@ -376,6 +387,16 @@ class Durability(StepsCase):
                 stream = events(self.enterContext(api.get(f"/tasks{chat['id']}:output", stream=True)))
                 apply(api, emit=[chunks(chat, 0, "before")])
                 self.assertIn("before", next(stream)["data"])
-                self.check_survival(api, owner.kill)
+                parent = Parent(api, create_shipped_queue(api, "parents", lambda at: at == partition["broker_id"]))
+                children = create_shipped_queue(api, "children", lambda at: at != partition["broker_id"])
+
+                def kill_at_the_first_child() -> None:
+                    parent.spawn(children, "once")
+                    api.pull_all(children, 1)
+                    owner.kill()
+
+                self.check_survival(api, kill_at_the_first_child)
+                wait_until(lambda: api.get(f"/tasks{parent.id}:steps").ok)
+                self.assertEqual(parent.children(), [f"{children}@0"])
                 apply(api, emit=[chunks(chat, 1, "after")], ack=[chat["receipt"]])
                 self.assertEqual([event["data"] for event in stream], ['{"part":"main","chunks":["after"]}', '{"state":"done"}'])

@@ -38,8 +38,10 @@ export async function cancelTree(
     for (const topic of topics.length ? topics : await topicsOf(transport, root)) {
       if (cancelled.has(topic)) continue;
       cancelled.add(topic);
-      interrupted += (await transport.call<{ interrupted: number }>(topicPath(topic, "cancel"), { root, reason }))
-        .interrupted;
+      const path = topicPath(topic, "cancel");
+      const answer = await transport.call<{ interrupted: number; gaps?: string[] }>(path, { root, reason });
+      interrupted += answer.interrupted;
+      for (const gap of answer.gaps ?? []) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
     }
   }
   if (cancelled.size) return interrupted;

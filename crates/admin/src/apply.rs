@@ -340,7 +340,8 @@ async fn propose(
 }
 
 /// Fills in the offsets that only the log knows: the start offsets of a new subscription on an
-/// existing topic, and the topic's end offsets when a subscription is deleted.
+/// existing topic, and the topic's end offsets when a subscription is deleted. A deletion first
+/// waits for pending spawns.
 async fn fill_starts(
     deps: &Arc<AdminDeps>,
     step: &mut ApplyStep,
@@ -353,7 +354,9 @@ async fn fill_starts(
             {
                 create.starts = super::start_offsets(deps, &create.topic, start).await?;
             }
+            Change::DeleteTopic(delete) => deps.partitions.drain_spawns(&delete.name, None).await?,
             Change::DeleteSubscription(delete) => {
+                deps.partitions.drain_spawns(&delete.topic, Some(&delete.subscription)).await?;
                 delete.ends = super::end_offsets(deps, &delete.topic).await?
             }
             _ => {}

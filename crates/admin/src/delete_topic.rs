@@ -22,6 +22,7 @@ pub(super) async fn call(
         return Ok(proto::TopicResponse { success: true });
     }
     let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
+    deps.partitions.drain_spawns(&name, None).await?;
     let change = DeleteTopic { name: name.clone() };
     // After the commit the topic cannot be loaded again, and its owner unloads it.
     deps.access.commit_and_wait_as(change, &caller).await?;

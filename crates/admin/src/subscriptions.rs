@@ -35,6 +35,7 @@ pub(super) async fn delete(
     let topic = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     deps.catalog.partitions(&topic)?;
+    deps.partitions.drain_spawns(&topic, Some(&subscription)).await?;
     let change = Change::DeleteSubscription(DeleteSubscription {
         topic: topic.clone(),
         subscription: subscription.clone(),

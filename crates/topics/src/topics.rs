@@ -15,6 +15,7 @@ mod handover;
 mod history;
 mod idle;
 mod leases;
+mod pending_spawns;
 mod pull;
 mod retries;
 mod revocation;

@@ -220,7 +220,10 @@ class Client:
         # Until it is interrupted, a task may submit another to a topic that had none.
         while new := set(map(topic_name, topics) if topics else await self._topics_of(root)) - set(interrupted):
             for topic in sorted(new):
-                interrupted[topic] = (await self._call("CancelTasks", topic=topic, root=root, reason=reason)).interrupted
+                cancelled = await self._call("CancelTasks", topic=topic, root=root, reason=reason)
+                interrupted[topic] = cancelled.interrupted
+                for gap in cancelled.gaps:
+                    log.warning("%r may go on elsewhere: %s", root, gap)
         if not interrupted:
             raise Refused(f"no task of {root!r} was found where this client may read; name its topics")
         return sum(interrupted.values())

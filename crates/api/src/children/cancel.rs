@@ -1,17 +1,26 @@
 //! Passes the cancellation of a parent on to the queues of children that it has not reached: those
-//! in other namespaces, and those that were being published while it searched.
+//! in other namespaces, and those that were being published while it searched. The parent's
+//! subscription keeps its step log until that is done, so a crash only delays it.
 //!
 //! Invariant: only a queue from which the cancelling principal may consume gets a tombstone, and
 //! that names a task of the parent's own topic.
 
 use super::family::{Family, Lineage};
-use super::watches::Abandoned;
+use super::watches::ParentId;
 use crate::tasks::cancel;
 use danube_catalog::Tombstone;
 use danube_catalog::access::Permission;
 use danube_catalog::security::{Principal, Target};
+use danube_core::delivery::task_log::LogHead;
 use danube_core::task::TaskId;
-use danube_core::{Fault, FaultKind, TopicName};
+use danube_core::{Fault, FaultKind, Offset, SubscriptionId, TopicName};
+use danube_wire::task_log::kind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long one queue may hold up the cancellations for the others.
+const PASS_ON_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the tombstone that has cancelled a parent or its tree.
 pub(super) fn of_parent(family: &Family, lineage: &Lineage) -> Option<Tombstone> {
@@ -54,11 +63,69 @@ pub(super) async fn pass_on(
     Ok(())
 }
 
-/// Like [`pass_on`], for a parent that may have ended for any reason.
-pub(super) async fn pass_on_to_all(family: &Family, parent: &Abandoned) -> Result<(), Fault> {
-    let lineage = family.lineage(parent.task).await?;
-    for partition in &parent.partitions {
-        pass_on(family, &lineage, partition).await?;
+/// Passes the cancellations of these parents on, and ends those that have reached every queue. The
+/// others stay pending.
+pub(super) async fn pass_on_pending(
+    family: &Family,
+    parents: Vec<(ParentId, LogHead)>,
+) -> Result<(), Fault> {
+    // A broker that has just started must not conclude that a tombstone is gone.
+    family.deps.catalog.meta().catch_up().await?;
+    let mut unavailable = BTreeSet::new();
+    let mut done: BTreeMap<SubscriptionId, Vec<Offset>> = BTreeMap::new();
+    let mut result = Ok(());
+    for (parent, head) in parents {
+        match pass_on_to_all(family, parent.task, head, &mut unavailable).await {
+            Ok(()) => done.entry(parent.subscription).or_default().push(parent.task),
+            Err(fault) => result = Err(fault),
+        }
     }
-    Ok(())
+    for (subscription, tasks) in done {
+        family.handle().await?.end_cancellations(subscription, tasks).await?;
+    }
+    result
+}
+
+/// Cancels a task's children on each queue that its log names. It skips those that have been
+/// `unavailable`, and adds to them.
+async fn pass_on_to_all(
+    family: &Family,
+    task: Offset,
+    head: LogHead,
+    unavailable: &mut BTreeSet<TopicName>,
+) -> Result<(), Fault> {
+    let lineage = family.lineage(task).await?;
+    let mut result = Ok(());
+    for target in read_targets(family, head).await? {
+        let partition = family.deps.catalog.view().partitions(&target).into_iter().next();
+        let Some(partition) = partition else { continue };
+        let silent = || Err(Fault::retry(format!("topic `{target}` does not respond")));
+        let passed = if unavailable.contains(&target) {
+            silent()
+        } else {
+            let call = pass_on(family, &lineage, &partition);
+            timeout(PASS_ON_TIMEOUT, call).await.unwrap_or_else(|_| silent())
+        };
+        if passed.is_err() {
+            unavailable.insert(target);
+            result = passed;
+        }
+    }
+    result
+}
+
+/// Returns the topics of the spawns in a step log.
+async fn read_targets(family: &Family, head: LogHead) -> Result<BTreeSet<TopicName>, Fault> {
+    let budget = family.read_budget();
+    let mut targets = BTreeSet::new();
+    let mut after = 0;
+    while after < head.len {
+        let page = family.deps.topics.read_steps(family.id, head, after, &budget).await?;
+        let Some(last) = page.entries.last() else { break };
+        after = last.position;
+        let entries = page.entries.iter().map(|paged| &paged.entry.entry);
+        let spawns = entries.filter(|entry| entry.kind == kind::SPAWN);
+        targets.extend(spawns.filter_map(|entry| TopicName::parse(&entry.topic).ok()));
+    }
+    Ok(targets)
 }

@@ -7,7 +7,7 @@ use danube_broker_access::shares::{Account, Holder, ReadBudget, Resource};
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::Catalog;
-use danube_core::delivery::task_log::LogTable;
+use danube_core::delivery::task_log::{LogHead, LogTable};
 use danube_core::task::{TaskId, attribute, lineage};
 use danube_core::{Epoch, Fault, Offset, SubscriptionId, TopicId, TopicName};
 use danube_store::{ReadLimit, TopicLog};
@@ -62,6 +62,12 @@ impl Family {
         view.topic_by_id(self.id).is_some_and(|(_, topic)| {
             topic.owner == self.deps.catalog.node() && topic.epoch == self.epoch
         })
+    }
+
+    /// Returns whether this broker has `partition` too.
+    pub(super) fn is_neighbour(&self, partition: &TopicName) -> bool {
+        let catalog = &self.deps.catalog;
+        catalog.view().topic(partition).is_some_and(|topic| topic.owner == catalog.node())
     }
 
     /// Returns the partition's actor. Holding it keeps the partition loaded.
@@ -125,7 +131,7 @@ impl Family {
     pub(super) fn has_work(&self) -> bool {
         let mut has_work = false;
         self.for_each_table(|_, logs| {
-            has_work |= logs.spawns().next().is_some()
+            has_work |= logs.owing_tasks().next().is_some()
                 || logs.iter().any(|(_, log)| log.counts.open_children() > 0);
         });
         has_work
@@ -141,6 +147,16 @@ impl Family {
             parents.extend(open.map(|(task, _)| ParentId { subscription, task }));
         });
         (spawns, parents)
+    }
+
+    /// Returns the tasks whose cancellation is still to be passed on, with the heads of their logs.
+    pub(super) fn cancelled_parents(&self) -> Vec<(ParentId, LogHead)> {
+        let mut parents = Vec::new();
+        self.for_each_table(|subscription, logs| {
+            let own = logs.cancellations();
+            parents.extend(own.map(|(task, log)| (ParentId { subscription, task }, log.head)));
+        });
+        parents
     }
 
     /// Reads the lineage from the parent's message. If that has expired, the parent is the root.

@@ -99,6 +99,11 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
             break;
         }
     }
+    // A failover that lost a spawn and kept its children would make the parent spawn them again.
+    // Children on this broker are uploaded after their spawn.
+    if requests.keys().any(|partition| !family.is_neighbour(partition)) {
+        family.handle().await?.wait_until_shipped().await?;
+    }
     let producer = format!("{}/{}", family.id, round.lane.producer);
     let calls = requests.iter().map(|(name, children)| send(family, name, &producer, children));
     for ((partition, children), results) in requests.iter().zip(join_all(calls).await) {
@@ -124,10 +129,10 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
         }
     }
     confirm(family, &prepared).await;
-    // A parent that was cancelled meanwhile is never watched.
-    pass_on_cancellations(family, &prepared).await.map(|()| handled)
+    Ok(handled)
 }
 
+/// Covers the parents that have finished, and so have no cancellation of their own.
 async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result<(), Fault> {
     for Prepared { lineage, partition, .. } in prepared {
         if let Some(partition) = partition {

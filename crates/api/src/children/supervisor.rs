@@ -3,7 +3,7 @@
 use super::family::Family;
 use super::lanes::{LaneId, Lanes, Round, Spawn};
 use super::watch::{self, Found};
-use super::watches::{Abandoned, Append, Call, Load, Loaded, ParentId, Watches};
+use super::watches::{Append, Call, Load, Loaded, ParentId, Watches};
 use super::{cancel, publish};
 use danube_broker_access::shares::{Permit, Resource};
 use danube_broker_topics::spawn_board::{Obstacle, Obstructed, SpawnNews};
@@ -15,7 +15,8 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-/// How often a supervisor looks for parents that have ended before their children.
+/// How often a supervisor looks for parents that have ended before their children, and for
+/// cancellations to pass on.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// After this many sweeps without work a supervisor ends. After as many without room for all
 /// parents, it lets the others have a turn.
@@ -30,8 +31,6 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay after a failure on the parents' own partition.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How often the cancellation of an abandoned parent's children is tried.
-const CANCEL_TRIES: usize = 20;
 /// How often the restoration of lost spawns is tried. All other parents wait for it.
 const RESTORE_TRIES: usize = 10;
 
@@ -184,12 +183,6 @@ impl Supervisor {
         while let Some(call) = self.watches.next_call() {
             self.start_call(call);
         }
-        if !self.is_cancelling {
-            let abandoned = self.watches.take_abandoned();
-            if !abandoned.is_empty() {
-                self.start_cancellation(abandoned);
-            }
-        }
     }
 
     fn start_read(&mut self, spawns: Vec<Spawn>) {
@@ -240,18 +233,17 @@ impl Supervisor {
         self.calls.insert(id, job);
     }
 
-    fn start_cancellation(&mut self, abandoned: Vec<Abandoned>) {
+    fn start_cancellations(&mut self) {
+        let parents = self.family.cancelled_parents();
+        if parents.is_empty() {
+            return;
+        }
         self.is_cancelling = true;
         let family = Arc::clone(&self.family);
         self.jobs.spawn(async move {
-            for parent in abandoned {
-                for _ in 0..CANCEL_TRIES {
-                    let result = cancel::pass_on_to_all(&family, &parent).await;
-                    if after_delay_if_failed(&family, result).await.is_ok() {
-                        break;
-                    }
-                }
-            }
+            let result = cancel::pass_on_pending(&family, parents).await;
+            // The next sweep tries the rest again.
+            let _ = after_delay_if_failed(&family, result).await;
             Done::Cancellation
         });
     }
@@ -338,6 +330,9 @@ impl Supervisor {
         };
         for parent in Vec::from_iter(self.watches.parents().filter(has_ended)) {
             self.watches.abandon(parent);
+        }
+        if !self.is_cancelling {
+            self.start_cancellations();
         }
         self.drop_past_obstacles();
         // Parents may wait for children that are themselves parents without room.

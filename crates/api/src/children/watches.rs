@@ -92,12 +92,6 @@ pub(super) struct Append {
     pub memory: Vec<Arc<Permit>>,
 }
 
-/// A parent that is no longer watched, and the partitions of the children that it had left.
-pub(super) struct Abandoned {
-    pub task: Offset,
-    pub partitions: BTreeSet<TopicName>,
-}
-
 struct Child {
     open: OpenChild,
     /// The task that is watched in the child's partition: itself, or the original of a duplicate.
@@ -168,7 +162,6 @@ pub(super) struct Watches {
     /// The targets that may have idle tasks.
     callable: BTreeSet<TopicName>,
     next_call: u64,
-    abandoned: Vec<Abandoned>,
 }
 
 impl Watches {
@@ -185,7 +178,6 @@ impl Watches {
             targets: BTreeMap::new(),
             callable: BTreeSet::new(),
             next_call: 0,
-            abandoned: Vec::new(),
         }
     }
 
@@ -214,10 +206,6 @@ impl Watches {
         tasks.flat_map(|task| &task.waiters).map(|(parent, _)| *parent)
     }
 
-    pub(super) fn take_abandoned(&mut self) -> Vec<Abandoned> {
-        std::mem::take(&mut self.abandoned)
-    }
-
     /// Notes that a parent may have new children after the position `after`.
     pub(super) fn read(&mut self, parent: ParentId, after: u32) {
         let known = self.unread.entry(parent).or_insert_with(|| {
@@ -227,26 +215,18 @@ impl Watches {
         *known = after.min(*known);
     }
 
-    /// Stops watching the children of a parent that has ended.
-    pub(super) fn abandon(&mut self, parent: ParentId) {
-        let partitions = self.forget(parent);
-        if !partitions.is_empty() {
-            self.abandoned.push(Abandoned { task: parent.task, partitions });
-        }
-    }
-
     /// Lets the unread parents have their turn before the present ones are watched again.
     pub(super) fn rotate(&mut self) {
         for parent in Vec::from_iter(self.parents()) {
-            self.forget(parent);
+            self.abandon(parent);
             self.read(parent, 0);
         }
     }
 
-    /// Drops a parent, and returns the partitions of its open children.
-    fn forget(&mut self, id: ParentId) -> BTreeSet<TopicName> {
+    /// Stops watching the children of a parent.
+    pub(super) fn abandon(&mut self, id: ParentId) {
+        let Some(parent) = self.parents.remove(&id) else { return };
         let mut partitions = BTreeSet::new();
-        let Some(parent) = self.parents.remove(&id) else { return partitions };
         self.open_children -= parent.children.len();
         for child in parent.children.into_values() {
             let (Ok(task), Some(offset)) = (child.open.task, child.watched) else { continue };
@@ -262,7 +242,6 @@ impl Watches {
             partitions.insert(task.topic);
         }
         partitions.iter().for_each(|partition| self.drop_if_unused(partition));
-        partitions
     }
 
     fn drop_if_unused(&mut self, partition: &TopicName) {
@@ -309,7 +288,7 @@ impl Watches {
         self.resume(id);
         let Some(Loaded { stamp, children }) = loaded else { return self.abandon(id) };
         if self.parents.get(&id).is_some_and(|parent| parent.stamp != stamp) {
-            self.forget(id);
+            self.abandon(id);
             if after > 0 {
                 return self.read(id, 0);
             }

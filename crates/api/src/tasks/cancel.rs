@@ -41,21 +41,21 @@ pub(crate) async fn call(
         && caller.may_consume_namespace(&deps.access, &deps.catalog.view(), topic.namespace());
     let cancellation = Cancellation { reason, by, covers_namespace };
     let task = root.parse::<TaskId>().ok().filter(|id| partitions.contains(&id.topic));
-    let mut interrupted = 0;
+    let mut response = proto::CancelTasksResponse::default();
     // The task's events and its descendants know it only by the usual spelling of its id.
     if let Some(id) = task.as_ref().map(ToString::to_string).filter(|id| *id != root) {
-        interrupted += cancellation.apply(deps, &topic, id).await?;
+        response.interrupted += cancellation.apply(deps, &topic, id).await?;
     }
-    interrupted += cancellation.apply(deps, &topic, root).await?;
+    response.interrupted += cancellation.apply(deps, &topic, root).await?;
     if let Some(task) = task {
-        interrupted += descendants::cancel(deps, &caller, &task, &cancellation).await?;
+        descendants::cancel(deps, &caller, &task, &cancellation, &mut response).await?;
         // The children that a retried task submitted before it failed name its earlier id.
         if let Some(first) = retries::first_failed_task(deps, &caller, &task).await? {
-            interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
-            interrupted += descendants::cancel(deps, &caller, &first, &cancellation).await?;
+            response.interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
+            descendants::cancel(deps, &caller, &first, &cancellation, &mut response).await?;
         }
     }
-    Ok(proto::CancelTasksResponse { interrupted })
+    Ok(response)
 }
 
 /// Cancels the tree `root` on `topic`, with the reason and the author of another tombstone.

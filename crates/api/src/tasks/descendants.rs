@@ -12,6 +12,7 @@ use danube_catalog::OUTCOMES_LEVEL;
 use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::peer::Descendant;
+use danube_wire::proto::task::CancelTasksResponse;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 
@@ -21,6 +22,12 @@ const SEARCHES_MAX: usize = 64;
 const PRECAUTIONS_MAX: usize = 100;
 /// Number of tombstones that one cancellation commits at a time.
 const CONCURRENT_COMMITS: usize = 16;
+
+const NOT_FINALIZED: &str = "descendants on other queues are not cancelled until the cluster's \
+                             upgrade is finalized; cancel the task on their queues";
+const PARTIAL: &str = "a queue is too long to be searched whole, so descendants that name only \
+                       their parent may go on; cancel the tree by its root";
+const DENIED: &str = "descendants go on in queues from which the caller may not consume";
 
 /// A name to cancel on a queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,10 +60,19 @@ impl Plan {
         added.retain(|target| self.targets.insert(target.clone()));
         added
     }
+
+    /// Ends a search that is incomplete because of `gap`.
+    fn give_up(&self, gap: Fault, response: &mut CancelTasksResponse) -> Result<(), Fault> {
+        if self.precautions > 0 {
+            return Err(gap);
+        }
+        add_gap(response, &gap.message);
+        Ok(())
+    }
 }
 
-/// Cancels the descendants of `task`, which has its tombstone. Returns the number of deliveries
-/// that were interrupted.
+/// Cancels the descendants of `task`, which has its tombstone. Adds the deliveries that were
+/// interrupted to `response`, and the reasons why descendants may go on.
 ///
 /// # Errors
 /// `Retry` or `Exhausted` if the search is incomplete, and has found descendants whose children
@@ -66,20 +82,28 @@ pub(super) async fn cancel(
     caller: &Caller,
     task: &TaskId,
     cancellation: &Cancellation,
-) -> Result<u32, Fault> {
+    response: &mut CancelTasksResponse,
+) -> Result<(), Fault> {
     if !deps.catalog.view().accepts_level(OUTCOMES_LEVEL) {
-        return Ok(0);
+        add_gap(response, NOT_FINALIZED);
+        return Ok(());
     }
     let mut plan = Plan::default();
-    let mut interrupted = 0;
     for _ in 0..SEARCHES_MAX {
         let found = deps.partitions.find_descendants(task, &plan.known).await;
+        if found.is_partial {
+            add_gap(response, PARTIAL);
+        }
         if found.tasks.is_empty() {
-            return found.gap.filter(|_| plan.precautions > 0).map_or(Ok(interrupted), Err);
+            return found.gap.map_or(Ok(()), |gap| plan.give_up(gap, response));
         }
         let mut targets = plan.add(found.tasks);
+        let wanted = targets.len();
         targets
             .retain(|target| caller.may_consume(&deps.access, &deps.catalog.view(), &target.queue));
+        if targets.len() < wanted {
+            add_gap(response, DENIED);
+        }
         let commits = stream::iter(targets).map(|Target { queue, name }| async move {
             match cancellation.apply(deps, &queue, name).await {
                 // The queue was deleted meanwhile.
@@ -88,13 +112,17 @@ pub(super) async fn cancel(
             }
         });
         let counts: Vec<u32> = commits.buffer_unordered(CONCURRENT_COMMITS).try_collect().await?;
-        interrupted += counts.iter().sum::<u32>();
+        response.interrupted += counts.iter().sum::<u32>();
     }
-    if plan.precautions == 0 {
-        return Ok(interrupted);
-    }
-    Err(Fault::exhausted(format!(
+    let gap = Fault::exhausted(format!(
         "task `{task}` is cancelled, but {SEARCHES_MAX} searches did not find all its \
          descendants; cancel its tree by the root"
-    )))
+    ));
+    plan.give_up(gap, response)
+}
+
+fn add_gap(response: &mut CancelTasksResponse, gap: &str) {
+    if !response.gaps.iter().any(|known| known == gap) {
+        response.gaps.push(gap.to_owned());
+    }
 }

@@ -90,7 +90,7 @@ pub(super) async fn rows(
         let retry = history.retries.first().and_then(|event| event.retry_offset);
         let mut row = with_history(row, history);
         outcome.explain(name, &mut row);
-        if row.state == "parked"
+        if matches!(row.state.as_str(), "parked" | "blocked")
             && let Some(obstacle) = deps.topics.spawn_board().obstacle(topic.id, offset)
         {
             let separator = if row.detail.is_empty() { "" } else { "; " };

@@ -1,11 +1,14 @@
 //! Publishes and watches the children of tasks at the owners of their partitions.
 
-use super::Partitions;
-use danube_core::{Fault, TopicName};
+use super::{CONCURRENT_PARTITIONS_MAX, Partitions};
+use danube_broker_topics::owner_down;
+use danube_catalog::Companion;
+use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::{PublishChildren, PublishedChildren, WatchChildren};
 use danube_wire::proto::task::GetResultsResponse;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::{Arc, Weak};
 
 /// Runs these calls on a partition of this broker. They need the services of a later crate.
@@ -40,6 +43,37 @@ impl Partitions {
         request: WatchChildren,
     ) -> Result<GetResultsResponse, Fault> {
         self.call(partition, Operation::WatchChildren(request)).await
+    }
+
+    /// Waits briefly until deleting a topic, or one of its subscriptions, would drop no pending
+    /// spawn. It accepts no new ones for some seconds. A partition whose broker is down is left
+    /// out, because deleting it is the way to give it up.
+    ///
+    /// # Errors
+    /// `Precondition` if spawns remain.
+    pub async fn drain_spawns(
+        &self,
+        topic: &TopicName,
+        subscription: Option<&SubscriptionName>,
+    ) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let mut partitions = view.partitions(topic);
+        partitions.retain(|name| {
+            let steps = view.topic(name).and_then(|one| view.companion(one.id, Companion::Steps));
+            steps.is_some() && owner_down(&view, name).is_none()
+        });
+        let drain = |partition: TopicName| async move {
+            let name = subscription.map(ToString::to_string).unwrap_or_default();
+            let remaining: String = self.call(&partition, Operation::DrainSpawns(name)).await?;
+            if remaining.is_empty() {
+                return Ok(());
+            }
+            Err(Fault::precondition(format!(
+                "{remaining}; try again later, or cancel those tasks to drop their children"
+            )))
+        };
+        let calls = stream::iter(partitions).map(drain).buffered(CONCURRENT_PARTITIONS_MAX);
+        calls.boxed().try_collect().await
     }
 
     pub(super) fn child_calls(&self) -> Result<Arc<dyn ChildCalls>, Fault> {

@@ -39,6 +39,8 @@ pub struct FoundDescendants {
     pub tasks: Vec<Descendant>,
     /// Why there may be more.
     pub gap: Option<Fault>,
+    /// Whether a queue has more messages than were searched.
+    pub is_partial: bool,
 }
 
 impl Partitions {
@@ -62,7 +64,7 @@ impl Partitions {
             async move {
                 let search = self.call::<Descendants>(partition, operation);
                 let why = match timeout(SEARCH_TIMEOUT, search).await {
-                    Ok(Ok(found)) => return Some(found.tasks),
+                    Ok(Ok(found)) => return Some(found),
                     Ok(Err(fault)) => fault.message,
                     Err(_) => "timed out".to_owned(),
                 };
@@ -87,10 +89,9 @@ impl Partitions {
         } else {
             None
         };
-        FoundDescendants {
-            tasks: answers.into_iter().flatten().flatten().take(room).collect(),
-            gap,
-        }
+        let is_partial = answers.iter().flatten().any(|found| found.is_partial);
+        let tasks = answers.into_iter().flatten().flat_map(|found| found.tasks);
+        FoundDescendants { tasks: tasks.take(room).collect(), gap, is_partial }
     }
 
     /// Searches this broker's queues in the namespace of `partition`, once they have applied every
@@ -116,6 +117,7 @@ impl Partitions {
             task: &request.task,
             known: request.known.iter().cloned().collect(),
             found: Vec::new(),
+            is_partial: false,
         };
         let mut failure = None;
         for (name, log) in queues {
@@ -128,7 +130,7 @@ impl Partitions {
         // The caller searches again after any find, and then learns of the failure.
         match failure {
             Some(fault) if search.found.is_empty() => Err(fault),
-            _ => Ok(Descendants { tasks: search.found }),
+            _ => Ok(Descendants { tasks: search.found, is_partial: search.is_partial }),
         }
     }
 }
@@ -137,12 +139,14 @@ struct DescendantSearch<'a> {
     task: &'a str,
     known: BTreeSet<String>,
     found: Vec<Descendant>,
+    is_partial: bool,
 }
 
 impl DescendantSearch<'_> {
     async fn scan(&mut self, queue: &TopicName, log: &TopicLog) -> Result<(), Fault> {
         let bounds = log.bounds();
         let mut next = log.last(scan::SEARCHED_MAX).max(bounds.start);
+        self.is_partial |= bounds.start < next;
         let mut bytes = 0;
         while next < bounds.next
             && bytes < scan::SEARCHED_BYTES_MAX
@@ -161,6 +165,7 @@ impl DescendantSearch<'_> {
                 }
             }
         }
+        self.is_partial |= next < bounds.next;
         Ok(())
     }
 

@@ -65,6 +65,11 @@ impl Partitions {
             Operation::WatchChildren(request) => {
                 self.child_calls()?.watch(name, request).await?.encode_to_vec()
             }
+            Operation::DrainSpawns(subscription) => {
+                let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
+                let only = named.map(SubscriptionName::parse).transpose()?;
+                topics.drain_spawns(name, only.as_ref()).await.unwrap_or_default().encode_to_vec()
+            }
             Operation::ApplyCancellation(root) => {
                 topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
             }

@@ -209,6 +209,11 @@ pub enum EngineEvent {
     LogInherited { offset: Offset, log: Box<TaskLog> },
     /// The children of a spawn are published, and its task has no log that could say so.
     SpawnEnded(SpawnId),
+    /// The entry of a pending spawn has been copied from the record `from` to `to`. The outcome is
+    /// `Unchanged` unless the spawn is still there, and in the log of no unfinished task.
+    SpawnCopied { id: SpawnId, from: Offset, to: Offset },
+    /// The cancellation of a task has reached the queues of its children.
+    CancellationPassedOn { offset: Offset },
     /// A blocked message is to be delivered again, from its first attempt.
     Unblocked { offset: Offset },
     /// The dead letter of a message was published to the topic again.

@@ -472,6 +472,12 @@ impl DeliveryEngine {
             EngineEvent::LogRewritten(rewrite) => return self.on_log_rewritten(&rewrite, out),
             EngineEvent::LogInherited { offset, log } => self.on_log_inherited(offset, *log, out),
             EngineEvent::SpawnEnded(id) => self.record(TaskStep::Spawning(id, None).into(), out),
+            EngineEvent::SpawnCopied { id, from, to } => {
+                return self.on_spawn_copied(id, from, to, out);
+            }
+            EngineEvent::CancellationPassedOn { offset } => {
+                self.record(TaskStep::Cancelling(offset, None).into(), out);
+            }
             EngineEvent::Unblocked { offset } => return self.on_unblocked(offset, out),
             EngineEvent::Replayed { offset } => self.on_replayed(offset, out),
             EngineEvent::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),

@@ -7,7 +7,9 @@ use super::event::{AttemptId, EventOutcome};
 use super::notes::{self, NoteKind, TaskNote};
 use super::records::TaskStep;
 use super::slot::SlotState;
-use super::task_log::{LogDraft, LogRewrite, LogWait, PendingSpawn, StepWait, TaskLog};
+use super::task_log::{
+    CancelledLog, LogDraft, LogRewrite, LogWait, PendingSpawn, SpawnId, StepWait, TaskLog,
+};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::Offset;
 use std::sync::Arc;
@@ -44,8 +46,7 @@ impl DeliveryEngine {
 
     /// Begins the draft that confirms a pending spawn, unless the log with its entry has ended.
     ///
-    /// A task that is being dead-lettered takes it too. That can last, and later spawns wait for
-    /// this one.
+    /// A task that is to be dead-lettered takes it too, and waits for it.
     pub fn draft_confirmation(&self, spawn: &PendingSpawn) -> Option<LogDraft> {
         let has_ended = spawn.is_detached || self.progress.is_finished(spawn.task);
         (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task), None))
@@ -75,13 +76,16 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let task = draft.task();
-        match self.check_author(task, draft.author()) {
-            Ok(()) => {}
-            Err(NoDraft::DeadLettering) if draft.confirmed_spawn().is_some() => {}
+        let has_failed = match self.check_author(task, draft.author()) {
+            Ok(()) => false,
+            Err(NoDraft::DeadLettering) if draft.confirmed_spawn().is_some() => true,
             Err(_) => return EventOutcome::Stale,
-        }
+        };
         let Some(steps) = draft.commit(self.task_log(task)) else { return EventOutcome::Unchanged };
         steps.into_iter().for_each(|step| self.record(step.into(), out));
+        if has_failed && let Some(id) = self.slots.find(task) {
+            self.dead_letter(id, out);
+        }
         let is_reached = |log: &TaskLog| log.wait.is_some_and(|wait| wait.is_reached(&log.counts));
         if draft.has_signal() || self.task_log(task).is_some_and(is_reached) {
             self.end_wait(task, Arc::clone(&draft.principal), Arc::clone(&draft.detail), out);
@@ -95,8 +99,12 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let task = rewrite.task();
-        if self.check_author(task, None).is_err() {
-            return EventOutcome::Stale;
+        match self.check_author(task, None) {
+            Ok(()) => {}
+            // Its dead letter, which will have the log's head, is not being written yet.
+            Err(NoDraft::DeadLettering)
+                if self.has_unconfirmed_spawns(task) && !rewrite.changes_entries() => {}
+            Err(_) => return EventOutcome::Stale,
         }
         // A worker relies on the entries that it has read.
         let is_in_use = rewrite.is_cut() && self.lease(task).is_some();
@@ -114,6 +122,24 @@ impl DeliveryEngine {
         if rewrite.changes_entries() {
             self.end_wait(task, Arc::default(), Arc::default(), out);
         }
+        EventOutcome::Applied
+    }
+
+    pub(super) fn has_unconfirmed_spawns(&self, task: Offset) -> bool {
+        self.task_log(task).is_some_and(|log| log.counts.unconfirmed > 0)
+    }
+
+    pub(super) fn on_spawn_copied(
+        &mut self,
+        id: SpawnId,
+        from: Offset,
+        to: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let logs = &self.progress.tasks().logs;
+        let found = logs.spawn(id).filter(|spawn| spawn.record == from && logs.is_orphaned(spawn));
+        let Some(&spawn) = found else { return EventOutcome::Unchanged };
+        self.record(TaskStep::Spawning(id, Some(PendingSpawn { record: to, ..spawn })).into(), out);
         EventOutcome::Applied
     }
 
@@ -198,9 +224,15 @@ impl DeliveryEngine {
         }
     }
 
-    /// Drops the pending spawns of a task that is being cancelled.
-    pub(super) fn drop_spawns(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
-        if self.task_log(task).is_none_or(|log| log.counts.unconfirmed == 0) {
+    /// Drops the pending spawns of a task that is being cancelled, and keeps its log until the
+    /// cancellation has been passed on to the children that may be published already.
+    pub(super) fn cancel_children(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
+        let Some(&log) = self.task_log(task) else { return };
+        if let Some(chain) = log.steps.filter(|_| log.counts.open_children() > 0) {
+            let cancelled = CancelledLog { oldest: chain.oldest, head: chain.head() };
+            self.record(TaskStep::Cancelling(task, Some(cancelled)).into(), out);
+        }
+        if log.counts.unconfirmed == 0 {
             return;
         }
         let spawns = self.progress.tasks().logs.spawns();
@@ -210,15 +242,16 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the steps that restore pending spawns after a seek to `to`. An unfinished task that
-    /// starts afresh loses its own, because it will spawn again.
+    /// Returns the steps that restore pending spawns and cancellations after a seek to `to`. An
+    /// unfinished task that starts afresh loses its spawns, because it will spawn again.
     pub(super) fn spawn_steps_after_seek(&self, to: Offset) -> impl Iterator<Item = TaskStep> {
         let is_kept = move |spawn: &PendingSpawn| {
             spawn.is_detached || spawn.task < to || self.progress.is_finished(spawn.task)
         };
         let kept = self.progress.tasks().logs.spawns().filter(move |(_, spawn)| is_kept(spawn));
-        kept.map(|(id, spawn)| {
+        let spawns = kept.map(|(id, spawn)| {
             TaskStep::Spawning(id, Some(PendingSpawn { is_detached: true, ..*spawn }))
-        })
+        });
+        spawns.chain(self.progress.tasks().logs.cancellation_steps())
     }
 }

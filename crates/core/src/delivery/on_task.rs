@@ -56,7 +56,7 @@ impl DeliveryEngine {
             self.record_end(offset, reason, out);
         }
         if reason == EndReason::Cancelled {
-            self.drop_spawns(offset, out);
+            self.cancel_children(offset, out);
         }
         if let Some(id) = self.slots.find(offset) {
             let holder = self.holder(id);

@@ -108,7 +108,15 @@ impl DeliveryEngine {
 
     /// Asks the broker to copy a message to the dead-letter topic. If the message's body was
     /// evicted from memory, reloads it first.
+    ///
+    /// A task waits until its spawns are confirmed. Its retry gets the log that the copy names, and
+    /// could not learn the ids of those children any more.
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        if self.has_unconfirmed_spawns(self.slots.get(id).offset) {
+            // The last confirmation ends the wait. Until then, a new policy may apply.
+            let retry = Some(self.clock.0.after_ms(DEAD_LETTER_RETRY_MS_MAX));
+            return self.transition(id, SlotState::DeadLettering { retry });
+        }
         self.transition(id, SlotState::DeadLettering { retry: None });
         let slot = self.slots.get(id);
         if !slot.has_body {

@@ -11,7 +11,7 @@ pub use outcomes::{EndedRange, OutcomeScope, Outcomes};
 
 use super::lease_token::LeaseToken;
 use super::notes::{TaskNote, TaskNotes};
-use super::task_log::{LogTable, PendingSpawn, SpawnId, TaskLog};
+use super::task_log::{CancelledLog, LogTable, PendingSpawn, SpawnId, TaskLog};
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
 use crate::task::{DiscardReason, KeyHash};
@@ -56,6 +56,9 @@ pub enum TaskStep {
     Logged(Offset, Box<TaskLog>),
     /// Records a spawn whose children are still to be published, or forgets it if `None`.
     Spawning(SpawnId, Option<PendingSpawn>),
+    /// Records that the cancellation of the task at this offset is still to be passed on to its
+    /// children, or forgets that if `None`.
+    Cancelling(Offset, Option<CancelledLog>),
 }
 
 /// How often a task's workers have died, and what a further death would mean.
@@ -291,6 +294,7 @@ impl TaskRecords {
             TaskStep::RetriesAt(offset, at) => _ = self.retry_times.insert(offset, at),
             TaskStep::Logged(offset, log) => self.logs.set(offset, *log),
             TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
+            TaskStep::Cancelling(offset, log) => self.logs.set_cancellation(offset, log),
             TaskStep::Ended(offset, reason) => self.add_end_reason(offset, reason),
             TaskStep::EndedRange(range) => self.add_ended_range(range),
             TaskStep::Duplicated { offset, original } => {

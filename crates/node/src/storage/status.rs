@@ -202,6 +202,11 @@ impl RemoteStorage {
         self.state.borrow().phase()
     }
 
+    /// Returns whether neither replication nor remote storage is in use.
+    pub fn is_local(&self) -> bool {
+        matches!(*self.state.borrow(), UploadState::Local)
+    }
+
     /// Returns whether the local log is known to be at least as recent as the one in remote
     /// storage. That is unknown after a start during which remote storage could not be read.
     pub fn is_log_current(&self) -> bool {

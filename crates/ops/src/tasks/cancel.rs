@@ -59,7 +59,7 @@ impl Operation for Cancel {
         loop {
             let found = find(session, search.clone()).await?;
             let before = done.topics.len();
-            done.gaps = found.gaps;
+            done.add_gaps(found.gaps);
             for partition in found.topics {
                 self.cancel_on(
                     session,
@@ -104,8 +104,9 @@ impl Cancel {
             };
             let response =
                 call(session.tasks().await?.cancel_tasks(session.request(request))).await;
-            done.interrupted +=
-                response.map_err(|status| channel::error(&context, &status))?.interrupted;
+            let response = response.map_err(|status| channel::error(&context, &status))?;
+            done.interrupted += response.interrupted;
+            done.add_gaps(response.gaps);
         }
         Ok(())
     }
@@ -121,6 +122,16 @@ pub struct Cancelled {
     interrupted: u32,
     /// Topics or brokers that could not be searched; tasks of the tree may still run there.
     gaps: Vec<String>,
+}
+
+impl Cancelled {
+    fn add_gaps(&mut self, gaps: Vec<String>) {
+        for gap in gaps {
+            if !self.gaps.contains(&gap) {
+                self.gaps.push(gap);
+            }
+        }
+    }
 }
 
 impl Output for Cancelled {

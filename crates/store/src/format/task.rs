@@ -31,6 +31,7 @@ const SUSPECTED: u8 = 18;
 const RETRIES_AT: u8 = 19;
 const LOGGED: u8 = 20;
 const SPAWNING: u8 = 21;
+const CANCELLING: u8 = 22;
 /// The final outcomes of a task, indexed by their stored code. The codes of [`DiscardReason::ALL`]
 /// follow.
 const ENDINGS: [EndReason; 5] = [
@@ -108,6 +109,11 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             out.push(SPAWNING);
             put_numbers(out, [id.producer, id.first_sequence]);
             put_optional(out, *spawn, log::put_spawn);
+        }
+        TaskStep::Cancelling(offset, cancelled) => {
+            out.push(CANCELLING);
+            put_numbers(out, [offset.0]);
+            put_optional(out, *cancelled, log::put_cancelled);
         }
         TaskStep::Rejected(offset) => {
             out.push(REJECTED);
@@ -196,6 +202,7 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
             SpawnId { producer: input.u64()?, first_sequence: input.u64()? },
             optional(input, log::spawn)?,
         ),
+        CANCELLING => TaskStep::Cancelling(offset(input)?, optional(input, log::cancelled)?),
         REJECTED => TaskStep::Rejected(offset(input)?),
         _ => return None,
     })

@@ -10,11 +10,14 @@ use crate::serving_thread::submit_appends;
 use crate::task_logs::{LogReader, PAGE_BYTES_MAX};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
+use danube_broker_node::storage::wait_until_uploaded;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{
-    EntryRole, LogHead, LogKind, LogRewrite, LogVersion, SpawnId, StepWait,
+    EntryRole, LogHead, LogKind, LogRewrite, LogVersion, PendingSpawn, RecordLinks, SpawnId,
+    StepWait,
 };
+use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::PendingAppends;
 use danube_wire::proto::task::StepEntry;
@@ -44,16 +47,46 @@ pub(crate) enum OutsideEntries {
 
 /// A request to the actor. Its reply says whether the log has changed, once that is journaled.
 pub(crate) enum LogCall {
-    Append { entries: OutsideEntries, reply: Reply<bool> },
-    Replace { subscription: SubscriptionId, rewrite: Box<LogRewrite>, reply: Reply<bool> },
-    Fence { from: Offset, reply: Reply<bool> },
+    Append {
+        entries: OutsideEntries,
+        reply: Reply<bool>,
+    },
+    Replace {
+        subscription: SubscriptionId,
+        rewrite: Box<LogRewrite>,
+        reply: Reply<bool>,
+    },
+    Fence {
+        from: Offset,
+        reply: Reply<bool>,
+    },
+    MoveSpawn {
+        subscription: SubscriptionId,
+        id: SpawnId,
+        from: Offset,
+        to: Offset,
+        reply: Reply<bool>,
+    },
+    EndCancellations {
+        subscription: SubscriptionId,
+        tasks: Vec<Offset>,
+        reply: Reply<bool>,
+    },
+    RefuseSpawns {
+        subscription: Option<SubscriptionId>,
+        for_ms: u64,
+        reply: Reply<bool>,
+    },
 }
 
 impl LogCall {
     pub(super) fn fail(self, fault: Fault) {
         let (LogCall::Append { reply, .. }
         | LogCall::Replace { reply, .. }
-        | LogCall::Fence { reply, .. }) = self;
+        | LogCall::Fence { reply, .. }
+        | LogCall::MoveSpawn { reply, .. }
+        | LogCall::EndCancellations { reply, .. }
+        | LogCall::RefuseSpawns { reply, .. }) = self;
         let _ = reply.send(Err(fault));
     }
 }
@@ -186,13 +219,69 @@ impl TopicHandle {
                 roles.push((step.role(), encoded.len() as u32));
                 record.entries.push(encoded);
             }
-            let (reply, response) = oneshot::channel();
-            let done = move |result| drop(reply.send(result));
-            target.append_staged(LogKind::Steps, &[record.encode()], done);
-            let offset = target.await_response(async { Ok(()) }, response).await?;
-            rewrite.add_record(offset, &roles);
+            rewrite.add_record(target.write_step_record(record).await?, &roles);
         }
         self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
+    }
+
+    /// Gives a pending spawn a record of its own for its `entry`, at the end of the steps topic.
+    /// Returns false if the spawn has changed, or is in the log of an unfinished task.
+    pub(crate) async fn copy_spawn(
+        &self,
+        subscription: SubscriptionId,
+        id: SpawnId,
+        spawn: PendingSpawn,
+        entry: &StoredStep,
+    ) -> Result<bool, Fault> {
+        let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
+        let links = RecordLinks { first: spawn.position, ..RecordLinks::after(None) };
+        let entries = vec![Bytes::from(entry.encode_to_vec())];
+        let record = LogRecord { task: spawn.task, at: Clock::wall(), links, entries };
+        let to = target.write_step_record(record).await?;
+        let from = spawn.record;
+        self.call_logs(|reply| LogCall::MoveSpawn { subscription, id, from, to, reply }).await
+    }
+
+    async fn write_step_record(&self, record: LogRecord) -> Result<Offset, Fault> {
+        let (reply, response) = oneshot::channel();
+        let done = move |result| drop(reply.send(result));
+        self.append_staged(LogKind::Steps, &[record.encode()], done);
+        self.await_response(async { Ok(()) }, response).await
+    }
+
+    /// Notes that the cancellations of `tasks` have reached the queues of their children.
+    pub async fn end_cancellations(
+        &self,
+        subscription: SubscriptionId,
+        tasks: Vec<Offset>,
+    ) -> Result<(), Fault> {
+        let call = |reply| LogCall::EndCancellations { subscription, tasks, reply };
+        self.call_logs(call).await.map(drop)
+    }
+
+    /// Makes the actor refuse new spawns as `Busy` for a time, in one subscription or in all. It
+    /// replaces an earlier time. Returns once the spawns that it has accepted are journaled.
+    pub(crate) async fn refuse_spawns(
+        &self,
+        subscription: Option<SubscriptionId>,
+        for_ms: u64,
+    ) -> Result<(), Fault> {
+        self.call_logs(|reply| LogCall::RefuseSpawns { subscription, for_ms, reply })
+            .await
+            .map(drop)
+    }
+
+    /// Waits until a failover would keep what this queue has journaled. Only `wal_shipped` has to:
+    /// the higher levels confirm nothing earlier, and `wal` does not fail over.
+    ///
+    /// # Errors
+    /// `Retry` if the upload takes too long.
+    pub async fn wait_until_shipped(&self) -> Result<(), Fault> {
+        let deps = &self.0.deps;
+        if self.0.topic.persistence() != Persistence::WalShipped || deps.storage.is_local() {
+            return Ok(());
+        }
+        wait_until_uploaded(&deps.store).await
     }
 
     /// Makes the actor refuse new heads for step records below `from`, which are to be deleted.

@@ -173,9 +173,9 @@ impl Topics {
         true
     }
 
-    /// Returns whether the topic has no pending messages and no dormant consumer that named it.
-    /// Returns `false` if another broker owns any partition.
-    fn is_finished(&self, view: &Catalog, name: &TopicName) -> bool {
+    /// Returns whether the topic has no pending messages or spawns, and no dormant consumer that
+    /// named it. Returns `false` if another broker owns any partition.
+    pub(crate) fn is_finished(&self, view: &Catalog, name: &TopicName) -> bool {
         let partitions = view.partitions(name);
         let mut partitions = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
         partitions.all(|(name, topic)| {
@@ -184,17 +184,7 @@ impl Topics {
                 && !self.has_named_dormant_consumer(topic.id)
                 && !self.has_backlog(name, topic)
                 && !self.has_messages_without_subscription(topic)
-                && !self.has_pending_spawns(topic)
-        })
-    }
-
-    /// Returns whether children are still to be published. Their parents may have finished.
-    fn has_pending_spawns(&self, topic: &catalog::Topic) -> bool {
-        let log = self.deps.store.topic(topic.id, topic.epoch);
-        topic.subscriptions.values().any(|record| {
-            log.read_subscription(record.id, record.start, |progress| {
-                progress.tasks().logs.spawns().next().is_some()
-            })
+                && self.owing_tasks(topic, None).is_empty()
         })
     }
 

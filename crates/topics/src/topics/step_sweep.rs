@@ -3,7 +3,7 @@
 //! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded
 //! until one of its step logs is worth copying.
 
-use super::Topics;
+use super::{Topics, pending_spawns};
 use crate::scan;
 use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
 use danube_broker_telemetry::Clock;
@@ -160,11 +160,16 @@ impl Topics {
             first: chain.oldest,
             bytes: u64::from(chain.bytes) + RECORD_OVERHEAD * u64::from(chain.records),
         });
+        let orphans = pending_spawns::orphans_before(&swept.queue, old_end);
+        let extents = extents.chain(pending_spawns::extent_of(&orphans, &swept.steps, old_end));
         if !should_copy_forward(extents, old_end, |held| swept.steps.bytes_in(held)) {
             return Ok(());
         }
         let Some(queue) = self.get_by_id(swept.topic.id).await? else { return Ok(()) };
         let deadline = Instant::now() + COPY_TIME;
+        for orphan in orphans.into_iter().take_while(|_| Instant::now() < deadline) {
+            self.copy_orphan(&queue, &swept.steps, orphan).await?;
+        }
         for log in old.into_iter().take_while(|_| Instant::now() < deadline) {
             let head = log.chain.head();
             self.rewrite_steps(&queue, log.subscription, log.task, head, |_| true).await?;

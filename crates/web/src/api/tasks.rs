@@ -134,9 +134,9 @@ async fn cancel_tree(
     reason: Option<String>,
 ) -> Result<Response, Fault> {
     let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
-    let interrupted =
-        call.backend.tasks.cancel_tasks(&call.credentials, request).await?.interrupted;
-    Ok(json_response(&json::CancelResponse { interrupted }))
+    let proto::CancelTasksResponse { interrupted, gaps } =
+        call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
+    Ok(json_response(&json::CancelResponse { interrupted, gaps }))
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {

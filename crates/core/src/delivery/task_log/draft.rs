@@ -126,6 +126,10 @@ impl LogDraft {
         self.confirmed
     }
 
+    pub fn has_spawns(&self) -> bool {
+        !self.spawns.is_empty()
+    }
+
     pub(in crate::delivery) fn has_signal(&self) -> bool {
         self.counts.signals > self.base.map_or(0, |log| log.counts.signals)
     }

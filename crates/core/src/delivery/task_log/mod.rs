@@ -2,7 +2,8 @@
 //! `docs/design/steps.md`.
 //!
 //! The entries are in other topics. The subscription journals only where each log ends, some
-//! counts, and the spawns whose children are not yet published.
+//! counts, the spawns whose children are not yet published, and the cancellations that have yet to
+//! reach children.
 //!
 //! Invariant: a record belongs to a log only once a journaled [`TaskLog`] leads to it.
 
@@ -45,6 +46,8 @@ pub const LOG_STATE_BYTES: usize = 72;
 const CHAIN_BYTES: usize = 70;
 /// An upper bound of the journal size of a [`PendingSpawn`].
 const SPAWN_BYTES: usize = 48;
+/// An upper bound of the journal size of a [`CancelledLog`].
+const CANCELLED_BYTES: usize = 36;
 
 /// One of the two logs of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -250,18 +253,32 @@ impl PendingSpawn {
     }
 }
 
-/// The logs of a subscription's unfinished tasks, and its pending spawns.
+/// The step log of a task that was cancelled while it had open children. It names their queues, and
+/// is kept until the cancellation has been passed on to those.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CancelledLog {
+    /// The offset of its first record.
+    pub oldest: Offset,
+    pub head: LogHead,
+}
+
+/// The logs of a subscription's unfinished tasks, its pending spawns and its pending cancellations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogTable {
     by_task: BTreeMap<Offset, TaskLog>,
     log_bytes: usize,
     spawns: BTreeMap<SpawnId, PendingSpawn>,
+    cancellations: BTreeMap<Offset, CancelledLog>,
 }
 
 impl SharedDefault for LogTable {
     fn shared_default() -> &'static LogTable {
-        static EMPTY: LogTable =
-            LogTable { by_task: BTreeMap::new(), log_bytes: 0, spawns: BTreeMap::new() };
+        static EMPTY: LogTable = LogTable {
+            by_task: BTreeMap::new(),
+            log_bytes: 0,
+            spawns: BTreeMap::new(),
+            cancellations: BTreeMap::new(),
+        };
         &EMPTY
     }
 }
@@ -295,15 +312,34 @@ impl LogTable {
         self.spawns.iter().map(|(id, spawn)| (*id, spawn))
     }
 
-    /// Returns the lowest record of the steps topic that a task or a pending spawn needs.
+    /// Returns the tasks whose cancellation has yet to be passed on to their children.
+    pub fn cancellations(&self) -> impl Iterator<Item = (Offset, CancelledLog)> {
+        self.cancellations.iter().map(|(task, log)| (*task, *log))
+    }
+
+    /// Returns the task of each pending spawn and cancellation. It may have finished.
+    pub fn owing_tasks(&self) -> impl Iterator<Item = Offset> {
+        self.spawns.values().map(|spawn| spawn.task).chain(self.cancellations.keys().copied())
+    }
+
+    /// Returns whether a pending spawn's entry is in the log of no unfinished task.
+    pub fn is_orphaned(&self, spawn: &PendingSpawn) -> bool {
+        spawn.is_detached || self.get(spawn.task).is_none()
+    }
+
+    /// Returns the lowest record of the steps topic that a task, or a pending spawn or
+    /// cancellation, needs.
     pub fn oldest_record(&self) -> Option<Offset> {
         let logs = self.by_task.values().filter_map(|log| Some(log.steps?.oldest));
-        logs.chain(self.spawns.values().map(|spawn| spawn.record)).min()
+        let spawns = self.spawns.values().map(|spawn| spawn.record);
+        logs.chain(spawns).chain(self.cancellations.values().map(|log| log.oldest)).min()
     }
 
     /// Returns an upper bound of the table's size in the journal.
     pub fn bytes(&self) -> usize {
-        self.log_bytes + SPAWN_BYTES * self.spawns.len()
+        self.log_bytes
+            + SPAWN_BYTES * self.spawns.len()
+            + CANCELLED_BYTES * self.cancellations.len()
     }
 
     pub(super) fn set(&mut self, task: Offset, log: TaskLog) {
@@ -318,12 +354,24 @@ impl LogTable {
         };
     }
 
+    pub(super) fn set_cancellation(&mut self, task: Offset, log: Option<CancelledLog>) {
+        match log {
+            Some(log) => self.cancellations.insert(task, log),
+            None => self.cancellations.remove(&task),
+        };
+    }
+
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.by_task, first, end, |log| self.log_bytes -= log.bytes());
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
         let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(*log)));
-        logs.chain(self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn))))
+        let spawns = self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn)));
+        logs.chain(spawns).chain(self.cancellation_steps())
+    }
+
+    pub(super) fn cancellation_steps(&self) -> impl Iterator<Item = TaskStep> {
+        self.cancellations().map(|(task, log)| TaskStep::Cancelling(task, Some(log)))
     }
 }

@@ -3,8 +3,8 @@
 use super::script::config;
 use crate::delivery::history::HistoryEntry;
 use crate::delivery::task_log::{
-    EntryRole, LogDraft, LogKind, LogRefusal, LogRewrite, OUTPUT_LEN_MAX, RefusalKind,
-    STEP_LOG_LEN_MAX, SpawnId, StepWait, TASK_LOG_BYTES_MAX, TaskLog,
+    CancelledLog, EntryRole, LogDraft, LogKind, LogRefusal, LogRewrite, OUTPUT_LEN_MAX,
+    RefusalKind, STEP_LOG_LEN_MAX, SpawnId, StepWait, TASK_LOG_BYTES_MAX, TaskLog,
 };
 use crate::delivery::{
     AttemptId, DeliveryEngine, EngineEffect, EngineEvent, EventOutcome, FetchedMessage, NoDraft,
@@ -25,6 +25,8 @@ struct Queue {
     now: Tick,
     next_record: Offset,
     history: Vec<HistoryEntry>,
+    /// The number of dead letters that the engine has asked for.
+    dead_letters: u32,
 }
 
 impl Queue {
@@ -42,6 +44,7 @@ impl Queue {
             now: Tick(0),
             next_record: Offset(0),
             history: Vec::new(),
+            dead_letters: 0,
         }
     }
 
@@ -67,6 +70,7 @@ impl Queue {
                     }
                     EngineEffect::Record(step) => self.journaled.apply(&step),
                     EngineEffect::History(entry) => self.history.push(*entry),
+                    EngineEffect::DeadLetter { .. } => self.dead_letters += 1,
                     _ => {}
                 }
             }
@@ -276,6 +280,7 @@ fn a_log_ends_with_its_task_and_a_pending_spawn_only_by_a_cancellation_or_a_fres
         queue.record(lease, spawn(2));
         let heads = queue.log().heads();
         end(&mut queue, lease);
+        queue.send(EngineEvent::CancellationPassedOn { offset: TASK });
         queue.restart();
         assert_eq!(queue.engine.task_log(TASK), None);
         assert_eq!(queue.history.last().map(|entry| entry.heads), reports_heads.then_some(heads));
@@ -304,18 +309,47 @@ fn a_log_ends_with_its_task_and_a_pending_spawn_only_by_a_cancellation_or_a_fres
 }
 
 #[test]
-fn a_spawn_is_confirmed_while_its_task_is_being_dead_lettered() {
+fn a_failed_task_is_dead_lettered_only_once_its_spawns_are_confirmed() {
     let mut queue = Queue::with_policy("0,1000,0,0,dlq");
     let lease = queue.lease();
     queue.record(lease, spawn(2));
     queue.nack(lease);
+    queue.advance(100_000);
     assert_eq!(queue.engine.draft_log(TASK, None), Err(NoDraft::DeadLettering));
+    let copy = |queue: &mut Queue, record, entries: &[(EntryRole, u32)]| {
+        let mut copy = LogRewrite::new(TASK, queue.log().heads().steps);
+        copy.add_record(Offset(record), entries);
+        queue.send(EngineEvent::LogRewritten(Box::new(copy)))
+    };
+    assert_eq!(copy(&mut queue, 50, &[(spawn(2), 10)]), EventOutcome::Applied);
+    assert_eq!(queue.dead_letters, 0);
+
     let pending = *queue.journaled.tasks().logs.spawn(SPAWN).expect("it is pending");
     let mut draft = queue.engine.draft_confirmation(&pending).expect("the task has not ended");
     draft.add_spawned(SPAWN, 0, 1);
     assert_eq!(queue.commit(draft), EventOutcome::Applied);
     assert_eq!(queue.journaled.tasks().logs.spawn(SPAWN), None);
-    assert_eq!(queue.log().counts.unconfirmed, 0);
+    assert_eq!(queue.dead_letters, 1);
+    let confirmed = [(spawn(2), 10), (EntryRole::Spawned { index: 0 }, 1)];
+    assert_eq!(copy(&mut queue, 60, &confirmed), EventOutcome::Stale);
+}
+
+#[test]
+fn a_cancellation_outlasts_restarts_and_seeks_until_it_has_reached_the_children() {
+    let mut queue = Queue::new();
+    let lease = queue.lease();
+    queue.record(lease, EntryRole::Step);
+    queue.record(lease, spawn(2));
+    let chain = queue.log().steps.expect("it has steps");
+    queue.send(EngineEvent::Cancelled { root: "r".into(), offset: Some(TASK) });
+    queue.restart();
+    queue.send(EngineEvent::Seek { to: TASK.next() });
+    let logs = &queue.journaled.tasks().logs;
+    let cancelled = CancelledLog { oldest: chain.oldest, head: chain.head() };
+    assert_eq!(Vec::from_iter(logs.cancellations()), [(TASK, cancelled)]);
+    assert_eq!(logs.oldest_record(), Some(chain.oldest));
+    queue.send(EngineEvent::CancellationPassedOn { offset: TASK });
+    assert_eq!(queue.journaled.tasks().logs.bytes(), 0);
 }
 
 #[test]

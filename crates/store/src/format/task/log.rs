@@ -1,9 +1,9 @@
-//! Encodes the state of a task's step log and output, and its pending spawns.
+//! Encodes the state of a task's step log and output, its pending spawns and its cancellation.
 
 use super::{offset, optional, put_numbers, put_optional};
 use crate::format::input::ByteReader;
 use danube_core::delivery::task_log::{
-    Chain, Emitted, Link, LogWait, PendingSpawn, StepCounts, TaskLog,
+    CancelledLog, Chain, Emitted, Link, LogHead, LogWait, PendingSpawn, StepCounts, TaskLog,
 };
 
 fn put_counts<const N: usize>(out: &mut Vec<u8>, counts: [u32; N]) {
@@ -96,6 +96,18 @@ pub(super) fn spawn(input: &mut ByteReader<'_>) -> Option<PendingSpawn> {
     })
 }
 
+pub(super) fn put_cancelled(out: &mut Vec<u8>, CancelledLog { oldest, head }: CancelledLog) {
+    put_numbers(out, [oldest.0, head.last.0]);
+    put_counts(out, [head.len]);
+}
+
+pub(super) fn cancelled(input: &mut ByteReader<'_>) -> Option<CancelledLog> {
+    Some(CancelledLog {
+        oldest: offset(input)?,
+        head: LogHead { last: offset(input)?, len: input.u32()? },
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{decode, encode};
@@ -136,6 +148,11 @@ mod tests {
             TaskStep::Logged(task, Box::default()),
             TaskStep::Spawning(id, Some(spawn)),
             TaskStep::Spawning(id, None),
+            TaskStep::Cancelling(
+                task,
+                Some(CancelledLog { oldest: Offset(1), head: chain.head() }),
+            ),
+            TaskStep::Cancelling(task, None),
         ];
         let mut golden = String::new();
         for step in steps {
@@ -144,8 +161,10 @@ mod tests {
             let mut progress = Progress::default();
             progress.apply(&step.clone().into());
             let counted = progress.tasks().limited_bytes();
+            let forgets =
+                matches!(step, TaskStep::Spawning(_, None) | TaskStep::Cancelling(_, None));
             // The subscription's id comes before each step.
-            assert!(4 + bytes.len() <= counted || step == TaskStep::Spawning(id, None));
+            assert!(4 + bytes.len() <= counted || forgets);
             let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
             assert_eq!(decode_first(bytes.len()), Some(step));
             assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));

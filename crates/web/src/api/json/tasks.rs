@@ -248,6 +248,9 @@ pub(crate) struct CancelTaskRequest {
 pub(crate) struct CancelResponse {
     /// The number of in-flight deliveries that the cancellation revoked from consumers.
     pub interrupted: u32,
+    /// Why descendants of the task may go on in its namespace. Other namespaces are not searched.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -149,6 +149,11 @@ impl ReliableTopic {
     ) -> Option<Few<SettlementOutcome>> {
         for draft in std::mem::take(&mut staged.drafts) {
             let delivery = Delivery::of_draft(&draft);
+            if draft.log.has_spawns() && self.refuses_spawns(now, draft.subscription) {
+                let cause = Fault::retry("the queue or the subscription is being deleted");
+                staged.excluded.insert(delivery, Exclusion::busy(&cause));
+                continue;
+            }
             let exclusion = match self.commit_draft(now, draft) {
                 EventOutcome::Stale => Exclusion::Stale,
                 EventOutcome::Unchanged => Exclusion::busy(&changed_meanwhile()),
@@ -160,6 +165,11 @@ impl ReliableTopic {
         self.with_subscription(now, subscription, |sub, turn| {
             settlements.iter().map(|one| staged.settle(sub, turn, one, note_bytes)).collect()
         })
+    }
+
+    fn refuses_spawns(&self, now: Tick, subscription: SubscriptionId) -> bool {
+        let mut refusals = self.logs.iter().flat_map(|staging| &staging.refuses_spawns);
+        refusals.any(|(only, until)| only.is_none_or(|only| only == subscription) && now < *until)
     }
 
     /// Returns whether any of the drafts was committed. Their task may have ended meanwhile.
@@ -204,7 +214,7 @@ impl ReliableTopic {
     }
 
     /// Returns whether a step record has waited for its head for so long that it may be deleted.
-    fn is_fenced(&self, record: Option<Offset>) -> bool {
+    pub(super) fn is_fenced(&self, record: Option<Offset>) -> bool {
         self.logs.as_ref().zip(record).is_some_and(|(staging, record)| record < staging.steps_from)
     }
 

@@ -19,11 +19,11 @@ use crate::topic::message::Reply;
 use crate::topic::task_logs::{LogCall, OutsideEntries};
 use crate::topic::{ClientSettlement, TopicHandle};
 use bytes::Bytes;
-use danube_core::delivery::Progress;
 use danube_core::delivery::task_log::{LogKind, SpawnId};
+use danube_core::delivery::{EngineEvent, EventOutcome, Progress};
 use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_wire::unary::Message;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Maximum size of the requests that wait for a batch of a queue to be written, in bytes.
@@ -99,6 +99,8 @@ pub(super) struct LogStaging {
     has_had_unclaimed: bool,
     /// No new head may lead to a step record below this.
     steps_from: Offset,
+    /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
+    refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
 }
 
 impl LogStaging {
@@ -134,6 +136,28 @@ impl ReliableTopic {
             LogCall::Fence { from, reply } => {
                 let staging = self.staging();
                 staging.steps_from = staging.steps_from.max(from);
+                self.reply_when_journaled(reply, false);
+            }
+            LogCall::MoveSpawn { subscription, id, from, to, reply } => {
+                let event = EngineEvent::SpawnCopied { id, from, to };
+                let outcome = if self.is_fenced(Some(to)) {
+                    None
+                } else {
+                    self.with_id(now, subscription, |sub, turn| sub.step(turn, event))
+                };
+                self.reply_when_journaled(reply, outcome == Some(EventOutcome::Applied));
+            }
+            LogCall::EndCancellations { subscription, tasks, reply } => {
+                for offset in tasks {
+                    let event = EngineEvent::CancellationPassedOn { offset };
+                    self.with_id(now, subscription, |sub, turn| sub.step(turn, event));
+                }
+                self.reply_when_journaled(reply, true);
+            }
+            LogCall::RefuseSpawns { subscription, for_ms, reply } => {
+                let refusals = &mut self.staging().refuses_spawns;
+                refusals.insert(subscription, now.after_ms(for_ms));
+                refusals.retain(|_, until| now < *until);
                 self.reply_when_journaled(reply, false);
             }
         }

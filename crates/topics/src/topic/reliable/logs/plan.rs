@@ -12,7 +12,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::STEPS_LEVEL;
 use danube_core::delivery::NoDraft;
 use danube_core::delivery::task_log::{
-    LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId,
+    LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId, TASK_LOG_BYTES_MAX,
 };
 use danube_core::{Fault, FaultKind, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use danube_wire::proto::stream::{Output, TaskError};
@@ -69,25 +69,43 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds an outcome, or a failure in its place if the log has no room for its value.
+    /// Adds an outcome. If the log has no room for it, a failure takes its place, unless that is
+    /// no smaller.
     fn add_outcome(&mut self, entry: StepEntry) -> Result<(), LogRefusal> {
         let mut step = StoredStep::of(StepEntry { at: Clock::wall().0, ..entry });
         if !self.log.has_room(LogKind::Steps, step.encoded_len() as u32) {
-            step.entry.value = Vec::new();
-            step.entry.content_type = String::new();
-            step.entry.is_failure = true;
-            step.entry.error = Some(TaskError {
-                r#type: RefusalKind::StepLogFull.as_str().to_owned(),
-                message: "the parent's step log has no room for the child's outcome".to_owned(),
-                traceback: String::new(),
-                is_permanent: true,
-            });
+            let failure = without_room(&step);
+            if failure.encoded_len() < step.encoded_len() {
+                step = failure;
+            }
         }
         let (encoded, bytes) = encode(&step);
         self.log.add_outcome(bytes)?;
         self.push(LogKind::Steps, encoded);
         Ok(())
     }
+}
+
+/// Returns the failure that stands for an outcome which does not fit into its parent's log.
+fn without_room(outcome: &StoredStep) -> StoredStep {
+    let StepEntry { task, is_failure, .. } = &outcome.entry;
+    let what = if *is_failure { "error" } else { "result" };
+    let error = TaskError {
+        r#type: RefusalKind::StepLogFull.as_str().to_owned(),
+        message: format!(
+            "the {what} of child `{task}` would take its parent's step log beyond {} MiB; read it \
+             from the child",
+            TASK_LOG_BYTES_MAX >> 20
+        ),
+        traceback: String::new(),
+        is_permanent: true,
+    };
+    let mut failure = outcome.clone();
+    failure.entry.value = Vec::new();
+    failure.entry.content_type = String::new();
+    failure.entry.is_failure = true;
+    failure.entry.error = Some(error);
+    failure
 }
 
 /// Returns an encoded entry and its size.

@@ -501,6 +501,34 @@ async fn a_spawn_that_only_its_log_has_after_a_crash_becomes_pending_again() {
 }
 
 #[tokio::test]
+async fn a_queue_that_is_being_deleted_takes_no_ack_with_a_spawn() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    let only = Some(task.receipt.subscription);
+    broker.queue.refuse_spawns(only, 600_000).await.unwrap();
+    assert_eq!(broker.settle(&task, vec![spawn(1), complete()]).await, ["Busy"; 2]);
+    broker.queue.refuse_spawns(only, 0).await.unwrap();
+    assert_eq!(broker.settle(&task, vec![spawn(1), complete()]).await, ["ok"; 2]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn the_spawn_of_a_finished_task_keeps_its_queue_until_it_is_published() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    broker.settle(&task, vec![spawn(1), complete()]).await;
+    let [(id, _)] = broker.spawns(&task)[..] else { panic!("one spawn is pending") };
+    let name = queue_name();
+    let may_expire = || broker.topics.is_finished(&broker.topics.deps.catalog.view(), &name);
+    assert!(!may_expire());
+    let confirm = broker.queue.confirm_spawn(task.receipt.subscription, id, StepEntry::default());
+    confirm.await.unwrap();
+    assert!(may_expire());
+    assert_eq!(broker.topics.drain_spawns(&name, None).await, None);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
 async fn a_plain_ack_of_a_task_with_logs_waits_for_the_history_topic() {
     let broker = Broker::with_tasks(1).await;
     let task = broker.pull().await;

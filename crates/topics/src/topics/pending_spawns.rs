@@ -1,0 +1,129 @@
+//! Looks after the spawns that outlive their tasks: copies their entries forward, and makes the
+//! deletion of their queue wait for them.
+
+use super::Topics;
+use crate::step_hold::LogExtent;
+use crate::task_logs::LogReader;
+use crate::topic::TopicHandle;
+use danube_catalog::{Companion, Topic};
+use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicName};
+use danube_store::TopicLog;
+use danube_wire::task_log::StoredStep;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a deletion waits for spawns, and how long if one is known to be held up.
+const DRAIN_TIME: Duration = Duration::from_secs(8);
+const OBSTRUCTED_DRAIN_TIME: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a queue refuses new spawns for a deletion, which is committed within that time.
+const REFUSAL_MS: u64 = 15_000;
+
+/// A pending spawn whose entry is in the log of no unfinished task.
+pub(super) struct OrphanedSpawn {
+    subscription: SubscriptionId,
+    id: SpawnId,
+    spawn: PendingSpawn,
+}
+
+/// Returns the orphaned spawns of a queue whose records are before `end`, oldest first.
+pub(super) fn orphans_before(queue: &TopicLog, end: Offset) -> Vec<OrphanedSpawn> {
+    let mut found = Vec::new();
+    queue.visit_subscriptions(|subscription, progress| {
+        let logs = &progress.tasks().logs;
+        let old = logs.spawns().filter(|(_, spawn)| spawn.record < end && logs.is_orphaned(spawn));
+        found.extend(old.map(|(id, &spawn)| OrphanedSpawn { subscription, id, spawn }));
+    });
+    found.sort_by_key(|orphan| orphan.spawn.record);
+    found
+}
+
+/// Estimates what copying `orphans` would write. Their sizes are not stored, so each record counts
+/// as an average one of those from the first orphan to `end`.
+pub(super) fn extent_of(
+    orphans: &[OrphanedSpawn],
+    steps: &TopicLog,
+    end: Offset,
+) -> Option<LogExtent> {
+    let first = orphans.first()?.spawn.record;
+    let records = orphans.chunk_by(|a, b| a.spawn.record == b.spawn.record).count() as u64;
+    let average = steps.bytes_in(first..end) / end.0.saturating_sub(first.0).max(1);
+    Some(LogExtent { first, bytes: records * average })
+}
+
+impl Topics {
+    pub(super) async fn copy_orphan(
+        &self,
+        queue: &TopicHandle,
+        steps: &TopicLog,
+        OrphanedSpawn { subscription, id, spawn }: OrphanedSpawn,
+    ) -> Result<(), Fault> {
+        let after = spawn.position.saturating_sub(1);
+        let page = LogReader::new(steps, None).page::<StoredStep>(spawn.head(), after).await?;
+        let Some(paged) = page.entries.first() else { return Ok(()) };
+        queue.copy_spawn(subscription, id, spawn, &paged.entry).await.map(drop)
+    }
+
+    /// Returns the tasks whose children are still to be published or cancelled, in one subscription
+    /// or in all. They may have finished.
+    pub(super) fn owing_tasks(
+        &self,
+        topic: &Topic,
+        only: Option<SubscriptionId>,
+    ) -> BTreeSet<Offset> {
+        let log = self.deps.store.topic(topic.id, topic.epoch);
+        let mut tasks = BTreeSet::new();
+        for record in topic.subscriptions.values() {
+            if only.is_none_or(|only| only == record.id) {
+                log.read_subscription(record.id, record.start, |progress| {
+                    tasks.extend(progress.tasks().logs.owing_tasks());
+                });
+            }
+        }
+        tasks
+    }
+
+    /// Prepares the deletion of a partition, or of one of its subscriptions: stops new spawns, and
+    /// waits for the pending ones. Returns a description of those that remain, if any do.
+    pub async fn drain_spawns(
+        &self,
+        name: &TopicName,
+        subscription: Option<&SubscriptionName>,
+    ) -> Option<String> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name)?;
+        let only = match subscription {
+            Some(subscription) => Some(topic.subscriptions.get(subscription)?.id),
+            None => None,
+        };
+        // The spawns of a damaged log are never published, and deleting it must stay possible.
+        let is_damaged = |t: &Topic| self.deps.store.topic(t.id, t.epoch).damage().is_some();
+        if is_damaged(topic) || is_damaged(view.companion(topic.id, Companion::Steps)?) {
+            return None;
+        }
+        let began = Instant::now();
+        // An actor that cannot journal this, as on a full disk, accepts no spawn either.
+        let refuse =
+            |for_ms| async move { self.get(name).await?.refuse_spawns(only, for_ms).await };
+        let _ = timeout(DRAIN_TIME, refuse(REFUSAL_MS)).await;
+        loop {
+            let tasks = self.owing_tasks(topic, only);
+            let first = *tasks.first()?;
+            let obstacle = self.deps.spawn_board.obstacle(topic.id, first);
+            let limit = if obstacle.is_some() { OBSTRUCTED_DRAIN_TIME } else { DRAIN_TIME };
+            if began.elapsed() >= limit {
+                let _ = timeout(OBSTRUCTED_DRAIN_TIME, refuse(0)).await;
+                let plural = if tasks.len() == 1 { "" } else { "s" };
+                let why = obstacle.map(|why| format!(" ({why})")).unwrap_or_default();
+                return Some(format!(
+                    "the children of {} task{plural} are still to be published or cancelled, \
+                     beginning with `{name}@{first}`{why}",
+                    tasks.len()
+                ));
+            }
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+}
