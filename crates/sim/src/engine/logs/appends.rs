@@ -1,33 +1,39 @@
 //! Appends in the broker's stages: a draft, its records, and some time later its commit.
 
-use super::bug::{ENTRIES, INDEXES, LEASES, LogBug, SPAWNS};
-use super::model::Entry;
+use super::bug::{ENTRIES, INDEXES, LEASES, LIMITS, LogBug, SPAWNS};
+use super::model::{Entry, Pending, Version};
 use super::{History, Verdict, check};
 use danube_core::Offset;
-use danube_core::delivery::task_log::{EntryRole, LogDraft, LogKind, RefusalKind, SpawnId};
+use danube_core::delivery::task_log::{
+    EntryRole, LogDraft, LogHead, LogKind, RefusalKind, SpawnId,
+};
 use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome};
 
 const ENTRY_BYTES: u32 = 10;
+/// One in this many entries just reaches a limit, or just exceeds it.
+const LIMIT_ODDS: u64 = 40;
 
 /// A record in the topic of steps or of output, whether or not a head leads to it.
 pub(super) struct StoredRecord {
-    previous: Option<Offset>,
-    entries: Vec<Entry>,
+    pub previous: Option<Offset>,
+    pub entries: Vec<Entry>,
 }
 
 /// An append whose records are written, and that is not committed.
 pub(super) struct Staged {
     draft: LogDraft,
     author: Option<AttemptId>,
-    /// The lengths of the task's logs when the draft began.
-    base: [usize; 2],
+    /// The task's logs when the draft began.
+    base: [Version; 2],
     added: [Vec<Entry>; 2],
 }
 
 impl History {
-    /// Stages the steps, spawns and output of a request. It may be stale, repeated or have a gap.
+    /// Stages the steps, spawns and output of a request. It may be stale, repeated, too large or
+    /// have a gap.
     pub(super) fn stage_request(&mut self, offset: Offset) -> Verdict {
-        let task = self.task(offset).clone();
+        let mut task = self.task(offset).clone();
+        let base = task.versions();
         let Some(&last) = task.deliveries.last() else { return Ok(()) };
         let author = if self.rng.one_in(6) { *self.rng.pick(&task.deliveries) } else { last };
         let claimed = match self.bug {
@@ -43,41 +49,61 @@ impl History {
         let mut added = [Vec::new(), Vec::new()];
         for _ in 0..=self.rng.below(3) {
             let is_output = claimed.is_some() && self.rng.one_in(2);
-            let (kind, before) = if is_output {
+            let (kind, next) = if is_output {
                 (LogKind::Output, task.emitted)
             } else {
                 (LogKind::Steps, task.next_index())
             };
-            let next = before + added[kind as usize].len() as u32;
             let index =
                 if self.rng.one_in(4) { self.rng.below(u64::from(next) + 2) as u32 } else { next };
             let sent = if self.bug == Some(LogBug::RepeatIsNew) { next } else { index };
             let mut entry = self.new_entry(EntryRole::Step);
+            entry.bytes = self.near_limit(task.free_bytes(kind), ENTRY_BYTES);
             if !is_output && self.rng.one_in(3) {
                 let id = SpawnId { producer: 1, first_sequence: entry.id };
-                entry.role = EntryRole::Spawn { id, children: 1 + self.rng.below(3) as u32 };
+                let few = 1 + self.rng.below(3) as u32;
+                let children = self.near_limit(task.free_entries().saturating_sub(2), few);
+                entry.role = EntryRole::Spawn { id, children };
             }
-            let is_new = match kind {
-                LogKind::Steps => draft.add_step(sent, entry.role, ENTRY_BYTES),
-                LogKind::Output => draft.add_output(sent, ENTRY_BYTES),
+            let bytes =
+                if self.bug == Some(LogBug::SizesAreIgnored) { ENTRY_BYTES } else { entry.bytes };
+            let (is_new, too_large) = match kind {
+                LogKind::Steps => {
+                    (draft.add_step(sent, entry.role, bytes), RefusalKind::StepLogFull)
+                }
+                LogKind::Output => (draft.add_output(sent, bytes), RefusalKind::OutputTooLarge),
             };
             let is_new = is_new.map_err(|refusal| refusal.kind);
-            let expected =
-                if index > next { Err(RefusalKind::IndexGap) } else { Ok(index == next) };
-            check(is_new == expected, INDEXES, || {
-                format!("index {index} of the {kind:?} of {offset} gave {is_new:?}, next is {next}")
+            let expected = if index > next {
+                Err(RefusalKind::IndexGap)
+            } else if index == next && !task.has_room(kind, entry) {
+                Err(too_large)
+            } else {
+                Ok(index == next)
+            };
+            check(is_new == expected, if index == next { LIMITS } else { INDEXES }, || {
+                format!("{entry:?} at index {index} of the {kind:?} gave {is_new:?} for {task:?}")
             })?;
             match is_new {
-                Ok(true) => added[kind as usize].push(entry),
+                Ok(true) => {
+                    added[kind as usize].push(entry);
+                    task.logs[kind as usize].push(entry);
+                    task.emitted += u32::from(is_output);
+                }
                 Ok(false) => {}
                 Err(_) => return Ok(()),
             }
         }
-        self.write(Staged { draft, author: Some(author), base: task.lens(), added });
+        self.write(Staged { draft, author: Some(author), base, added });
         Ok(())
     }
 
-    /// Stages a signal, the confirmation of a spawn, or an outcome.
+    /// Returns the `usual` amount, or sometimes all that is `free`, or one more.
+    fn near_limit(&mut self, free: u32, usual: u32) -> u32 {
+        if self.rng.one_in(LIMIT_ODDS) { (free + self.rng.below(2) as u32).max(1) } else { usual }
+    }
+
+    /// Stages a signal, the confirmation of a spawn, or an outcome. Only a signal needs room.
     pub(super) fn stage_from_outside(&mut self, offset: Offset) -> Verdict {
         let task = self.task(offset).clone();
         let draft = self.driver.engine.draft_log(offset, None);
@@ -85,16 +111,23 @@ impl History {
             format!("a client has got {draft:?} for {task:?}")
         })?;
         let Ok(mut draft) = draft else { return Ok(()) };
-        let role = if self.rng.one_in(4) {
-            let result = draft.add_signal("go", "", ENTRY_BYTES);
-            check(result.is_ok(), ENTRIES, || format!("a signal gave {result:?}"))?;
+        let mut entry = self.new_entry(EntryRole::Signal);
+        entry.role = if self.rng.one_in(4) {
+            entry.bytes = self.near_limit(task.free_signal_bytes(), ENTRY_BYTES);
+            let result = draft.add_signal("go", "", entry.bytes);
+            check(result.is_ok() == task.has_room(LogKind::Steps, entry), LIMITS, || {
+                format!("{entry:?} gave {result:?} for {task:?}")
+            })?;
+            if result.is_err() {
+                return Ok(());
+            }
             EntryRole::Signal
         } else if let Some((index, id)) = task.unconfirmed().next() {
             draft.add_spawned(id, index, ENTRY_BYTES);
             EntryRole::Spawned { index }
         } else {
             let result = draft.add_outcome(ENTRY_BYTES);
-            check(result.is_ok() == task.has_open_child(), SPAWNS, || {
+            check(result.is_ok() == (task.open_children() > 0), SPAWNS, || {
                 format!("an outcome gave {result:?} for {task:?}")
             })?;
             if result.is_err() {
@@ -102,14 +135,14 @@ impl History {
             }
             EntryRole::Outcome
         };
-        let added = [vec![self.new_entry(role)], Vec::new()];
-        self.write(Staged { draft, author: None, base: task.lens(), added });
+        let added = [vec![entry], Vec::new()];
+        self.write(Staged { draft, author: None, base: task.versions(), added });
         Ok(())
     }
 
     fn new_entry(&mut self, role: EntryRole) -> Entry {
         self.entries += 1;
-        Entry { id: self.entries, role }
+        Entry { id: self.entries, role, bytes: ENTRY_BYTES }
     }
 
     fn write(&mut self, mut staged: Staged) {
@@ -133,15 +166,16 @@ impl History {
         let chosen = self.rng.below(self.staged.len() as u64) as usize;
         let Staged { draft, author, base, added } = self.staged.remove(chosen);
         let offset = draft.task();
+        let confirmed = draft.confirmed_spawn();
         let outcome = self.driver.send([EngineEvent::Logged(Box::new(draft))]);
         let task = &mut self.tasks[offset.0 as usize];
         let is_stale = task.is_finished || (author.is_some() && author != task.holder);
         check(is_stale == (outcome == EventOutcome::Stale), LEASES, || {
             format!("the commit of {author:?} was {outcome:?} for {task:?}")
         })?;
-        let applies = !is_stale && base == task.lens();
+        let applies = !is_stale && base == task.versions();
         check(applies == (outcome == EventOutcome::Applied), INDEXES, || {
-            format!("a commit at the lengths {base:?} was {outcome:?} for {task:?}")
+            format!("a commit at {base:?} was {outcome:?} for {task:?}")
         })?;
         if !applies || !is_kept {
             return Ok(());
@@ -153,7 +187,32 @@ impl History {
         task.emitted += output.len() as u32;
         task.logs[LogKind::Steps as usize].extend(steps);
         task.logs[LogKind::Output as usize].extend(output);
+        self.pending.retain(|id, _| Some(*id) != confirmed);
+        self.add_pending(offset);
         Ok(())
+    }
+
+    /// Makes the unconfirmed spawns in a task's log pending.
+    pub(super) fn add_pending(&mut self, task: Offset) {
+        for (index, id) in self.tasks[task.0 as usize].unconfirmed() {
+            self.pending.insert(id, Pending { task, index, is_detached: false });
+        }
+    }
+
+    /// Returns whether `head` leads to exactly the `expected` entries.
+    pub(super) fn leads_to(
+        &self,
+        kind: LogKind,
+        head: Option<LogHead>,
+        expected: &[Entry],
+    ) -> bool {
+        let topic = &self.topics[kind as usize];
+        let read = |record: Offset| &topic[record.0 as usize];
+        let last = head.map(|head| read(head.last));
+        let records = std::iter::successors(last, |record| record.previous.map(read));
+        let found = records.flat_map(|record| record.entries.iter().rev());
+        head.map_or(0, |head| head.len as usize) == expected.len()
+            && found.eq(expected.iter().rev())
     }
 
     /// Compares what the journal leads to with the model.
@@ -162,21 +221,11 @@ impl History {
         let journaled = &self.driver.env.progress.tasks().logs;
         let heads = journaled.get(offset).map(|log| log.heads()).unwrap_or_default();
         for (kind, head) in [(LogKind::Steps, heads.steps), (LogKind::Output, heads.output)] {
-            let topic = &self.topics[kind as usize];
-            let read = |record: Offset| &topic[record.0 as usize];
-            let last = head.map(|head| read(head.last));
-            let records = std::iter::successors(last, |record| record.previous.map(read));
-            let found = records.flat_map(|record| record.entries.iter().rev());
             let expected: &[Entry] = if task.is_finished { &[] } else { &task.logs[kind as usize] };
-            let has_len = head.map_or(0, |head| head.len as usize) == expected.len();
-            check(has_len && found.eq(expected.iter().rev()), ENTRIES, || {
+            check(self.leads_to(kind, head, expected), ENTRIES, || {
                 format!("{head:?} of the {kind:?} of {offset} does not lead to {expected:?}")
             })?;
         }
-        let pending = journaled.spawns().filter(|(_, spawn)| spawn.task == offset);
-        let pending: Vec<_> = pending.map(|(id, spawn)| (spawn.index, id)).collect();
-        check(task.unconfirmed().eq(pending.iter().copied()), SPAWNS, || {
-            format!("{pending:?} are pending for {task:?}")
-        })
+        Ok(())
     }
 }

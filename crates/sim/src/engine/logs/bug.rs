@@ -6,6 +6,9 @@ pub(super) const INDEXES: &str = "each index is recorded once";
 pub(super) const RETRIES: &str = "retries count from the last step";
 pub(super) const ENTRIES: &str = "a log has exactly its committed entries";
 pub(super) const SPAWNS: &str = "a spawn is pending until it is confirmed";
+pub(super) const CANCELLATIONS: &str = "a cancellation is pending until it is passed on";
+pub(super) const REWRITES: &str = "only the expected log is replaced";
+pub(super) const LIMITS: &str = "exactly the entries beyond a limit are refused";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogBug {
@@ -21,16 +24,25 @@ pub enum LogBug {
     ConfirmedTooEarly,
     /// An ack ends the pending spawns of its task.
     AckDropsSpawns,
+    /// A cancellation counts as passed on at once.
+    CancellationIsForgotten,
+    /// A retry inherits over the log that it has by now.
+    InheritsAgain,
+    /// Every step and record of output counts as small.
+    SizesAreIgnored,
 }
 
 impl LogBug {
-    pub const ALL: [LogBug; 6] = [
+    pub const ALL: [LogBug; 9] = [
         LogBug::WaitSeesEverything,
         LogBug::AnyLeaseRecords,
         LogBug::RepeatIsNew,
         LogBug::StepHasNoAuthor,
         LogBug::ConfirmedTooEarly,
         LogBug::AckDropsSpawns,
+        LogBug::CancellationIsForgotten,
+        LogBug::InheritsAgain,
+        LogBug::SizesAreIgnored,
     ];
 
     /// Returns the name of the invariant that must detect the bug.
@@ -42,6 +54,9 @@ impl LogBug {
             LogBug::StepHasNoAuthor => RETRIES,
             LogBug::ConfirmedTooEarly => ENTRIES,
             LogBug::AckDropsSpawns => SPAWNS,
+            LogBug::CancellationIsForgotten => CANCELLATIONS,
+            LogBug::InheritsAgain => REWRITES,
+            LogBug::SizesAreIgnored => LIMITS,
         }
     }
 }

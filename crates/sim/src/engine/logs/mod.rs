@@ -1,11 +1,13 @@
-//! Histories of tasks that record steps, emit, spawn and wait, checked against a model of their
-//! own.
+//! Histories of tasks that record steps, emit, spawn and wait, and are cancelled and retried,
+//! checked against a model of their own.
 //!
 //! Any operation, also a crash, can come between the write of a record and its commit.
 
 mod appends;
 mod bug;
+mod children;
 mod model;
+mod rewrites;
 
 pub use bug::LogBug;
 
@@ -17,10 +19,12 @@ use crate::Failure;
 use crate::rng::Rng;
 use appends::{Staged, StoredRecord};
 use bug::{LEASES, RETRIES, WAKE_UPS};
-use danube_core::delivery::task_log::StepWait;
+use danube_core::delivery::task_log::{SpawnId, StepWait};
 use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome, ParkOptions};
 use danube_core::{Offset, SubscriptionType};
-use model::{Task, Wait};
+use model::{Pending, Task, Wait};
+use rewrites::StagedRewrite;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of unfinished tasks. With few, their operations often meet.
 const OPEN_TASKS: usize = 3;
@@ -45,6 +49,10 @@ struct History {
     /// By `LogKind`.
     topics: [Vec<StoredRecord>; 2],
     staged: Vec<Staged>,
+    staged_rewrite: Option<StagedRewrite>,
+    pending: BTreeMap<SpawnId, Pending>,
+    /// The tasks whose cancellation is still to be passed on.
+    cancelling: BTreeSet<Offset>,
     /// The number of entries so far.
     entries: u64,
 }
@@ -62,6 +70,9 @@ pub fn run_logs(seed: u64, operations: u32, bug: Option<LogBug>) -> Result<Repor
         tasks: Vec::new(),
         topics: Default::default(),
         staged: Vec::new(),
+        staged_rewrite: None,
+        pending: BTreeMap::new(),
+        cancelling: BTreeSet::new(),
         entries: 0,
     };
     for _ in 0..operations {
@@ -89,13 +100,14 @@ impl History {
     fn operate(&mut self) -> Verdict {
         let open = self.open_tasks();
         if open.len() < OPEN_TASKS {
-            self.tasks.push(Task::default());
+            let retry_of = if self.rng.one_in(2) { self.take_retried() } else { None };
+            self.tasks.push(Task { retry_of, ..Task::default() });
             self.driver.publish("", "", 1);
             return Ok(());
         }
         let any = Offset(self.rng.below(self.tasks.len() as u64));
         let offset = if self.rng.one_in(20) { any } else { *self.rng.pick(&open) };
-        match self.rng.below(100) {
+        match self.rng.below(112) {
             0..14 => self.stage_request(offset)?,
             14..30 => self.stage_from_outside(offset)?,
             30..58 => self.commit(true)?,
@@ -106,8 +118,15 @@ impl History {
                 self.renew()?;
             }
             95..97 => self.let_leases_expire()?,
-            _ => self.crash()?,
+            97..100 => self.crash()?,
+            100..108 => match self.staged_rewrite.take() {
+                Some(staged) => self.commit_rewrite(staged)?,
+                None => self.stage_rewrite(offset),
+            },
+            108 => self.cancel(offset),
+            _ => self.supervise()?,
         }
+        self.check_children()?;
         open.into_iter().chain([any]).try_for_each(|offset| self.check_logs(offset))
     }
 
@@ -215,6 +234,7 @@ impl History {
             self.commit(self.bug == Some(LogBug::ConfirmedTooEarly))?;
         }
         self.staged.clear();
+        self.staged_rewrite = None;
         let lost = self.driver.env.journal.len() - durable;
         self.driver.restart_losing(lost, self.rng.below(2 * RETRY_MS));
         // A restart may begin a retry delay again, when a consumer makes it read the task.

@@ -1,7 +1,10 @@
 //! A naive model of one task with logs. It keeps every entry, and derives all else from them.
 
+use danube_core::Offset;
 use danube_core::delivery::AttemptId;
-use danube_core::delivery::task_log::{EntryRole, SpawnId};
+use danube_core::delivery::task_log::{
+    EntryRole, LogKind, STEP_LOG_LEN_MAX, SpawnId, TASK_LOG_BYTES_MAX,
+};
 
 /// The number of redeliveries in [`task_config`](crate::engine::task_config).
 const RETRIES: u32 = 3;
@@ -12,6 +15,22 @@ pub(super) struct Entry {
     /// Unique in a history.
     pub id: u64,
     pub role: EntryRole,
+    pub bytes: u32,
+}
+
+/// A spawn that is pending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Pending {
+    pub task: Offset,
+    pub index: u32,
+    pub is_detached: bool,
+}
+
+/// Differs whenever the head of a log does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Version {
+    pub len: usize,
+    rewrites: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -38,11 +57,19 @@ pub(super) struct Task {
     /// The time by which its retry delay has ended.
     pub ready_by: u64,
     pub is_finished: bool,
+    /// How often its step log has been replaced.
+    pub rewrites: u32,
+    /// The task that it retries.
+    pub retry_of: Option<Offset>,
+    pub is_retried: bool,
 }
 
 impl Task {
-    pub fn lens(&self) -> [usize; 2] {
-        [self.logs[0].len(), self.logs[1].len()]
+    /// By `LogKind`.
+    pub fn versions(&self) -> [Version; 2] {
+        let [steps, output] = [self.logs[0].len(), self.logs[1].len()];
+        let rewrites = if steps == 0 { 0 } else { self.rewrites };
+        [Version { len: steps, rewrites }, Version { len: output, rewrites: 0 }]
     }
 
     fn roles(&self) -> impl Iterator<Item = EntryRole> {
@@ -71,12 +98,56 @@ impl Task {
         })
     }
 
-    pub fn has_open_child(&self) -> bool {
+    pub fn open_children(&self) -> u32 {
         let children = self.roles().map(|role| match role {
             EntryRole::Spawn { children, .. } => children,
             _ => 0,
         });
-        children.sum::<u32>() > self.outcomes_in_first(usize::MAX)
+        children.sum::<u32>() - self.outcomes_in_first(usize::MAX)
+    }
+
+    /// Returns the number of entries that are neither in the step log nor reserved.
+    pub fn free_entries(&self) -> u32 {
+        let used = self.logs[0].len() + self.unconfirmed().count();
+        STEP_LOG_LEN_MAX - used as u32 - self.open_children()
+    }
+
+    /// Confirmations and outcomes can take a step log beyond its size.
+    pub fn free_bytes(&self, kind: LogKind) -> u32 {
+        let used = self.logs[kind as usize].iter().map(|entry| entry.bytes).sum();
+        TASK_LOG_BYTES_MAX.saturating_sub(used)
+    }
+
+    pub fn free_signal_bytes(&self) -> u32 {
+        let signals = self.logs[0].iter().filter(|entry| entry.role == EntryRole::Signal);
+        TASK_LOG_BYTES_MAX / 2 - signals.map(|entry| entry.bytes).sum::<u32>()
+    }
+
+    /// Returns whether a worker's entry or a signal is within the limits.
+    pub fn has_room(&self, kind: LogKind, entry: Entry) -> bool {
+        let is_within = match (kind, entry.role) {
+            (LogKind::Output, _) => true,
+            (_, EntryRole::Spawn { children, .. }) => children + 2 <= self.free_entries(),
+            (_, EntryRole::Signal) if entry.bytes > self.free_signal_bytes() => false,
+            _ => self.free_entries() > 0,
+        };
+        is_within && entry.bytes <= self.free_bytes(kind)
+    }
+
+    /// Returns the step log as a retry keeps it, if the worker's entry `end` is a failure.
+    pub fn steps_before(&self, end: u32) -> Vec<Entry> {
+        let mut kept = Task::default();
+        for &entry in &self.logs[0] {
+            let is_kept = match entry.role {
+                EntryRole::Step | EntryRole::Spawn { .. } => kept.next_index() < end,
+                EntryRole::Spawned { index } => index < end,
+                EntryRole::Outcome => kept.open_children() > 0,
+                EntryRole::Signal => true,
+            };
+            kept.logs[0].extend(is_kept.then_some(entry));
+        }
+        let [steps, _] = kept.logs;
+        steps
     }
 
     pub fn outcomes_in_first(&self, entries: usize) -> u32 {
