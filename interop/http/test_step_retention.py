@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 from typing import Any
 
 from brokers import Broker, wait_until
-from harness import Api, BrokerCase, assert_becomes, ok
-from parents import Parent, hold_up, release
+from harness import Api, BrokerCase, ok
+from parents import Parent, echo, fail, hold_up, release
 
 FILE_BYTES = 1 << 20
 PERMANENT = {"message": "no", "permanent": True}
@@ -99,31 +99,42 @@ class Retention(BrokerCase):
         [message] = self.api.pull(self.topic)
         self.assertEqual((message["id"], message.get("steps"), names(self.api, fresh)), (fresh, None, []))
 
-    def test_a_retried_parent_gets_the_result_of_its_retried_child_and_spawns_nothing_again(self) -> None:
+    def test_retried_children_reach_their_retried_parent_in_any_order_after_their_history_has_expired(self) -> None:
         self.create_topic()
         children = f"{self.topic}-children"
         self.broker.ctl("topics", "create", children, "--intent", "task_queue")
-        parent = self.api.publish(self.topic)
-        [message] = self.api.pull(self.topic)
-        spawn = {"topic": children, "messages": [{"text": "good"}, {"text": "bad"}]}
-        settle(
-            self.api,
-            record=[{"receipt": message["receipt"], "index": 0, "name": "ask", "spawn": spawn}],
-            park=[{"receipt": message["receipt"], "seen": 1, "outcomes": 2}],
-        )
-        good, bad = self.api.pull_all(children, 2)
-        settle(self.api, ack=[good["receipt"]], nack=[{"receipt": bad["receipt"], "error": PERMANENT}])
-        self.fail_after(parent, "charge")
+        parent = Parent(self.api, self.topic)
+        parent.spawn(children, "long before", "before", "after", "good")
+        *dead, good = self.api.pull_all(children, 4)
+        for child in dead:
+            fail(self.api, child)
+        echo(self.api, [good])
+        parent.outcomes(4)
+        fail(self.api, parent.message)
+        for task in [parent.id, *(child["id"] for child in dead)]:
+            wait_until(lambda task=task: self.api.task(task)["state"] == "dead_lettered")
+        long_before, before, after = (child["id"] for child in dead)
 
-        self.retry(bad["id"])
-        retry = self.retry(parent)
-        settle(self.api, ack=[self.api.pull(children)[0]["receipt"]])
+        finished = self.retry(long_before)
+        later = self.api.publish(children)
+        for message in self.api.pull_all(children, 2):
+            echo(self.api, [message])
+        self.broker.ctl("topics", "configure", children, "--queue", "keep_finished=1s")
+        wait_until(lambda: self.api.task(later).get("is_expired") and self.api.task(finished).get("result"))
+        self.broker.restart()
 
-        def outcomes() -> list[tuple[int, str]]:
-            return [(entry["child"], entry["state"]) for entry in steps(self.api, retry) if entry["kind"] == "outcome"]
-
-        assert_becomes(outcomes, [(0, "done"), (1, "done")])
-        self.assertEqual(self.api.publish(children), f"{children}@3")
+        self.retry(before)
+        parent.id = self.retry(parent.id)
+        parent.receive()
+        parent.park(4)
+        wait_until(lambda: "retry it too" in self.api.task(parent.id)["detail"])
+        self.assertEqual(parent.results(2), ["long before", "good"])
+        self.retry(after)
+        # A stalled broker must not let the next results expire.
+        self.broker.ctl("topics", "configure", children, "--queue", "keep_finished=1h")
+        echo(self.api, self.api.pull_all(children, 2))
+        self.assertEqual(parent.results(4), ["long before", "before", "after", "good"])
+        self.assertEqual(self.api.publish(children), f"{children}@8")
 
     def test_a_retry_has_steps_only_in_the_subscription_and_the_queue_of_its_failure(self) -> None:
         self.create_topic()
@@ -192,10 +203,14 @@ class Retention(BrokerCase):
         release(self.api, target)
         self.assertEqual([child["text"] for child in self.api.pull_all(target, 2)], ["a", "b"])
 
-        self.assertIn("its steps have expired", self.broker.ctl("tasks", "retry", failed))
-        [retry] = self.api.pull(self.topic)
-        self.assertEqual(names(self.api, retry["id"]), [])
-        settle(self.api, record=[step(retry, 0, "plan")])
+        # A dead task keeps only its own log, for as long as its dead letter.
+        self.assertEqual(names(self.api, self.retry(failed)), ["plan"])
+        # An unacknowledged dead letter outlasts the retention time.
+        self.api.pull_all(f"{self.topic}-dlq", 1)
+        self.broker.ctl("topics", "configure", f"{self.topic}-dlq", "--retention-time", "1s")
+        wait_until(lambda: "its steps have expired" in self.broker.ctl("tasks", "retry", failed, "--again"))
+        afresh = self.broker.ctl_json("tasks", "retry", failed, "--again")["new_task"]
+        self.assertEqual(names(self.api, afresh), [])
 
 
 class Relocation(unittest.TestCase):

@@ -1,5 +1,6 @@
-//! The internal topics that accompany a queue or partition: its history, and the steps and output
-//! of its tasks. Each is named after the id of its queue, and is created on first use.
+//! The internal topics that accompany a queue or partition: its history, the steps and output of
+//! its tasks, and what their retries need. Each is named after the id of its queue, and is created
+//! on first use.
 //!
 //! Invariant: a companion is as durable as its queue, is in its placement group, and is deleted
 //! with it.
@@ -19,6 +20,8 @@ pub const TASK_EVENTS_LEVEL: u32 = 20;
 pub const STEPS_LEVEL: u32 = 20;
 /// How long the history of a queue without `keep_finished` is kept.
 pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
+/// How long a dead letter is kept by default.
+pub const DEAD_LETTERS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 /// The shortest time for which a companion keeps a record, so that a waiting client gets it.
 const KEPT_MS_MIN: u64 = 1_000;
 
@@ -31,10 +34,20 @@ pub enum Companion {
     Steps,
     /// What tasks have emitted.
     Output,
+    /// Copies of the step logs of dead tasks, which last as long as their dead letters.
+    DeadSteps,
+    /// Copies of those events of the history that lead from a dead child to its retry's result.
+    Retries,
 }
 
 impl Companion {
-    pub const ALL: [Companion; 3] = [Companion::History, Companion::Steps, Companion::Output];
+    pub const ALL: [Companion; 5] = [
+        Companion::History,
+        Companion::Steps,
+        Companion::Output,
+        Companion::DeadSteps,
+        Companion::Retries,
+    ];
 
     /// Returns the name of this companion of a queue or partition.
     pub fn topic(self, queue: TopicId) -> TopicName {
@@ -55,6 +68,8 @@ impl Companion {
             Companion::History => "/system/tasks/",
             Companion::Steps => "/system/steps/",
             Companion::Output => "/system/output/",
+            Companion::DeadSteps => "/system/dead-steps/",
+            Companion::Retries => "/system/retries/",
         }
     }
 
@@ -74,6 +89,10 @@ impl Companion {
             // A record's age does not show whether a task still needs it, so the owner decides.
             Companion::Steps => 0,
             Companion::Output => policy.keep_output_ms.max(KEPT_MS_MIN),
+            // The owner follows the retention of the dead-letter topics.
+            Companion::DeadSteps => 0,
+            // They are for parents, whose queues are not known.
+            Companion::Retries => DEAD_LETTERS_KEPT_MS,
         };
         TopicOverrides {
             persistence: Some(queue.persistence()),
@@ -91,6 +110,8 @@ impl fmt::Display for Companion {
             Companion::History => "history",
             Companion::Steps => "step log",
             Companion::Output => "output",
+            Companion::DeadSteps => "archive of step logs",
+            Companion::Retries => "archive of retries",
         })
     }
 }
@@ -123,12 +144,12 @@ impl Catalog {
             .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
     }
 
-    /// Returns the queues and partitions that have a steps topic, without visiting other topics.
-    pub fn queues_with_steps(&self) -> impl Iterator<Item = TopicId> {
+    /// Returns the queues and partitions that have such a companion, without visiting other topics.
+    pub fn queues_with(&self, kind: Companion) -> impl Iterator<Item = TopicId> {
         self.topics
-            .range(Companion::Steps.topic(TopicId(0))..)
-            .take_while(|(name, _)| name.as_str().starts_with(Companion::Steps.prefix()))
-            .filter(|(_, topic)| Companion::Steps.includes(topic))
+            .range(kind.topic(TopicId(0))..)
+            .take_while(move |(name, _)| name.as_str().starts_with(kind.prefix()))
+            .filter(move |(_, topic)| kind.includes(topic))
             .filter_map(|(name, _)| Companion::of(name).map(|(_, queue)| queue))
     }
 

@@ -43,6 +43,13 @@ pub struct TaskHistory {
     pub retries: Vec<TaskEvent>,
 }
 
+impl TaskHistory {
+    /// Returns whether the task has ended so long ago that only an archive can say how.
+    fn has_expired(&self) -> bool {
+        self.is_truncated && self.events.is_empty() && self.retries.is_empty()
+    }
+}
+
 pub struct HistorySearch {
     detail: Detail,
     /// The tasks that may have earlier events.
@@ -54,6 +61,8 @@ pub struct HistorySearch {
     earlier_attempts: usize,
     /// Whether the events that are no longer kept may include results.
     pub has_expired_results: bool,
+    /// Whether to find expired events too, as long as they are stored.
+    pub(crate) includes_expired: bool,
 }
 
 impl HistorySearch {
@@ -66,12 +75,30 @@ impl HistorySearch {
             bytes: 0,
             earlier_attempts: 0,
             has_expired_results: false,
+            includes_expired: false,
         }
     }
 
     /// Returns the history of a task, or `None` if it did not fit and needs another search.
     pub fn take(&mut self, task: TaskKey) -> Option<TaskHistory> {
         (!self.omitted.contains(&task)).then(|| self.found.remove(&task).unwrap_or_default())
+    }
+
+    /// Returns the tasks of which nothing is kept.
+    pub(crate) fn expired(&self) -> impl Iterator<Item = TaskKey> {
+        self.found.iter().filter(|(_, history)| history.has_expired()).map(|(task, _)| *task)
+    }
+
+    /// Adds what a search for the [expired](Self::expired) tasks has found in an archive.
+    pub(crate) fn add_archived(&mut self, archived: HistorySearch) {
+        for (task, history) in archived.found {
+            self.found.insert(task, TaskHistory { is_truncated: true, ..history });
+        }
+        self.omitted.extend(archived.omitted);
+    }
+
+    pub(crate) fn detail(&self) -> Detail {
+        self.detail
     }
 
     pub(crate) fn is_complete(&self) -> bool {

@@ -35,8 +35,15 @@ pub struct Obstacle {
 /// The work of a supervisor that an [`Obstacle`] holds up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstructed {
-    Publish { producer: u64, target: TopicName },
-    Watch { partition: TopicName },
+    Publish {
+        producer: u64,
+        target: TopicName,
+    },
+    Watch {
+        partition: TopicName,
+    },
+    /// The outcomes of dead children, for whose retries their retried parents wait.
+    DeadChildren,
 }
 
 #[derive(Default)]

@@ -1,10 +1,12 @@
 //! Builds the events that clients see of a task: its parks, answers, cancellation and retries.
 
+use crate::history_search::TaskKey;
 use danube_catalog::Tombstone;
 use danube_core::WallMs;
 use danube_core::delivery::notes::{NoteKind, TaskNote};
+use danube_core::delivery::records::EndReason;
 use danube_core::task::TaskId;
-use danube_wire::proto::task::Event;
+use danube_wire::proto::task::{Event, TaskEvent};
 
 /// Returns the events up to the time `now` of a task with these notes. `cancellation` is the
 /// tombstone that has ended the task, if one has.
@@ -30,13 +32,32 @@ pub fn of(notes: &[TaskNote], cancellation: Option<&Tombstone>, now: WallMs) -> 
 }
 
 /// Returns the event of a dead task that the principal `by` has retried as the task `retry`.
-pub(crate) fn retried(retry: &TaskId, by: &str, at: WallMs) -> Event {
+fn retried(retry: &TaskId, by: &str, at: WallMs) -> Event {
     Event {
         kind: "retried".to_owned(),
         at: at.0,
         principal: by.to_owned(),
         detail: retry.to_string(),
         ..Event::default()
+    }
+}
+
+/// Returns the record that links a dead task to its retry.
+pub(crate) fn link(
+    (failed, subscription): TaskKey,
+    retry: &TaskId,
+    by: &str,
+    at: WallMs,
+) -> TaskEvent {
+    TaskEvent {
+        offset: failed.0,
+        subscription: subscription.0,
+        // A broker that does not know the link takes the record for the dead letter's.
+        state: EndReason::Replayed.state().to_owned(),
+        at: at.0,
+        retry_offset: Some(retry.offset.0),
+        events: vec![retried(retry, by, at)],
+        ..TaskEvent::default()
     }
 }
 

@@ -18,6 +18,7 @@ mod leases;
 mod pending_spawns;
 mod pull;
 mod retries;
+mod retry_archive;
 mod revocation;
 mod rewrite_turns;
 mod step_rewrites;
@@ -30,8 +31,8 @@ pub(crate) mod tests;
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::spawn_board::SpawnBoard;
 use crate::topic::{
-    AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicRouter,
-    VolatileOffsets, last_firings,
+    AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicIdentity,
+    TopicRouter, VolatileOffsets, last_firings,
 };
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
@@ -45,6 +46,7 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
 use danube_core::Incarnation;
+use danube_core::delivery::task_log::LogHead;
 use danube_core::idle::IdleTopics;
 use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
 use danube_core::task::KeyHash;
@@ -143,6 +145,15 @@ impl TopicRouter for Topics {
         kind: catalog::Companion,
     ) -> BoxFuture<'_, Result<(), Fault>> {
         self.serve_companion(queue, kind).boxed()
+    }
+
+    fn keep_dead_log<'a>(
+        &'a self,
+        queue: &'a TopicIdentity,
+        task: Offset,
+        head: LogHead,
+    ) -> BoxFuture<'a, Result<Offset, Fault>> {
+        self.copy_dead_log(queue, task, head).boxed()
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {

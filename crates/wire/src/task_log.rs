@@ -33,6 +33,19 @@ pub struct StoredStep {
     /// The number of partitions that a spawn's topic had when the spawn was recorded.
     #[prost(uint32, tag = "5")]
     pub partitions: u32,
+    /// The [`RetryWait`] of a `spawned` entry, in Unix milliseconds, or 0.
+    #[prost(uint64, tag = "6")]
+    pub retried_at: u64,
+    #[prost(uint64, tag = "7")]
+    pub waits_until: u64,
+}
+
+/// The time in which the retry of a parent waits for an operator to retry its dead children too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetryWait {
+    /// When the parent was retried. It does not wait for a child that dies later.
+    pub from: WallMs,
+    pub until: WallMs,
 }
 
 impl StoredStep {
@@ -42,6 +55,16 @@ impl StoredStep {
 
     pub fn spawn_id(&self) -> SpawnId {
         SpawnId { producer: self.producer, first_sequence: self.first_sequence }
+    }
+
+    pub fn retry_wait(&self) -> Option<RetryWait> {
+        let wait = RetryWait { from: WallMs(self.retried_at), until: WallMs(self.waits_until) };
+        (self.retried_at > 0).then_some(wait)
+    }
+
+    pub fn set_retry_wait(&mut self, wait: RetryWait) {
+        self.retried_at = wait.from.0;
+        self.waits_until = wait.until.0;
     }
 
     pub fn role(&self) -> EntryRole {
@@ -188,7 +211,14 @@ mod tests {
             ..StepEntry::default()
         };
         let messages = vec![Bytes::from_static(b"\x1a\x01q")];
-        let spawn = StoredStep { entry, messages, producer: 1, first_sequence: 2, partitions: 3 };
+        let spawn = StoredStep {
+            entry,
+            messages,
+            producer: 1,
+            first_sequence: 2,
+            partitions: 3,
+            ..StoredStep::default()
+        };
         let output = Output { index: 1, part: "p".into(), begin: true, chunks: vec!["1".into()] };
         let mut event = TaskEvent::default();
         let heads = LogHeads {

@@ -1,7 +1,7 @@
 //! Decides what the row of a child means for its parent.
 
-use danube_core::Offset;
 use danube_core::task::{TaskId, has_ended};
+use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{StepEntry, Task};
 
@@ -9,6 +9,11 @@ use danube_wire::proto::task::{StepEntry, Task};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
     Outcome(Box<StepEntry>),
+    /// An outcome that a retry of the task may still replace. `since` is 0 if it is not known.
+    Dead {
+        outcome: Box<StepEntry>,
+        since: WallMs,
+    },
     /// The task at this offset of the same partition runs in its place.
     DuplicateOf(Offset),
 }
@@ -21,7 +26,16 @@ pub(super) fn of_row(row: Task) -> Option<Finding> {
     if let Ok(original) = row.duplicate_of.parse::<TaskId>() {
         return Some(Finding::DuplicateOf(original.offset));
     }
-    let expired = || error("ResultExpired", "how the child has ended is no longer kept");
+    let is_forgotten = row.error.as_ref().is_some_and(|error| error.r#type == "Forgotten");
+    let may_be_dead = row.state == "dead_lettered" || (row.is_expired && is_forgotten);
+    let since = WallMs(row.since);
+    let remedy = if may_be_dead {
+        "retry the child and its parent"
+    } else {
+        "retry its parent with --from-start"
+    };
+    let expired =
+        || error("ResultExpired", &format!("how the child has ended is no longer kept; {remedy}"));
     let outcome = match row.state.as_str() {
         "done" if row.is_expired => failure("discarded", expired()),
         "done" => {
@@ -36,7 +50,8 @@ pub(super) fn of_row(row: Task) -> Option<Finding> {
         state if row.is_expired => failure(state, row.error.unwrap_or_else(expired)),
         state => failure(state, row.error.unwrap_or_else(|| error("", &row.detail))),
     };
-    Some(Finding::Outcome(Box::new(outcome)))
+    let outcome = Box::new(outcome);
+    Some(if may_be_dead { Finding::Dead { outcome, since } } else { Finding::Outcome(outcome) })
 }
 
 /// Returns the outcome of a child that was not published.
@@ -82,7 +97,8 @@ mod tests {
         for state in STATES {
             for is_expired in [false, true] {
                 let row = Task { state: state.to_owned(), is_expired, ..Task::default() };
-                let Some(Finding::Outcome(outcome)) = of_row(row) else {
+                let Some(Finding::Outcome(outcome) | Finding::Dead { outcome, .. }) = of_row(row)
+                else {
                     assert!(!has_ended(state), "{state}");
                     continue;
                 };

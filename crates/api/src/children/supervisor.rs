@@ -6,6 +6,7 @@ use super::watch::{self, Found};
 use super::watches::{Append, Call, Load, Loaded, ParentId, Watches};
 use super::{cancel, publish};
 use danube_broker_access::shares::{Permit, Resource};
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::spawn_board::{Obstacle, Obstructed, SpawnNews};
 use danube_core::{Fault, FaultKind, Offset, TopicName};
 use std::collections::{BTreeSet, HashMap};
@@ -51,6 +52,7 @@ struct Supervisor {
     jobs: JoinSet<Done>,
     calls: HashMap<u64, AbortHandle>,
     is_cancelling: bool,
+    has_dead_children: bool,
     /// The share of the broker's watchers for the open children.
     watchers: Permit,
     idle_sweeps: u32,
@@ -133,6 +135,7 @@ impl Supervisor {
             jobs: JoinSet::new(),
             calls: HashMap::new(),
             is_cancelling: false,
+            has_dead_children: false,
             idle_sweeps: 0,
             crowded_sweeps: 0,
         }
@@ -321,6 +324,7 @@ impl Supervisor {
                 self.lanes.is_failing(&LaneId { producer: *producer, target: target.clone() })
             }
             Obstructed::Watch { partition } => self.watches.is_failing(partition),
+            Obstructed::DeadChildren => self.has_dead_children,
         });
     }
 
@@ -333,6 +337,12 @@ impl Supervisor {
         }
         if !self.is_cancelling {
             self.start_cancellations();
+        }
+        let tasks = tasks_of(self.watches.check_dead_children(Clock::wall()).into_iter());
+        self.has_dead_children = !tasks.is_empty();
+        if self.has_dead_children {
+            let reason = "a child is dead; retry it too, or its failure will count again".into();
+            self.set_obstacle(Obstructed::DeadChildren, Obstacle { reason, tasks });
         }
         self.drop_past_obstacles();
         // Parents may wait for children that are themselves parents without room.

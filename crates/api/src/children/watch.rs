@@ -4,12 +4,12 @@ use super::family::Family;
 use super::outcome::{self, Finding};
 use super::watches::{Append, ChildId, Load, Loaded, OpenChild, Stamp};
 use danube_broker_access::shares::{Permit, Resource};
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::owner_down;
 use danube_core::task::TaskId;
 use danube_core::{Delivery, Fault, Offset, TopicName};
 use danube_wire::peer::WatchChildren;
-use danube_wire::proto::task::StepEntry;
-use danube_wire::task_log::kind;
+use danube_wire::task_log::{StoredStep, kind};
 use danube_wire::unary::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,13 +48,15 @@ pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, 
             return Err(Fault::internal(format!("steps of task `{task}` are missing")));
         };
         after = last.position;
-        page.entries.into_iter().for_each(|paged| apply(&mut children, paged.entry.entry));
+        page.entries.into_iter().for_each(|paged| apply(&mut children, paged.entry));
     }
     Ok(Some(Loaded { stamp, children }))
 }
 
 /// Updates the open `children` with the next entry of their parent's log.
-fn apply(children: &mut BTreeMap<ChildId, OpenChild>, entry: StepEntry) {
+fn apply(children: &mut BTreeMap<ChildId, OpenChild>, step: StoredStep) {
+    let retry_wait = step.retry_wait().filter(|wait| Clock::wall() < wait.until);
+    let entry = step.entry;
     let index = entry.index;
     if entry.kind == kind::OUTCOME {
         children.remove(&ChildId { index, number: entry.child });
@@ -70,7 +72,8 @@ fn apply(children: &mut BTreeMap<ChildId, OpenChild>, entry: StepEntry) {
                 task.topic =
                     last_topic.insert(shared.unwrap_or_else(|| task.topic.clone())).clone();
             }
-            children.insert(ChildId { index, number }, OpenChild { name: Arc::clone(&name), task });
+            let child = OpenChild { name: Arc::clone(&name), task, retry_wait };
+            children.insert(ChildId { index, number }, child);
         }
     }
 }

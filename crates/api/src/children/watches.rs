@@ -9,8 +9,9 @@ use super::outcome::{self, Finding};
 use danube_broker_access::shares::Permit;
 use danube_core::delivery::task_log::{STEP_LOG_LEN_MAX, TaskLog};
 use danube_core::task::TaskId;
-use danube_core::{Offset, SubscriptionId, TopicName};
+use danube_core::{Offset, SubscriptionId, TopicName, WallMs};
 use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::RetryWait;
 use danube_wire::unary::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub(super) struct OpenChild {
     pub name: Arc<str>,
     /// Its id, or the outcome of its refusal.
     pub task: Result<TaskId, Arc<StepEntry>>,
+    /// Set while its retried parent waits for a retry of the child.
+    pub retry_wait: Option<RetryWait>,
 }
 
 /// Asks for the open children among the entries after a position.
@@ -109,6 +112,8 @@ struct Parent {
     stamp: Stamp,
     children: BTreeMap<ChildId, Child>,
     endings: VecDeque<Ending>,
+    /// The children that were dead at their last check, and may yet be retried.
+    dead: Vec<(ChildId, TaskId)>,
 }
 
 #[derive(Default)]
@@ -294,7 +299,12 @@ impl Watches {
             }
         }
         for (child, open) in children {
-            let new = || Parent { stamp, children: BTreeMap::new(), endings: VecDeque::new() };
+            let new = || Parent {
+                stamp,
+                children: BTreeMap::new(),
+                endings: VecDeque::new(),
+                dead: Vec::new(),
+            };
             let parent = self.parents.entry(id).or_insert_with(new);
             if parent.children.contains_key(&child) {
                 continue;
@@ -392,6 +402,15 @@ impl Watches {
                         self.end(parent, Ending { child, outcome, memory: memory.clone() });
                     }
                 }
+                Finding::Dead { outcome, since } => {
+                    let outcome: Arc<StepEntry> = outcome.into();
+                    for (parent, child) in waiters {
+                        if !self.wait_for_retry(parent, child, partition, since) {
+                            let outcome = Arc::clone(&outcome);
+                            self.end(parent, Ending { child, outcome, memory: memory.clone() });
+                        }
+                    }
+                }
                 Finding::DuplicateOf(offset) => {
                     for (parent, child) in waiters {
                         self.follow(parent, child, TaskId { topic: partition.clone(), offset });
@@ -400,6 +419,41 @@ impl Watches {
             }
         }
         self.drop_if_unused(partition);
+    }
+
+    /// Sets a dead child aside, if it died before its parent's retry, and that still waits.
+    fn wait_for_retry(
+        &mut self,
+        parent: ParentId,
+        id: ChildId,
+        partition: &TopicName,
+        dead_since: WallMs,
+    ) -> bool {
+        let Some(parent) = self.parents.get_mut(&parent) else { return false };
+        let waits =
+            |child: &&mut Child| child.open.retry_wait.is_some_and(|wait| dead_since <= wait.from);
+        let child = parent.children.get_mut(&id).filter(waits);
+        let Some(offset) = child.and_then(|child| child.watched.take()) else { return false };
+        parent.dead.push((id, TaskId { topic: partition.clone(), offset }));
+        true
+    }
+
+    /// Watches the dead children again, for the last time if their wait is over. Returns their
+    /// parents.
+    pub(super) fn check_dead_children(&mut self, now: WallMs) -> Vec<ParentId> {
+        let waiting = self.parents.iter_mut().filter(|(_, parent)| !parent.dead.is_empty());
+        let dead: BTreeMap<_, _> =
+            waiting.map(|(id, parent)| (*id, std::mem::take(&mut parent.dead))).collect();
+        let parents = dead.keys().copied().collect();
+        for (parent, children) in dead {
+            for (id, task) in children {
+                if let Some(child) = self.child_mut(parent, id) {
+                    child.open.retry_wait = child.open.retry_wait.filter(|wait| now < wait.until);
+                }
+                self.watch(parent, id, task);
+            }
+        }
+        parents
     }
 
     /// Watches the original of a duplicate, unless that is the parent or the chain has no end.

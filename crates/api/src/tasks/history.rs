@@ -55,7 +55,7 @@ pub(super) async fn rows(
         Some((task.offset, topic.subscriptions.get(subscription)?.id))
     };
     let mut search = HistorySearch::new(tasks.iter().filter_map(key), detail);
-    deps.topics.search_history(topic.id, &mut search, budget).await?;
+    deps.topics.search_history_and_retries(topic.id, &mut search, budget).await?;
     let now = Clock::wall();
     let view = deps.catalog.view();
     let log = deps.topics.log_of(name, topic)?;

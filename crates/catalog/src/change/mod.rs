@@ -432,9 +432,12 @@ impl Change {
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
-            Change::UpdateQueue(UpdateQueue::KeepSteps { .. } | UpdateQueue::KeepOutput { .. }) => {
-                crate::STEPS_LEVEL
-            }
+            Change::UpdateQueue(
+                UpdateQueue::KeepSteps { .. }
+                | UpdateQueue::KeepOutput { .. }
+                | UpdateQueue::KeepDeadSteps { .. }
+                | UpdateQueue::KeepRetries { .. },
+            ) => crate::STEPS_LEVEL,
             Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
             Change::SetWebhook(SetWebhook {
                 set: Some(WebhookUpdate { seed: Some(_), .. }),

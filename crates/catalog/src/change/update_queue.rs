@@ -25,6 +25,10 @@ pub enum UpdateQueue {
     KeepSteps { topic: TopicId },
     /// Creates the topic for the output of a queue or partition, unless it exists.
     KeepOutput { topic: TopicId },
+    /// Creates the topic for the logs of dead tasks in a queue or partition, unless it exists.
+    KeepDeadSteps { topic: TopicId },
+    /// Creates the topic for the retries of children in a queue or partition, unless it exists.
+    KeepRetries { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
@@ -99,6 +103,8 @@ impl UpdateQueue {
             Companion::History => UpdateQueue::KeepHistory { topic },
             Companion::Steps => UpdateQueue::KeepSteps { topic },
             Companion::Output => UpdateQueue::KeepOutput { topic },
+            Companion::DeadSteps => UpdateQueue::KeepDeadSteps { topic },
+            Companion::Retries => UpdateQueue::KeepRetries { topic },
         }
     }
 
@@ -106,6 +112,8 @@ impl UpdateQueue {
         let (UpdateQueue::KeepHistory { topic: id }
         | UpdateQueue::KeepSteps { topic: id }
         | UpdateQueue::KeepOutput { topic: id }
+        | UpdateQueue::KeepDeadSteps { topic: id }
+        | UpdateQueue::KeepRetries { topic: id }
         | UpdateQueue::Retry { topic: id, .. }
         | UpdateQueue::Subscribe { topic: id, .. }) = *self;
         let found = catalog
@@ -133,6 +141,8 @@ impl UpdateQueue {
             UpdateQueue::KeepHistory { .. } => keep(Companion::History)?,
             UpdateQueue::KeepSteps { .. } => keep(Companion::Steps)?,
             UpdateQueue::KeepOutput { .. } => keep(Companion::Output)?,
+            UpdateQueue::KeepDeadSteps { .. } => keep(Companion::DeadSteps)?,
+            UpdateQueue::KeepRetries { .. } => keep(Companion::Retries)?,
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
                 let queue = catalog.topic(&name).expect("it was found by its ID");

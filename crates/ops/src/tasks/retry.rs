@@ -195,8 +195,8 @@ impl Output for Retried {
             copy => format!("retried {} as {}", self.task, copy.unwrap_or("a new task")),
         };
         if self.has_expired_steps {
-            text += "\nits steps have expired, so it starts afresh; raise the queue's \
-                     `keep_finished` to keep steps longer";
+            text += "\nits steps have expired, so it starts afresh; steps last for the retention \
+                     time of the dead-letter topic";
         }
         text
     }

@@ -1,6 +1,8 @@
 //! The broker services that a topic actor depends on.
 
-use super::{CompletionTasks, PublishPacing, ReadyQueue, TopicHandle, VolatileOffsets};
+use super::{
+    CompletionTasks, PublishPacing, ReadyQueue, TopicHandle, TopicIdentity, VolatileOffsets,
+};
 use crate::cluster_hooks::BrokerLease;
 use crate::spawn_board::SpawnBoard;
 use danube_broker_access::AccessControl;
@@ -15,7 +17,8 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog::Companion;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
-use danube_core::{Fault, FaultKind, TopicId, TopicName};
+use danube_core::delivery::task_log::LogHead;
+use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName};
 use danube_store::Store;
 use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
@@ -32,6 +35,14 @@ pub(crate) trait TopicRouter: Send + Sync {
 
     /// Waits until this broker serves a companion of `queue`, and creates it if necessary.
     fn open_companion(&self, queue: TopicId, kind: Companion) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Copies the step log of a task for its dead letter. Returns the last record of the copy.
+    fn keep_dead_log<'a>(
+        &'a self,
+        queue: &'a TopicIdentity,
+        task: Offset,
+        head: LogHead,
+    ) -> BoxFuture<'a, Result<Offset, Fault>>;
 
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;

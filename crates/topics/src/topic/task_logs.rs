@@ -206,6 +206,19 @@ impl TopicHandle {
     ) -> Result<bool, Fault> {
         let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let mut rewrite = Box::new(LogRewrite::new(task, expected));
+        target.write_steps(&mut rewrite, entries).await?;
+        self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
+    }
+
+    /// Writes a whole step log to this companion, and adds its records to `rewrite`. Returns the
+    /// last one, if there are any entries.
+    pub(crate) async fn write_steps(
+        &self,
+        rewrite: &mut LogRewrite,
+        entries: Vec<StoredStep>,
+    ) -> Result<Option<Offset>, Fault> {
+        let task = rewrite.task();
+        let mut last = None;
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
             let links = rewrite.links();
@@ -219,9 +232,11 @@ impl TopicHandle {
                 roles.push((step.role(), encoded.len() as u32));
                 record.entries.push(encoded);
             }
-            rewrite.add_record(target.write_step_record(record).await?, &roles);
+            let offset = self.write_step_record(record).await?;
+            rewrite.add_record(offset, &roles);
+            last = Some(offset);
         }
-        self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
+        Ok(last)
     }
 
     /// Gives a pending spawn a record of its own for its `entry`, at the end of the steps topic.

@@ -1,6 +1,7 @@
 //! Keeps the companions of a queue on the queue's broker.
 
 use super::Topics;
+use crate::topic::TopicHandle;
 use danube_catalog::Companion;
 use danube_catalog::change::{AssignTopic, UpdateQueue};
 use danube_core::{Fault, FaultKind, TopicId};
@@ -18,8 +19,8 @@ impl Topics {
     /// Waits until this broker serves a companion of `queue`, and creates it if necessary.
     ///
     /// # Errors
-    /// `Unsupported` for steps or output until the cluster's upgrade is finalized, and otherwise
-    /// `Retry`.
+    /// `Unsupported` for all but the history until the cluster's upgrade is finalized, and
+    /// otherwise `Retry`.
     pub(crate) async fn serve_companion(
         &self,
         queue: TopicId,
@@ -50,6 +51,16 @@ impl Topics {
         served.map_err(|_| {
             Fault::retry(format!("the queue's {kind} is not available: {}", cause.message))
         })
+    }
+
+    /// Like [`serve_companion`](Self::serve_companion), and returns the companion for writing.
+    pub(super) async fn companion_handle(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+    ) -> Result<TopicHandle, Fault> {
+        self.serve_companion(queue, kind).await?;
+        self.get(&kind.topic(queue)).await
     }
 
     async fn try_serve_companion(

@@ -149,7 +149,7 @@ impl Topics {
     }
 
     /// Returns whether the topic is finished, and this broker keeps no results, errors or output
-    /// of its tasks.
+    /// of its tasks, and nothing for their retries.
     async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
         if !self.is_finished(view, name) {
             return false;
@@ -161,7 +161,8 @@ impl Topics {
                 if kind == Companion::Steps || companion.owner != self.deps.catalog.node() {
                     continue;
                 }
-                let kept_ms = companion.overrides.retention_time_ms.unwrap_or(u64::MAX);
+                let kept_ms = companion.overrides.retention_time_ms.filter(|ms| *ms > 0);
+                let kept_ms = kept_ms.unwrap_or(u64::MAX);
                 let kept_from = Position::Time(WallMs(Clock::wall().0.saturating_sub(kept_ms)));
                 let log = self.deps.store.topic(companion.id, companion.epoch);
                 let first_kept = scan::locate(&log, kept_from).await;

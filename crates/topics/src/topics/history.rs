@@ -6,7 +6,7 @@ use crate::results_mark::ResultsMark;
 use crate::scan;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Companion, history_topic};
+use danube_catalog::Companion;
 use danube_core::task::history_index::HistoryIndex;
 use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
@@ -36,20 +36,45 @@ impl Topics {
         search: &mut HistorySearch,
         budget: &ReadBudget,
     ) -> Result<(), Fault> {
-        let name = history_topic(queue);
-        let node = self.deps.catalog.node();
+        self.search_events(queue, Companion::History, search, budget).await
+    }
+
+    /// Like [`search_history`](Self::search_history), and also finds the retries of children and
+    /// their results once the history has expired.
+    pub async fn search_history_and_retries(
+        &self,
+        queue: TopicId,
+        search: &mut HistorySearch,
+        budget: &ReadBudget,
+    ) -> Result<(), Fault> {
+        self.search_history(queue, search, budget).await?;
+        let mut archived = HistorySearch::new(search.expired(), search.detail());
+        self.search_events(queue, Companion::Retries, &mut archived, budget).await?;
+        search.add_archived(archived);
+        Ok(())
+    }
+
+    async fn search_events(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+        search: &mut HistorySearch,
+        budget: &ReadBudget,
+    ) -> Result<(), Fault> {
         if search.is_complete() {
             return Ok(());
         }
-        if self.deps.catalog.view().topic(&name).is_some_and(|history| history.owner != node) {
-            self.serve_companion(queue, Companion::History).await?;
+        let node = self.deps.catalog.node();
+        if self.deps.catalog.view().companion(queue, kind).is_some_and(|found| found.owner != node)
+        {
+            self.serve_companion(queue, kind).await?;
         }
         let view = self.deps.catalog.view();
-        let Some(history) = view.topic(&name) else { return Ok(()) };
-        let log = self.log_of(&name, history)?;
+        let Some(history) = view.companion(queue, kind) else { return Ok(()) };
+        let log = self.log_of(&kind.topic(queue), history)?;
         let index = self.history_index(history.id, history.epoch);
-        let kept_from =
-            Clock::wall().0.saturating_sub(history.overrides.retention_time_ms.unwrap_or(u64::MAX));
+        let kept_ms = history.overrides.retention_time_ms.filter(|_| !search.includes_expired);
+        let kept_from = Clock::wall().0.saturating_sub(kept_ms.unwrap_or(u64::MAX));
         let bounds = log.bounds();
         let gaps = log.gaps();
         index.lock().forget_below(bounds.start.0);

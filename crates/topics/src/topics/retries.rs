@@ -6,6 +6,7 @@ use super::step_rewrites::Inheritance;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
 use danube_catalog::{Companion, RESULTS_LEVEL};
+use danube_core::task::TaskId;
 use danube_core::{Offset, TopicId};
 use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
@@ -46,7 +47,7 @@ impl Topics {
             let failed = copy.retry_of();
             // A link always leads to a later offset, so no chain of retries is a cycle.
             let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
-            retries.extend(own.map(|task| (task, offset)));
+            retries.extend(own.map(|task| (task, offset, copy)));
         }
         if retries.is_empty() || !view.accepts_level(RESULTS_LEVEL) {
             return has_expired_steps;
@@ -58,7 +59,15 @@ impl Topics {
         {
             tracing::warn!(topic = %name, %fault, "the link to a retry may not be recorded");
         }
-        let marks = retries.into_iter().map(|(task, offset)| async move {
+        let marks = retries.into_iter().map(|(task, offset, copy)| async move {
+            let retry = TaskId { topic: name.clone(), offset };
+            if let Err(fault) = self.archive_link(&retry, &copy, by).await {
+                tracing::warn!(
+                    task = %task.id, %fault,
+                    "cannot archive the retry of a child; its parent finds it only for \
+                     `keep_finished`"
+                );
+            }
             let mark = ClientDisposition::MarkReplayed {
                 retry: has_history.then_some(offset),
                 by: by.into(),

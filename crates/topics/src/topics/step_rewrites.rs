@@ -1,14 +1,15 @@
-//! Gives a task a new step log that is made from an old one: for a retry, or to copy it forward.
+//! Makes a new step log from an old one: for a retry, for a dead letter, or to copy it forward.
 
 use super::Topics;
 use crate::scan;
-use crate::step_retry::{inherited_head, keep_for_retry};
+use crate::step_retry::{DeadLog, inherited_log, keep_for_retry, retry_wait};
 use crate::task_logs::LogReader;
-use crate::topic::{TaskSelector, TopicHandle};
+use crate::topic::{TaskSelector, TopicHandle, TopicIdentity};
 use danube_broker_access::shares::ReadBudget;
+use danube_broker_telemetry::Clock;
 use danube_catalog::{Companion, Subscription};
 use danube_core::delivery::TaskPhase;
-use danube_core::delivery::task_log::{LogHead, LogTable, TaskLog};
+use danube_core::delivery::task_log::{LogHead, LogRewrite, LogTable, TaskLog};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::record::Record;
@@ -104,7 +105,7 @@ impl Topics {
         };
         // Only one subscription inherits, so any other passes the check above at every call.
         let is_due = topic.subscriptions.iter().any(|(name, subscription)| {
-            inherited_head(&message, identity.id, name).is_some()
+            inherited_log(&message, identity.id, name).is_some()
                 && may_inherit(&log, subscription, task)
         });
         if is_due {
@@ -124,20 +125,26 @@ impl Topics {
         let identity = queue.identity();
         let Some(topic) = view.topic(&identity.name) else { return Ok(Inheritance::Complete) };
         let found = topic.subscriptions.iter().find_map(|(name, subscription)| {
-            Some((subscription, inherited_head(message, identity.id, name)?))
+            Some((subscription, inherited_log(message, identity.id, name)?))
         });
-        let Some((subscription, head)) = found else { return Ok(Inheritance::Complete) };
+        let Some((subscription, dead)) = found else { return Ok(Inheritance::Complete) };
         let queue_log = self.log_of(&identity.name, topic)?;
         let is_due = || may_inherit(&queue_log, subscription, task);
         let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
         // Another call may have made the copy while this one waited.
         if !is_due() {
-            return self.past_inheritance(identity.id, head).await;
+            return self.past_inheritance(identity.id, dead).await;
         }
-        let mut log = self.read_whole_log(identity.id, head).await?;
+        let mut log = None;
+        for (kind, head) in dead.heads() {
+            if log.is_none() {
+                log = self.read_log_in(identity.id, kind, head).await?;
+            }
+        }
         let inheritance = if log.is_some() { Inheritance::Complete } else { Inheritance::Expired };
         if is_due() {
-            log.iter_mut().for_each(keep_for_retry);
+            let wait = retry_wait(topic, Clock::wall());
+            log.iter_mut().for_each(|log| keep_for_retry(log, wait));
             queue.replace_steps(subscription.id, task, None, log.unwrap_or_default()).await?;
         }
         Ok(inheritance)
@@ -174,7 +181,7 @@ impl Topics {
                 if from_start {
                     log.clear()
                 } else {
-                    keep_for_retry(log)
+                    keep_for_retry(log, retry_wait(topic, Clock::wall()))
                 }
                 log.len() < head.len as usize
             };
@@ -205,13 +212,34 @@ impl Topics {
         queue.replace_steps(subscription, task, Some(head), log).await
     }
 
+    /// Copies the log of a task that is about to become a dead letter. Returns the copy's last
+    /// record once it is durable.
+    pub(super) async fn copy_dead_log(
+        &self,
+        queue: &TopicIdentity,
+        task: Offset,
+        head: LogHead,
+    ) -> Result<Offset, Fault> {
+        let target = self.companion_handle(queue.id, Companion::DeadSteps).await?;
+        let turn = self.rewrite_turns.take(queue.name.namespace()).await;
+        let log = self.read_whole_log(queue.id, head).await?.unwrap_or_default();
+        let last = target.write_steps(&mut LogRewrite::new(task, None), log).await?;
+        drop(turn);
+        // The dead letter may go to another broker, whose sync does not cover these records.
+        target.barrier().await?;
+        last.ok_or_else(|| Fault::internal("records of the step log are missing"))
+    }
+
     /// Tells from its first page whether a log that another call has copied was still kept.
-    async fn past_inheritance(&self, queue: TopicId, head: LogHead) -> Result<Inheritance, Fault> {
-        let Some(log) = self.companion_log(queue, Companion::Steps).await? else {
-            return Ok(Inheritance::Expired);
-        };
-        let page = LogReader::new(&log, None).page::<StoredStep>(head, 0).await?;
-        Ok(if page.has_gap { Inheritance::Expired } else { Inheritance::Complete })
+    async fn past_inheritance(&self, queue: TopicId, dead: DeadLog) -> Result<Inheritance, Fault> {
+        for (kind, head) in dead.heads() {
+            if let Some(log) = self.companion_log(queue, kind).await?
+                && !LogReader::new(&log, None).page::<StoredStep>(head, 0).await?.has_gap
+            {
+                return Ok(Inheritance::Complete);
+            }
+        }
+        Ok(Inheritance::Expired)
     }
 
     /// Returns all entries of a step log, or `None` if any has expired.
@@ -220,7 +248,16 @@ impl Topics {
         queue: TopicId,
         head: LogHead,
     ) -> Result<Option<Vec<StoredStep>>, Fault> {
-        let Some(log) = self.companion_log(queue, Companion::Steps).await? else { return Ok(None) };
+        self.read_log_in(queue, Companion::Steps, head).await
+    }
+
+    async fn read_log_in(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+        head: LogHead,
+    ) -> Result<Option<Vec<StoredStep>>, Fault> {
+        let Some(log) = self.companion_log(queue, kind).await? else { return Ok(None) };
         let mut reader = LogReader::new(&log, None);
         let mut entries = Vec::new();
         while entries.len() < head.len as usize {

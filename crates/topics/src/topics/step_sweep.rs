@@ -1,17 +1,22 @@
 //! Deletes the step records that no task needs any longer, by the rules of [`crate::step_hold`].
 //!
 //! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded
-//! until one of its step logs is worth copying.
+//! until one of its step logs is worth copying. It also tends the queue's
+//! [archives](super::retry_archive).
 
 use super::{Topics, pending_spawns};
 use crate::scan;
 use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Companion, Topic, finished_kept_ms};
+use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::task_log::Chain;
 use danube_core::task::QueuePolicy;
-use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, WalSyncMode, WallMs};
+use danube_core::{
+    Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WalSyncMode, WallMs,
+};
 use danube_store::TopicLog;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -26,6 +31,25 @@ const COPY_TIME: Duration = Duration::from_secs(10);
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
+
+/// A queue whose turn has come.
+pub(super) struct DueQueue<'a> {
+    pub(super) name: &'a TopicName,
+    pub(super) topic: &'a Topic,
+    pub(super) log: TopicLog,
+    kept_ms: u64,
+}
+
+/// Journals the sweep's own progress in a companion, if there is any.
+pub(super) async fn record(log: &TopicLog, changes: Vec<ProgressRecord>) -> Result<(), Fault> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let (tx, recorded) = oneshot::channel();
+    log.record(changes, WalSyncMode::OsCacheFlush, |result| drop(tx.send(result)));
+    let recorded = recorded.await.map_err(|_| Fault::retry("the log is closing"))?;
+    recorded.map_err(|error| Fault::new(error.kind(), error.to_string()))
+}
 
 /// A queue and its steps topic, both of which this broker has.
 struct SweptQueue<'a> {
@@ -87,14 +111,24 @@ impl Topics {
     }
 
     async fn sweep_steps(&self, tick: u64) {
-        let queues: Vec<_> = self.deps.catalog.view().queues_with_steps().collect();
+        let view = self.deps.catalog.view();
+        let kinds = [Companion::Steps, Companion::Retries];
+        let queues: BTreeSet<_> =
+            kinds.into_iter().flat_map(|kind| view.queues_with(kind)).collect();
+        drop(view);
         for id in queues {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
-            let Some(swept) = self.queue_to_sweep(&view, id, tick) else { continue };
+            let Some(due) = self.due_queue(&view, id, tick) else { continue };
             let sweep = async {
-                self.advance_hold(&swept).await?;
-                self.copy_old_logs(&swept).await
+                let archived = self.tend_archives(&view, &due).await;
+                if let Some(steps) = self.settled_companion(&view, id, Companion::Steps) {
+                    let DueQueue { topic, log: queue, kept_ms, .. } = due;
+                    let swept = SweptQueue { topic, queue, steps, kept_ms };
+                    self.advance_hold(&swept).await?;
+                    self.copy_old_logs(&swept).await?;
+                }
+                archived
             };
             let timed_out = |_| Err(Fault::retry("the log does not respond"));
             if let Err(fault) = timeout(SWEEP_TIMEOUT, sweep).await.unwrap_or_else(timed_out) {
@@ -103,28 +137,35 @@ impl Topics {
         }
     }
 
-    /// Returns a queue if its turn has come, and this broker has all that it has stored.
-    fn queue_to_sweep<'a>(
+    /// Returns whether this broker has all that a topic has stored, and keeps it.
+    fn is_settled_here(&self, topic: &Topic) -> bool {
+        topic.owner == self.deps.catalog.node()
+            && topic.moving_to.is_none()
+            && topic.failover.is_none()
+    }
+
+    /// Returns the log of a companion of `queue`, if that exists and is not on its way elsewhere.
+    pub(super) fn settled_companion(
         &self,
-        view: &'a Catalog,
-        id: TopicId,
-        tick: u64,
-    ) -> Option<SweptQueue<'a>> {
-        let is_here = |topic: &Topic| {
-            topic.owner == self.deps.catalog.node()
-                && topic.moving_to.is_none()
-                && topic.failover.is_none()
-        };
-        let (name, topic) = view.topic_by_id(id).filter(|(_, topic)| is_here(topic))?;
+        view: &Catalog,
+        queue: TopicId,
+        kind: Companion,
+    ) -> Option<TopicLog> {
+        let topic = view.companion(queue, kind).filter(|topic| self.is_settled_here(topic))?;
+        self.log_of(&kind.topic(queue), topic).ok()
+    }
+
+    /// Returns a queue if its turn has come, and this broker has all that it has stored.
+    fn due_queue<'a>(&self, view: &'a Catalog, id: TopicId, tick: u64) -> Option<DueQueue<'a>> {
+        let (name, topic) =
+            view.topic_by_id(id).filter(|(_, topic)| self.is_settled_here(topic))?;
         let kept_ms = finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?);
         let interval = (kept_ms / MARKS_PER_PERIOD / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
         if !(tick + u64::from(id.0)).is_multiple_of(interval) {
             return None;
         }
-        let steps = view.companion(id, Companion::Steps).filter(|steps| is_here(steps))?;
-        let queue = self.log_of(name, topic).ok().filter(|log| log.damage().is_none())?;
-        let steps = self.log_of(&Companion::Steps.topic(id), steps).ok()?;
-        Some(SweptQueue { topic, queue, steps, kept_ms })
+        let log = self.log_of(name, topic).ok().filter(|log| log.damage().is_none())?;
+        Some(DueQueue { name, topic, log, kept_ms })
     }
 
     async fn advance_hold(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
@@ -142,14 +183,7 @@ impl Topics {
             after = advance();
             after.start = after.start.min(fence);
         }
-        let changes = after.changes_since(&before);
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let (tx, recorded) = oneshot::channel();
-        swept.steps.record(changes, WalSyncMode::OsCacheFlush, |result| drop(tx.send(result)));
-        let recorded = recorded.await.map_err(|_| Fault::retry("the log is closing"))?;
-        recorded.map_err(|error| Fault::new(error.kind(), error.to_string()))
+        record(&swept.steps, after.changes_since(&before)).await
     }
 
     async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {

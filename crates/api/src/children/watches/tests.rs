@@ -40,7 +40,7 @@ impl Log {
         let open = spawns.filter(|(index, _)| !self.outcomes.contains(index));
         let children = open.map(|(index, &offset)| {
             let task = Ok(TaskId { topic: topic("/default/children"), offset });
-            (ChildId { index, number: 0 }, OpenChild { name: "ask".into(), task })
+            (ChildId { index, number: 0 }, OpenChild { name: "ask".into(), task, retry_wait: None })
         });
         Loaded { stamp: self.stamp(), children: children.collect() }
     }
@@ -156,6 +156,33 @@ fn children_that_come_one_by_one_share_few_calls() {
     (0..PARENTS).for_each(|task| world.watches.abandon(parent(task)));
     world.finish_all();
     assert!(world.watches.is_idle() && world.watches.targets.is_empty() && world.jobs.is_empty());
+}
+
+#[test]
+fn a_retried_parent_waits_a_while_for_a_child_that_died_before_its_retry() {
+    let mut watches = Watches::new(topic("/default/parents"));
+    let mut loaded = Log { children: vec![Offset(0), Offset(1)], ..Log::default() }.load(0);
+    let wait = RetryWait { from: WallMs(10), until: WallMs(20) };
+    loaded.children.values_mut().for_each(|child| child.retry_wait = Some(wait));
+    watches.on_loaded(Load { parent: parent(0), after: 0 }, Some(loaded));
+    // The first child died at 5, and the second at 15.
+    let find_dead = |watches: &mut Watches| -> Vec<u32> {
+        let call = watches.next_call().unwrap();
+        let dead = call.offsets.iter().map(|&offset| {
+            (offset, Finding::Dead { outcome: Box::default(), since: WallMs(5 + 10 * offset.0) })
+        });
+        watches.on_found(&call.partition, call.id, dead.collect(), None);
+        assert!(watches.next_call().is_none());
+        let Some(append) = watches.next_append() else { return Vec::new() };
+        watches.on_appended(append.parent, true);
+        append.outcomes.iter().map(|outcome| outcome.index).collect()
+    };
+    assert_eq!(find_dead(&mut watches), [1]);
+    assert_eq!(watches.check_dead_children(WallMs(19)), [parent(0)]);
+    assert!(find_dead(&mut watches).is_empty());
+    watches.check_dead_children(WallMs(20));
+    assert_eq!(find_dead(&mut watches), [0]);
+    assert!(watches.is_idle());
 }
 
 proptest! {

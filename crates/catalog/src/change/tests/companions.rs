@@ -12,10 +12,12 @@ fn configure(setting: &str, value: &str) -> Change {
     ConfigureTopic { topic: topic(JOBS), set, clear: vec![] }.into()
 }
 
-pub(super) fn samples() -> [Change; 3] {
+pub(super) fn samples() -> [Change; 5] {
     [
         UpdateQueue::keep(Companion::Steps, QUEUE).into(),
         UpdateQueue::keep(Companion::Output, QUEUE).into(),
+        UpdateQueue::keep(Companion::DeadSteps, QUEUE).into(),
+        UpdateQueue::keep(Companion::Retries, QUEUE).into(),
         configure("keep_output", "5m"),
     ]
 }
@@ -42,9 +44,9 @@ fn each_companion_has_its_own_retention_and_steps_never_expire_by_age() {
         let companions = catalog.companions(QUEUE);
         companions.filter_map(|(_, topic)| topic.overrides.retention_time_ms).collect()
     };
-    assert_eq!(kept_ms(with_companions([])), [86_400_000, 0, 3_600_000]);
+    assert_eq!(kept_ms(with_companions([])), [86_400_000, 0, 3_600_000, 0, 2_592_000_000]);
     let changes = [configure("keep_output", "5m"), configure("keep_finished", "2s")];
-    assert_eq!(kept_ms(with_companions(changes)), [2_000, 0, 300_000]);
+    assert_eq!(kept_ms(with_companions(changes)), [2_000, 0, 300_000, 0, 2_592_000_000]);
 }
 
 #[test]
@@ -58,8 +60,8 @@ fn companions_are_closed_to_clients_and_follow_their_queue() {
         assert!(!catalog.pattern_selects(&pattern("/**"), &name), "{name}");
         assert!(catalog.moves_with(&topic(JOBS), &name), "{name}");
         assert!(catalog.admit(&DeleteTopic { name }.into()).is_err());
+        assert_eq!(catalog.queues_with(kind).collect::<Vec<_>>(), [QUEUE]);
     }
-    assert_eq!(catalog.queues_with_steps().collect::<Vec<_>>(), [QUEUE]);
     let deleted = with_companions([DeleteTopic { name: topic(JOBS) }.into()]);
     assert_eq!(deleted.companions(QUEUE).count(), 0);
 }

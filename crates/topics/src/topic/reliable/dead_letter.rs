@@ -10,14 +10,14 @@
 
 use super::outbox::{DeadLetterOutbox, RemoteCopy};
 use super::{Completion, Completions};
-use crate::step_retry;
+use crate::step_retry::DeadLog;
 use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
 use danube_catalog::{is_audit_topic, is_companion_topic};
 use danube_core::delivery::records::{EndReason, SavedTaskState, TaskStep};
-use danube_core::delivery::task_log::TaskLog;
+use danube_core::delivery::task_log::{LogHead, TaskLog};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
@@ -50,9 +50,18 @@ pub(super) struct PendingDeadLetter {
     pub(super) body: Record,
     pub(super) saved: Option<SavedTaskState>,
     pub(super) log: Option<Box<TaskLog>>,
+    /// The last record of the copy of its step log, once that is made.
+    pub(super) steps_copy: Option<Offset>,
 }
 
 impl PendingDeadLetter {
+    /// Returns the head of the step log that a retry would continue.
+    pub(super) fn steps(&self) -> Option<LogHead> {
+        let head = self.log.as_ref()?.heads().steps;
+        // What a consumer of dead letters has recorded is no progress of the task.
+        head.filter(|_| self.body.attribute(header::POISON_POLICY).is_none())
+    }
+
     /// Writes the dead-letter copy and marks the original as finished. The result arrives as a
     /// [`Completion::DeadLettered`]. Call this only after submitting the preceding progress
     /// records, so that a later seek is journaled after the copy.
@@ -190,9 +199,9 @@ impl PendingDeadLetter {
         let broker_url = deps.broker_url.as_str();
         let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
         retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref(), MESSAGE_LEN_MAX);
-        if let Some(log) = self.log.as_deref().filter(|log| !log.may_inherit()) {
-            let location = log.heads().steps.map(|head| step_retry::location(topic.id, head));
-            retry::keep_steps(&mut message, location);
+        if self.log.as_ref().is_some_and(|log| !log.may_inherit()) {
+            let log = self.steps().map(|head| DeadLog { head, copy: self.steps_copy });
+            retry::keep_steps(&mut message, log.map(|log| log.location(topic.id)));
         }
         let attributes = &mut message.attributes;
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {

@@ -1,9 +1,8 @@
 //! Collects the events of a queue's history, which are written to its history topic in the same
 //! journal frame as the queue's progress.
 //!
-//! Invariant: an ack with a result, a final nack with an error, and either for a task with logs,
-//! are never journaled without that *required* event. Other events are dropped rather than stop
-//! the queue.
+//! Invariant: an ack with a result or of a task with logs, and a final nack with an error, are
+//! never journaled without their event. No other event stops the queue: see [`Need`].
 
 use super::logs::StagedEntries;
 use super::{Completion, Completions, ReliableTopic};
@@ -14,18 +13,36 @@ use bytes::Bytes;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Companion, RESULTS_LEVEL, history_topic};
 use danube_core::delivery::ProgressRecord;
-use danube_core::{Fault, Offset, SubscriptionName};
+use danube_core::{Fault, Offset, SubscriptionName, WalSyncMode};
 use danube_store::TopicLog;
+use danube_wire::peer::Copies;
 use danube_wire::proto::task::TaskEvent;
-use danube_wire::task_event;
 use danube_wire::unary::Message;
+use danube_wire::{task_event, task_log};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum size of a queue's unwritten events and deferred settlements, in bytes.
-const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
+pub(super) const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of replies that wait for events to be written.
 const HELD_REPLIES_MAX: usize = 16_384;
+
+/// The size at which events that need no progress in their frame get frames of their own.
+const ROUND_BYTES: usize = 1 << 20;
+/// The size beyond which a kept event loses its details, once the unwritten ones are too many.
+const BRIEF_EVENT_BYTES: usize = 256;
+
+/// What becomes of an event that cannot be written at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// It is dropped.
+    Optional,
+    /// It waits for its write, and the queue goes on. It has the heads of a task's logs, so the
+    /// limit on saved state bounds the number of such events.
+    Kept,
+    /// The queue's progress waits for it.
+    Required,
+}
 
 /// A settlement request. It may have to wait until this broker serves the history topic.
 pub(super) struct SettleRequest {
@@ -98,7 +115,7 @@ pub(super) struct HistoryWrite {
 
 struct PendingEvent {
     event: TaskEvent,
-    is_required: bool,
+    need: Need,
     bytes: usize,
 }
 
@@ -133,11 +150,12 @@ struct Unwritten {
 }
 
 impl Unwritten {
-    /// Forgets the events with these numbers. Unless they `are_written`, the required ones are
-    /// queued again.
+    /// Forgets the events with these numbers. Unless they `are_written`, those that are not
+    /// optional are queued again.
     fn finish(&mut self, numbers: Vec<u64>, are_written: bool) {
         for number in numbers {
-            if !are_written && self.events.get(&number).is_some_and(|event| event.is_required) {
+            let is_needed = |event: &PendingEvent| event.need != Need::Optional;
+            if !are_written && self.events.get(&number).is_some_and(is_needed) {
                 self.queued.push(number);
             } else if let Some(event) = self.events.remove(&number) {
                 self.bytes -= event.bytes;
@@ -147,6 +165,69 @@ impl Unwritten {
         let oldest = self.events.keys().next().copied().unwrap_or(u64::MAX);
         self.held.extract_if(.., |held| held.last_event < oldest).for_each(|held| (held.send)());
     }
+
+    fn has_required(&self) -> bool {
+        self.queued.iter().any(|number| self.events[number].need == Need::Required)
+    }
+
+    /// Takes the queued events that are to be written ahead of the progress, in rounds that each
+    /// fit into a frame. One purge or cancellation can end more tasks than that.
+    fn take_rounds(&mut self) -> Vec<Vec<u64>> {
+        let mut rounds = Vec::new();
+        if self.bytes < ROUND_BYTES {
+            return rounds;
+        }
+        let queued = self.queued.iter().map(|number| &self.events[number]);
+        let required = queued.filter(|pending| pending.need == Need::Required);
+        // The events of one task keep their order.
+        let with_progress: BTreeSet<_> = required.map(|pending| pending.event.offset).collect();
+        let mut round = Vec::new();
+        let mut bytes = 0;
+        for number in std::mem::take(&mut self.queued) {
+            let pending = &self.events[&number];
+            if with_progress.contains(&pending.event.offset) {
+                self.queued.push(number);
+                continue;
+            }
+            round.push(number);
+            bytes += pending.bytes;
+            if bytes >= ROUND_BYTES {
+                rounds.push(std::mem::take(&mut round));
+                bytes = 0;
+            }
+        }
+        self.queued.extend(round);
+        self.queued.sort_unstable();
+        rounds
+    }
+
+    /// Begins the write of these events, of which there is at least one.
+    fn begin_write(&mut self, numbers: Vec<u64>, target: TopicHandle, end: Offset) -> HistoryWrite {
+        let encode = |number| {
+            let event = &mut self.events.get_mut(number)?.event;
+            event.queue_end = end.0;
+            Some(task_event::encode(event))
+        };
+        let records = numbers.iter().filter_map(encode).collect();
+        let write = HistoryWrite { number: numbers[0], target, records };
+        self.writes.insert(write.number, numbers);
+        write
+    }
+}
+
+/// Keeps only how and when a task has ended, and the heads of its logs.
+fn brief(event: &TaskEvent) -> TaskEvent {
+    let mut brief = TaskEvent {
+        offset: event.offset,
+        subscription: event.subscription,
+        state: event.state.clone(),
+        at: event.at,
+        discard_type: event.discard_type.clone(),
+        duplicate_of: event.duplicate_of,
+        ..TaskEvent::default()
+    };
+    task_log::set_heads(&mut brief, task_log::heads_of(event));
+    brief
 }
 
 /// The parts of a topic with which it reaches its history topic.
@@ -170,6 +251,22 @@ impl HistoryLink<'_> {
                 });
             }
         })
+    }
+
+    /// Writes events without progress. The journal's order puts them before the next progress.
+    fn write_ahead(&self, HistoryWrite { number, target, records }: HistoryWrite) {
+        let completions = self.completions.clone();
+        let token = self.topic.writes.token();
+        let sync = self.topic.wal_sync_mode().max(WalSyncMode::OsCacheFlush);
+        target.write_copies(Copies { records, ..Copies::default() }, None, sync, move |result| {
+            // This also delays the next attempt.
+            if result.is_err() {
+                completions.send(Completion::ProgressWriteFailed);
+            }
+            completions
+                .send(Completion::HistoryWritten { write: number, is_durable: result.is_ok() });
+            drop(token);
+        });
     }
 }
 
@@ -227,11 +324,6 @@ impl HistoryWriter {
         self.0.as_ref().is_some_and(|state| !state.deferred.is_empty())
     }
 
-    /// Returns whether the unwritten events are within their limit.
-    pub(super) fn has_room(&self) -> bool {
-        self.0.as_ref().is_none_or(|state| state.bytes < UNWRITTEN_BYTES_MAX)
-    }
-
     /// Returns the request if it can be applied now. Otherwise defers it, or fails it.
     pub(super) fn admit(
         &mut self,
@@ -287,11 +379,15 @@ impl HistoryWriter {
         std::mem::take(&mut state.deferred)
     }
 
-    pub(super) fn push(&mut self, event: TaskEvent, is_required: bool) {
+    pub(super) fn push(&mut self, mut event: TaskEvent, need: Need) {
         let state = self.0.get_or_insert_default();
+        let has_room = state.bytes < UNWRITTEN_BYTES_MAX;
+        if !has_room && need == Need::Kept && event.encoded_len() > BRIEF_EVENT_BYTES {
+            event = brief(&event);
+        }
         let bytes = size_of::<TaskEvent>() + event.encoded_len();
-        if is_required || state.bytes < UNWRITTEN_BYTES_MAX {
-            state.events.insert(state.next_number, PendingEvent { event, is_required, bytes });
+        if has_room || need != Need::Optional {
+            state.events.insert(state.next_number, PendingEvent { event, need, bytes });
             state.queued.push(state.next_number);
             state.next_number += 1;
             state.bytes += bytes;
@@ -328,25 +424,15 @@ impl HistoryWriter {
         }
         let target = match link.target(state) {
             Ok(target) => target,
-            Err(fault) if state.queued.iter().any(|number| state.events[number].is_required) => {
-                return Err(fault);
-            }
+            Err(fault) if state.has_required() => return Err(fault),
             Err(_) => return Ok(None),
         };
-        let numbers = std::mem::take(&mut state.queued);
         let queue_end = queue.end();
-        let encode = |number| {
-            let event = &mut state.events.get_mut(number)?.event;
-            event.queue_end = queue_end.0;
-            Some(task_event::encode(event))
-        };
-        let write = HistoryWrite {
-            number: numbers[0],
-            target,
-            records: numbers.iter().filter_map(encode).collect(),
-        };
-        state.writes.insert(write.number, numbers);
-        Ok(Some(write))
+        for round in state.take_rounds() {
+            link.write_ahead(state.begin_write(round, target.clone(), queue_end));
+        }
+        let numbers = std::mem::take(&mut state.queued);
+        Ok((!numbers.is_empty()).then(|| state.begin_write(numbers, target, queue_end)))
     }
 
     pub(super) fn on_written(&mut self, write: u64, is_durable: bool) {

@@ -48,7 +48,7 @@ use danube_wire::proto::control::TaskTimes;
 use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
 use history::{HistoryLink, HistoryWriter, SettleRequest};
-use logs::{LogStaging, StagedEntries};
+use logs::{DyingLog, LogStaging, StagedEntries};
 use outbox::DeadLetterOutbox;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
@@ -99,6 +99,11 @@ enum Completion {
     /// The records of the current batch of steps or output were written, from this offset on.
     LogWritten {
         kind: LogKind,
+        result: Result<Offset, Fault>,
+    },
+    /// The step log of a pending dead letter was copied, up to this record.
+    DeadLogCopied {
+        log: Box<DyingLog>,
         result: Result<Offset, Fault>,
     },
     /// The messages of a pull have not reached its client.
@@ -370,8 +375,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Writes the pending dead letters in order, up to the first whose error is not yet durable. A
-    /// dead letter finishes its task, so the next owner would never record that error.
+    /// Writes the pending dead letters in order, up to the first whose error or copy of its steps
+    /// is not yet durable. A dead letter finishes its task, so the next owner would record neither.
     fn send_dead_letters(&mut self) {
         // A purge, an expiry or a cancellation may have overtaken a dead letter that had to wait.
         self.dead_letters.retain(|pending| {
@@ -379,13 +384,14 @@ impl ReliableTopic {
                 sub.id == pending.subscription && !sub.engine.progress().is_finished(pending.offset)
             })
         });
+        let copied = self.copy_dead_logs();
         let unwritten = self.history.unwritten_tasks();
         let is_ready = |pending: &&PendingDeadLetter| {
             let sub = self.subscriptions.get(&pending.name);
             !unwritten.contains(&pending.offset)
                 && !sub.is_some_and(ReliableSubscription::awaits_expiry)
         };
-        let ready = self.dead_letters.iter().take_while(is_ready).count();
+        let ready = self.dead_letters.iter().take(copied).take_while(is_ready).count();
         for pending in self.dead_letters.drain(..ready) {
             pending.send(&self.deps, &self.topic, &self.log, &self.completions, &mut self.outbox);
         }
@@ -470,6 +476,7 @@ impl ReliableTopic {
             Completion::LogWritten { kind, result } => {
                 self.logs.get_or_insert_default().on_written(kind, result)
             }
+            Completion::DeadLogCopied { log, result } => self.on_dead_log_copied(*log, result),
             Completion::PullAbandoned { subscription, receipts } => {
                 self.with_id(now, subscription, |sub, turn| sub.release_pulled(turn, &receipts));
             }

@@ -6,12 +6,14 @@
 //! and it has at most one request for each task, because a record links to the one before it.
 
 mod commit;
+mod dead;
 mod plan;
 #[cfg(test)]
 mod tests;
 mod unclaimed;
 
 pub(super) use commit::StagedEntries;
+pub(super) use dead::DyingLog;
 
 use super::history::SettleRequest;
 use super::{Completion, ReliableTopic};
@@ -101,6 +103,7 @@ pub(super) struct LogStaging {
     steps_from: Offset,
     /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
     refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
+    dead: dead::DeadCopies,
 }
 
 impl LogStaging {

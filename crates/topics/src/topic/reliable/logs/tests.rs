@@ -1,8 +1,9 @@
 //! Tests of the logs of tasks through a queue's actor, on a disk that fails on demand.
 
 use crate::spawn_board::SpawnNews;
-use crate::step_retry;
+use crate::step_retry::DeadLog;
 use crate::task_logs::{Follow, LogQuery, TaskLogs};
+use crate::topic::reliable::history::UNWRITTEN_BYTES_MAX;
 use crate::topic::{
     ClientDisposition, ClientSettlement, PullOrigin, PulledMessage, SettlementOutcome, TopicHandle,
     emit, park, record,
@@ -25,7 +26,7 @@ use danube_store::{Store, StoreOptions};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::stream::{Message, Output, Spawn, Step, StepWait};
-use danube_wire::proto::task::StepEntry;
+use danube_wire::proto::task::{StepEntry, TaskEvent};
 use danube_wire::record::header::{ORIGINAL_STEPS, REPLAYED_SUBSCRIPTION};
 use danube_wire::task_log::StoredStep;
 use futures::future::join_all;
@@ -556,6 +557,50 @@ async fn a_plain_ack_of_a_task_with_logs_waits_for_the_history_topic() {
 }
 
 #[tokio::test]
+async fn one_purge_of_more_tasks_than_the_unwritten_history_holds_keeps_all_their_logs() {
+    let count = (UNWRITTEN_BYTES_MAX / size_of::<TaskEvent>() + 100) as u64;
+    let mut broker = Broker::with_tasks(count as usize).await;
+    broker.pull().await;
+    for tasks in Vec::from_iter(0..count).chunks(1_000) {
+        let signals = join_all(tasks.iter().map(|task| broker.signal(*task, "go"))).await;
+        assert!(signals.iter().all(Result::is_ok), "{signals:?}");
+    }
+    broker.queue.purge(Offset(count)).await.unwrap();
+    broker.restart().await;
+    let history = broker.topics.companion_log(broker.queue.identity().id, Companion::History);
+    assert_eq!(history.await.unwrap().unwrap().count(), count);
+    for task in [0, count / 2, count - 1] {
+        assert_eq!(broker.names(task, 0).await, ["go"]);
+    }
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_cancelled_task_with_logs_stops_no_ack_while_the_history_topic_is_unavailable() {
+    let broker = Broker::with_tasks(2).await;
+    // Only a queue that has had a tree applies such a cancellation.
+    let attributes = [(attribute::ROOT.to_owned(), "tree".to_owned())].into();
+    let member = StreamMessage { attributes, ..StreamMessage::default() };
+    let member = danube_wire::record::encode(ProducerId(1), &member);
+    broker.queue.publish_anonymously(&Holder::Operator, &[member]).await.unwrap();
+    let cancelled = broker.pull().await;
+    let other = broker.pull().await;
+    assert_eq!(broker.settle(&cancelled, vec![step(0, "a")]).await, ["ok"]);
+    let view = broker.topics.deps.catalog.view();
+    let history = view.companion(broker.queue.identity().id, Companion::History).unwrap().id;
+    let release = timeout(TIMEOUT, hold_unloaded(&broker.topics, history)).await.unwrap();
+
+    broker.queue.cancel_descendants(&["/default/jobs@0".into()]).await;
+    assert_eq!(broker.settle(&other, vec![ClientDisposition::Ack]).await, ["ok"]);
+
+    release();
+    let logs = timeout(TIMEOUT, broker.logs(0)).await.unwrap();
+    assert_eq!(logs.last_event.unwrap().state, "cancelled");
+    assert_eq!(broker.names(0, 0).await, ["a"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
 async fn no_new_head_leads_to_a_record_below_the_fence() {
     let broker = Broker::with_tasks(1).await;
     let task = broker.pull().await;
@@ -576,7 +621,10 @@ async fn a_retry_inherits_once_even_if_a_crash_follows_its_publish() {
     broker.settle(&failed, vec![step(0, "a"), complete()]).await;
     let head = broker.logs(0).await.heads.steps.unwrap();
     let attributes = [
-        (ORIGINAL_STEPS.to_owned(), step_retry::location(broker.queue.identity().id, head)),
+        (
+            ORIGINAL_STEPS.to_owned(),
+            DeadLog { head, copy: None }.location(broker.queue.identity().id),
+        ),
         (REPLAYED_SUBSCRIPTION.to_owned(), workers().to_string()),
     ];
     let retry = StreamMessage { attributes: attributes.into(), ..StreamMessage::default() };

@@ -1,7 +1,7 @@
 //! Performs the effects that a subscription's engine returns.
 
 use super::{EFFECTS, ReliableSubscription, Turn, tasks};
-use crate::step_retry::inherited_head;
+use crate::step_retry::inherited_log;
 use crate::topic::reliable::Completion;
 use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
@@ -105,7 +105,7 @@ impl ReliableSubscription {
         let continued = body.is_retry().then(|| {
             let continued = body.continued_in(&self.name, saved);
             // The worker's first read gives the task the steps that it has yet to inherit.
-            let awaits_steps = inherited_head(body, turn.topic.id, &self.name).is_some()
+            let awaits_steps = inherited_log(body, turn.topic.id, &self.name).is_some()
                 && self.engine.task_log(offset).is_none_or(TaskLog::may_inherit);
             if awaits_steps { continued.with_steps(1) } else { continued }
         });
@@ -163,6 +163,7 @@ impl ReliableSubscription {
             body: body.clone(),
             saved: self.engine.progress().tasks().saved.get(&offset).cloned(),
             log: self.engine.task_log(offset).copied().map(Box::new),
+            steps_copy: None,
         });
     }
 

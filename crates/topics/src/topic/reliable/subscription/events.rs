@@ -3,6 +3,7 @@
 use super::{ReliableSubscription, Turn};
 use crate::task_events;
 use crate::topic::ClientDisposition;
+use crate::topic::reliable::history::Need;
 use danube_catalog::Tombstone;
 use danube_core::delivery::history::{Ending, HistoryEntry};
 use danube_core::delivery::records::EndReason;
@@ -105,11 +106,15 @@ impl ReliableSubscription {
             event.published = body.publish_time().0;
         }
         task_log::set_heads(&mut event, heads);
-        // The heads are a finished task's only way to its logs. One purge or cancellation can end
-        // more tasks than fit into a frame, though.
-        let keeps_logs = !heads.is_empty() && discard_type.is_empty() && turn.history.has_room();
-        let is_required = (is_reported || keeps_logs) && event.state != "retrying";
-        turn.history.push(event, is_required);
+        // The heads are a finished task's only way to its logs.
+        let need = match event.state.as_str() {
+            "retrying" => Need::Optional,
+            _ if is_reported => Need::Required,
+            _ if heads.is_empty() => Need::Optional,
+            "done" => Need::Required,
+            _ => Need::Kept,
+        };
+        turn.history.push(event, need);
     }
 
     /// Returns the tombstone that has cancelled a task. `lineage` is empty for a task that the
