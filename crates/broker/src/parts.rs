@@ -443,6 +443,7 @@ impl Parts {
             node: self.catalog.node(),
             started_at: Clock::wall(),
             starting_moves: Default::default(),
+            recent_digests: Default::default(),
             options,
             stopping: self.stopping.clone(),
         })

@@ -3,6 +3,7 @@
 
 use crate::body::RequestBody;
 use crate::options::WebOptions;
+use crate::sqs::RecentDigests;
 use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -41,6 +42,7 @@ pub struct Backend {
     pub started_at: WallMs,
     /// The dead-letter queues for which this broker is starting an SQS move task.
     pub starting_moves: Mutex<BTreeSet<TopicName>>,
+    pub recent_digests: RecentDigests,
     pub options: WebOptions,
     /// A token that is cancelled when the broker begins to shut down.
     pub stopping: CancellationToken,

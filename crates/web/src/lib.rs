@@ -19,3 +19,4 @@ pub mod webhooks;
 pub use backend::{Backend, CatalogReader};
 pub use options::{ApiMode, WebOptions, parse_origin};
 pub use server::WebServer;
+pub use sqs::RecentDigests;

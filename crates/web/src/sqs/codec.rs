@@ -5,8 +5,8 @@ use super::query::{self, xml};
 use crate::cors;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::HeaderValue;
 use axum::http::header::{ACCESS_CONTROL_REQUEST_HEADERS, CONTENT_TYPE};
+use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use serde::Serialize;
 use serde_json::json;
@@ -14,6 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 
 pub(super) const AMZ_TARGET: &str = "x-amz-target";
 pub(super) const TARGET_PREFIX: &str = "AmazonSQS.";
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// The encoding of an SQS request and its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,10 +44,16 @@ impl Codec {
     }
 
     /// Encodes the result of `action`, which must serialize as the JSON protocol's response.
-    pub(super) fn success(self, action: &str, result: &impl Serialize) -> Response {
+    /// `to_json` must write that same JSON.
+    pub(super) fn success<T: Serialize>(
+        self,
+        action: &str,
+        result: &T,
+        to_json: fn(&T) -> Vec<u8>,
+    ) -> Response {
         let id = request_id();
         let body = match self {
-            Codec::Json => serde_json::to_vec(result).expect("all keys are strings"),
+            Codec::Json => to_json(result),
             Codec::Query => {
                 let result = serde_json::to_value(result).expect("all keys are strings");
                 xml::response(action, &result, id).into_bytes()
@@ -82,7 +89,7 @@ impl Codec {
         let mut response = Response::new(Body::from(body));
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        headers.insert("x-amzn-requestid", request_id.into());
+        headers.insert(REQUEST_ID, request_id.into());
         if self == Codec::Query {
             // A GET can receive or delete messages, so a proxy must not answer it from its cache.
             headers.insert("cache-control", HeaderValue::from_static("no-store"));

@@ -1,9 +1,9 @@
 //! Converts between the typed attributes of SQS messages and the text attributes of stored
 //! messages.
 
+use super::digest::Md5Digest;
 use super::error::{SqsError, invalid};
 use super::params::{Params, TextMap};
-use super::queue::md5_hex;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use danube_core::task::attribute::{ANCESTORS, DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};
@@ -164,7 +164,7 @@ impl MessageAttributes {
 
     /// Returns the MD5 digest of the message attributes, which the AWS SDKs verify, or `None` if
     /// there are no attributes.
-    pub(super) fn md5(&self) -> Option<String> {
+    pub(super) fn md5(&self) -> Option<Md5Digest> {
         fn append(encoded: &mut Vec<u8>, bytes: &[u8]) {
             encoded.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
             encoded.extend_from_slice(bytes);
@@ -176,7 +176,7 @@ impl MessageAttributes {
             encoded.push(if value.binary.is_some() { 2 } else { 1 });
             append(&mut encoded, value.bytes());
         }
-        (!encoded.is_empty()).then(|| md5_hex(&encoded))
+        (!encoded.is_empty()).then(|| Md5Digest::of(&encoded))
     }
 
     pub(super) fn into_json(self) -> Value {

@@ -6,8 +6,10 @@ mod adoption;
 mod batch;
 mod call;
 mod codec;
+mod digest;
 mod error;
 mod inspect;
+mod json;
 mod labels;
 mod manage;
 mod message_attributes;
@@ -17,12 +19,14 @@ mod query;
 mod queue;
 mod queue_attributes;
 mod receive;
+mod received;
 mod send;
 mod settle;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use codec::Codec;
+pub use digest::RecentDigests;
 
 use crate::backend::Backend;
 use address::UrlCredentials;
@@ -38,6 +42,7 @@ use error::{ErrorCode, SqsError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use params::Params;
+use received::ReceiveResponse;
 use serde::Serialize;
 use settle::Operation;
 use std::sync::Arc;
@@ -96,7 +101,9 @@ fn dispatch<'a>(
     Ok(match action {
         "SendMessage" => reply.with(send::one(call, params)),
         "SendMessageBatch" => reply.with(send::batch(call, params)),
-        "ReceiveMessage" => reply.with(receive::messages(call, params)),
+        "ReceiveMessage" => {
+            reply.with_json(receive::messages(call, params), ReceiveResponse::to_json)
+        }
         "DeleteMessage" => reply.with(settle::one(call, params, Operation::Delete)),
         "DeleteMessageBatch" => reply.with(settle::batch(call, params, Operation::Delete)),
         "ChangeMessageVisibility" => {
@@ -144,6 +151,15 @@ impl<'a> Reply<'a> {
         self,
         handler: impl Future<Output = Result<T, SqsError>> + Send + 'a,
     ) -> Responding<'a> {
-        handler.map(move |result| Ok(self.codec.success(self.action, &result?))).boxed()
+        self.with_json(handler, |result| serde_json::to_vec(result).expect("all keys are strings"))
+    }
+
+    /// Like [`with`](Self::with), for a result that has its own writer for the JSON protocol.
+    fn with_json<T: Serialize + 'a>(
+        self,
+        handler: impl Future<Output = Result<T, SqsError>> + Send + 'a,
+        to_json: fn(&T) -> Vec<u8>,
+    ) -> Responding<'a> {
+        handler.map(move |result| Ok(self.codec.success(self.action, &result?, to_json))).boxed()
     }
 }

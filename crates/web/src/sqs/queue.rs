@@ -2,11 +2,12 @@
 //! derives the SQS ids of its messages.
 
 use super::address::is_queue_name;
+use super::digest::Md5Digest;
 use super::params::TextMap;
 use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::{FailurePolicy, PoisonPolicy, SubscriptionName, TopicName};
-use md5::{Digest, Md5};
+use serde::{Serialize, Serializer};
 use std::sync::{Arc, LazyLock};
 
 pub(super) static SUBSCRIPTION: LazyLock<SubscriptionName> =
@@ -23,15 +24,28 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn find(view: Arc<Catalog>, topic: &TopicName) -> Option<Queue> {
-        let first = if view.topic(topic).is_some() {
-            topic.clone()
-        } else {
-            topic.with_partition(0).ok()?
+        let (first, record) = match view.topic(topic) {
+            Some(record) => (topic.clone(), record),
+            None => {
+                let first = topic.with_partition(0).ok()?;
+                let record = view.topic(&first)?;
+                (first, record)
+            }
         };
-        let record = view.topic(&first).filter(|_| is_queue_name(topic.topic()))?;
+        if !is_queue_name(topic.topic()) {
+            return None;
+        }
         record.subscriptions.get(&*SUBSCRIPTION)?.failure_policy.as_ref()?;
         let created_ms = record.created_at.0;
         Some(Queue { view, topic: topic.clone(), first, created_ms })
+    }
+
+    /// Returns this queue as of the catalog `view`, or unchanged if it is missing there.
+    pub(super) fn refreshed(self, view: Arc<Catalog>) -> Queue {
+        if Arc::ptr_eq(&view, &self.view) {
+            return self;
+        }
+        Queue::find(view, &self.topic).unwrap_or(self)
     }
 
     fn record(&self) -> &Topic {
@@ -70,13 +84,37 @@ impl Queue {
         })
     }
 
-    /// Derives a message's SQS id, in the form of a UUID. It includes the queue's creation time, so
-    /// that ids differ between clusters.
-    pub(super) fn message_id(&self, topic_id: u32, offset: u64) -> String {
+    /// Derives a message's SQS id. It includes the queue's creation time, so that ids differ
+    /// between clusters.
+    pub(super) fn message_id(&self, topic_id: u32, offset: u64) -> SqsMessageId {
         let parts = [self.created_ms, topic_id.into(), offset].map(u64::to_be_bytes);
-        let hex = md5_hex(parts.as_flattened());
-        [&hex[..8], "-", &hex[8..12], "-4", &hex[13..16], "-8", &hex[17..20], "-", &hex[20..]]
-            .concat()
+        SqsMessageId::of(Md5Digest::of(parts.as_flattened()))
+    }
+}
+
+/// The SQS id of a message, which has the form of a UUID.
+pub(super) struct SqsMessageId([u8; 36]);
+
+impl SqsMessageId {
+    pub(super) fn of(digest: Md5Digest) -> SqsMessageId {
+        let hex = digest.hex();
+        let mut id = *b"00000000-0000-4000-8000-000000000000";
+        id[..8].copy_from_slice(&hex[..8]);
+        id[9..13].copy_from_slice(&hex[8..12]);
+        id[15..18].copy_from_slice(&hex[13..16]);
+        id[20..23].copy_from_slice(&hex[17..20]);
+        id[24..].copy_from_slice(&hex[20..]);
+        SqsMessageId(id)
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("the id is ASCII")
+    }
+}
+
+impl Serialize for SqsMessageId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
     }
 }
 
@@ -84,13 +122,4 @@ impl Queue {
 /// correctly as text.
 pub(super) fn sequence_number(offset: u64) -> String {
     (10_u128.pow(19) + u128::from(offset)).to_string()
-}
-
-/// Returns the MD5 digest in hexadecimal. Each message needs several, and `format!` is slow.
-pub(super) fn md5_hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |nibble: u8| DIGITS[usize::from(nibble)];
-    let digest: [u8; 16] = Md5::digest(bytes).into();
-    let pairs = digest.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
-    String::from_utf8(pairs.as_flattened().to_vec()).expect("the digits are ASCII")
 }

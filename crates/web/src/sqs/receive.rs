@@ -4,13 +4,15 @@ use super::address::{ACCOUNT, arn, is_fifo};
 use super::batch::SQS_BATCH_LEN_MAX;
 use super::call::{Call, queue_error};
 use super::codec::Codec;
+use super::digest::RecentDigests;
 use super::error::SqsError;
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char, is_selected};
 use super::params::{Params, TextMap};
-use super::queue::{Queue, SUBSCRIPTION, md5_hex, sequence_number};
+use super::queue::{Queue, SUBSCRIPTION, SqsMessageId, sequence_number};
 use super::queue_attributes::{
     SHORTEST_LEASE_MS, VISIBILITY_SECONDS_MAX, WAIT, WAIT_SECONDS_MAX, lease_ms,
 };
+use super::received::{ReceiveResponse, ReceivedMessage};
 use super::settle::visibility;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -23,36 +25,12 @@ use danube_core::TopicName;
 use danube_core::delivery::{LeaseReceipt, REQUESTED_LEASES_MAX};
 use danube_core::task::attribute::{DEDUP_KEY, FAIRNESS_KEY};
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY};
-use serde::Serialize;
-use serde_json::Value;
 use std::sync::Arc;
 
 const PULL: &Access = &of_method("Queues", "pull");
 /// The attribute that marks a body as base64. It is set on payloads that were published through
 /// another API and are not UTF-8, or that the Query protocol's XML cannot carry.
 const BODY_ENCODING: &str = "x-danube-body-encoding";
-
-#[derive(Serialize, Default)]
-pub(super) struct ReceiveResponse {
-    #[serde(rename = "Messages", skip_serializing_if = "Vec::is_empty")]
-    messages: Vec<ReceivedMessage>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ReceivedMessage {
-    message_id: String,
-    receipt_handle: String,
-    #[serde(rename = "MD5OfBody")]
-    body_md5: String,
-    body: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    attributes: Option<TextMap>,
-    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
-    attributes_md5: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message_attributes: Option<Value>,
-}
 
 pub(super) async fn messages(
     call: &Call<'_>,
@@ -81,9 +59,10 @@ pub(super) async fn messages(
         end_shortest_leases(call, &pulled).await;
         // Use the current catalog, because a dead letter's source queue may have been created
         // during the wait.
-        let queue = Queue::find(call.backend.catalog.view(), &queue.topic).unwrap_or(queue);
+        let queue = queue.refreshed(call.backend.catalog.view());
         let renderer = MessageRenderer {
             queue,
+            digests: &call.backend.recent_digests,
             codec: call.codec,
             region: call.region,
             system_names,
@@ -110,6 +89,7 @@ async fn end_shortest_leases(call: &Call<'_>, pulled: &[Lease]) {
 
 struct MessageRenderer<'a> {
     queue: Queue,
+    digests: &'a RecentDigests,
     codec: Codec,
     region: &'a str,
     system_names: Vec<String>,
@@ -120,11 +100,11 @@ impl MessageRenderer<'_> {
     fn render(&self, Lease { receipt, mut message, .. }: Lease) -> ReceivedMessage {
         let body = match std::str::from_utf8(&message.payload) {
             Ok(text) if self.codec == Codec::Json || forbidden_char(text).is_none() => {
-                text.to_owned()
+                std::mem::take(&mut message.payload)
             }
             _ => {
                 message.attributes.insert(BODY_ENCODING.to_owned(), "base64".to_owned());
-                BASE64.encode(&message.payload)
+                BASE64.encode(&message.payload).into()
             }
         };
         let message_id = self
@@ -133,11 +113,11 @@ impl MessageRenderer<'_> {
         let attributes = MessageAttributes::load(&message.attributes, &self.attribute_names);
         let attributes_md5 = attributes.md5();
         let system_attributes = (!self.system_names.is_empty())
-            .then(|| self.system_attributes(&message, &message_id, receipt));
+            .then(|| self.system_attributes(&message, message_id.as_str(), receipt));
         ReceivedMessage {
             message_id,
-            receipt_handle: receipt.to_string(),
-            body_md5: md5_hex(body.as_bytes()),
+            receipt_handle: receipt,
+            body_md5: self.digests.md5_of(receipt.topic, receipt.offset, &body),
             body,
             attributes: system_attributes,
             message_attributes: attributes_md5.is_some().then(|| attributes.into_json()),
@@ -147,7 +127,7 @@ impl MessageRenderer<'_> {
 
     /// Returns the SQS message id that a dead letter had in its source queue, unless that queue has
     /// since been deleted.
-    fn original_id(&self, message: &Message) -> Option<String> {
+    fn original_id(&self, message: &Message) -> Option<SqsMessageId> {
         let partition = source_partition(message)?;
         let view = &self.queue.view;
         let source = Queue::find(Arc::clone(view), &partition.base())

@@ -3,10 +3,11 @@
 use super::address::is_fifo;
 use super::batch::{self, BatchResponse, Outcome};
 use super::call::{Call, queue_error};
+use super::digest::{BodyDigest, Md5Digest};
 use super::error::{ErrorCode, SqsError, invalid, missing};
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char};
 use super::params::{Params, TextMap};
-use super::queue::{Queue, md5_hex, sequence_number};
+use super::queue::{Queue, SqsMessageId, sequence_number};
 use super::queue_attributes::{
     CONTENT_DEDUP, DEDUP_SCOPE, DELAY, DELAY_SECONDS_MAX, MESSAGE_SIZE, SQS_MESSAGE_LEN_MAX,
 };
@@ -25,18 +26,18 @@ const SQS_ID_LEN_MAX: usize = 128;
 /// Maximum length, in bytes, of an `X-Amzn-Trace-Id` header that is copied to messages.
 const TRACE_ID_LEN_MAX: usize = 1_024;
 
-#[derive(Serialize, Default)]
+#[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct SentMessage {
-    message_id: String,
+    message_id: SqsMessageId,
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence_number: Option<String>,
     #[serde(rename = "MD5OfMessageBody")]
-    body_md5: String,
+    body_md5: Md5Digest,
     #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
-    attributes_md5: Option<String>,
+    attributes_md5: Option<Md5Digest>,
     #[serde(rename = "MD5OfMessageSystemAttributes", skip_serializing_if = "Option::is_none")]
-    system_attributes_md5: Option<String>,
+    system_attributes_md5: Option<Md5Digest>,
 }
 
 pub(super) async fn one(call: &Call<'_>, mut params: Params) -> Result<SentMessage, SqsError> {
@@ -61,7 +62,7 @@ async fn publish(
 ) -> Result<Vec<Outcome<SentMessage>>, SqsError> {
     let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
     let mut messages = Vec::with_capacity(entries.len());
-    let mut outcomes = Vec::new();
+    let mut outcomes = Vec::with_capacity(entries.len());
     let mut size = 0;
     for entry in entries {
         outcomes.push(rules.parse(entry).map(|parsed| {
@@ -75,24 +76,29 @@ async fn publish(
             "the messages have {size} bytes together; at most {SQS_MESSAGE_LEN_MAX} are allowed"
         )));
     }
-    if messages.is_empty() {
-        return Ok(outcomes);
+    let mut published = Vec::new();
+    if !messages.is_empty() {
+        inherit_trace_id(call, &mut messages);
+        let request = Publish {
+            if_missing: MissingTopic::Fail,
+            must_store: true,
+            ..Publish::new(queue.topic.clone(), messages)
+        };
+        let result = call.backend.queues.publish(&call.credentials, request).await;
+        published = result.map_err(|error| queue_error(&queue.topic, error.fault))?;
     }
-    inherit_trace_id(call, &mut messages);
-    let request = Publish {
-        if_missing: MissingTopic::Fail,
-        must_store: true,
-        ..Publish::new(queue.topic.clone(), messages)
-    };
-    let published = call.backend.queues.publish(&call.credentials, request).await;
-    let published = published.map_err(|error| queue_error(&queue.topic, error.fault))?;
     let mut results = published.into_iter();
-    let complete = |outcome: Outcome<SentMessage>| -> Outcome<SentMessage> {
-        let mut response = outcome?;
+    let complete = |outcome: Outcome<Checksums>| -> Outcome<SentMessage> {
+        let checksums = outcome?;
         let id = results.next().ok_or_else(|| Fault::internal("a publish has no result"))??;
-        response.message_id = queue.message_id(id.topic_id.0, id.offset.0);
-        response.sequence_number = rules.is_fifo.then(|| sequence_number(id.offset.0));
-        Ok(response)
+        call.backend.recent_digests.insert(id.topic_id, id.offset, checksums.body);
+        Ok(SentMessage {
+            message_id: queue.message_id(id.topic_id.0, id.offset.0),
+            sequence_number: rules.is_fifo.then(|| sequence_number(id.offset.0)),
+            body_md5: checksums.body.md5,
+            attributes_md5: checksums.attributes,
+            system_attributes_md5: checksums.system_attributes,
+        })
     };
     Ok(outcomes.into_iter().map(complete).collect())
 }
@@ -120,8 +126,14 @@ pub(super) struct SendRules {
 pub(super) struct ParsedMessage {
     pub message: Message,
     size: u64,
-    /// The fields of the send response that are known before the publish: the MD5 digests.
-    checksums: SentMessage,
+    checksums: Checksums,
+}
+
+/// The fields of the send response that are known before the publish.
+struct Checksums {
+    body: BodyDigest,
+    attributes: Option<Md5Digest>,
+    system_attributes: Option<Md5Digest>,
 }
 
 impl SendRules {
@@ -154,11 +166,10 @@ impl SendRules {
                 u32::from(found)
             )));
         }
-        let checksums = SentMessage {
-            body_md5: md5_hex(body.as_bytes()),
-            attributes_md5: attributes.md5(),
-            system_attributes_md5: system.md5(),
-            ..Default::default()
+        let checksums = Checksums {
+            body: BodyDigest::of(body.as_bytes()),
+            attributes: attributes.md5(),
+            system_attributes: system.md5(),
         };
         let mut message = Message {
             payload: body.into(),

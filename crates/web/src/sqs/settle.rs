@@ -10,7 +10,8 @@ use super::queue::Queue;
 use super::queue_attributes::VISIBILITY_SECONDS_MAX;
 use danube_broker_api::queues::{Ack, Action, Extend, Nack, Settle, Settled, Settlement};
 use danube_catalog::access::{Access, of_method};
-use serde_json::{Value, json};
+use danube_core::delivery::LeaseReceipt;
+use serde::Serialize;
 
 const SETTLE: &Access = &of_method("Queues", "settle");
 
@@ -20,11 +21,15 @@ pub(super) enum Operation {
     ChangeVisibility,
 }
 
+/// The response to a settlement, which is an empty object.
+#[derive(Serialize)]
+pub(super) struct Done {}
+
 pub(super) async fn one(
     call: &Call<'_>,
     mut params: Params,
     operation: Operation,
-) -> Result<Value, SqsError> {
+) -> Result<Done, SqsError> {
     let queue = call.queue(SETTLE, &mut params).await?;
     settle(call, &queue, vec![params], operation).await?.remove(0)
 }
@@ -33,7 +38,7 @@ pub(super) async fn batch(
     call: &Call<'_>,
     mut params: Params,
     operation: Operation,
-) -> Result<BatchResponse<Value>, SqsError> {
+) -> Result<BatchResponse<Done>, SqsError> {
     let queue = call.queue(SETTLE, &mut params).await?;
     let (ids, entries) = batch::entries(&mut params)?;
     Ok(batch::response(ids, settle(call, &queue, entries, operation).await?))
@@ -46,13 +51,14 @@ async fn settle(
     queue: &Queue,
     entries: Vec<Params>,
     operation: Operation,
-) -> Result<Vec<Outcome<Value>>, SqsError> {
+) -> Result<Vec<Outcome<Done>>, SqsError> {
     let mut settlements = Vec::with_capacity(entries.len());
-    let mut outcomes = Vec::new();
+    let mut outcomes = Vec::with_capacity(entries.len());
     for entry in entries {
-        outcomes.push(parse(queue, entry, operation).map(|settlement| {
+        let previous = settlements.last().map(|settlement: &Settlement| settlement.receipt);
+        outcomes.push(parse(queue, entry, operation, previous).map(|settlement| {
             settlements.push(settlement);
-            json!({})
+            Done {}
         }));
     }
     if settlements.is_empty() {
@@ -91,9 +97,20 @@ async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Sett
     Ok(settled)
 }
 
-fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settlement, SqsError> {
+/// Parses an entry. `previous` is a receipt that `queue` is known to have issued, which saves the
+/// catalog lookup for another receipt of the same subscription.
+fn parse(
+    queue: &Queue,
+    mut entry: Params,
+    operation: Operation,
+    previous: Option<LeaseReceipt>,
+) -> Result<Settlement, SqsError> {
     let handle = entry.required("ReceiptHandle")?;
-    let Some(receipt) = handle.parse().ok().filter(|receipt| queue.has_issued(*receipt)) else {
+    let issuer = |receipt: LeaseReceipt| (receipt.topic, receipt.subscription);
+    let is_of_queue = |receipt: &LeaseReceipt| {
+        previous.map(issuer) == Some(issuer(*receipt)) || queue.has_issued(*receipt)
+    };
+    let Some(receipt) = handle.parse().ok().filter(is_of_queue) else {
         return Err(ErrorCode::ReceiptHandleIsInvalid.because(format!(
             "`{handle}` is not a receipt handle of queue `{}`",
             queue.topic.topic()

@@ -1,10 +1,12 @@
 //! Property tests of the parsers. `interop/sqs` tests the actions with real clients.
 
 use super::address::{CredentialScope, arn, topic_of_arn, topic_of_name, topic_of_url};
+use super::digest::Md5Digest;
 use super::error::ErrorCode;
 use super::labels::{self, LabelChange};
 use super::message_attributes::{MessageAttributes, forbidden_char};
 use super::params::{Params, TextMap};
+use super::queue::SqsMessageId;
 use super::queue_attributes::{AttributeChange, default_policy};
 use super::send::SendRules;
 use base64::Engine;
@@ -47,6 +49,12 @@ fn typed_value() -> impl Strategy<Value = Value> {
             |bytes| json!({ "DataType": "Binary.gz", "BinaryValue": BASE64.encode(bytes) })
         ),
     ]
+}
+
+#[test]
+fn a_message_id_is_a_digest_in_the_form_of_a_uuid() {
+    let id = SqsMessageId::of(Md5Digest::of(b"abc"));
+    assert_eq!(id.as_str(), "90015098-3cd2-4fb0-8696-3f7d28e17f72");
 }
 
 proptest! {

@@ -354,7 +354,7 @@ fn copy_of(source: &Queue, lease: &Lease) -> Message {
     copy.attributes.retain(|name, _| ![DELIVER_AT, EXPIRES_AT, DEDUP_KEY].contains(&name.as_str()));
     if is_fifo(&source.topic) {
         let id = source.message_id(lease.receipt.topic.0, lease.receipt.offset.0);
-        copy.attributes.insert(DEDUP_KEY.to_owned(), id);
+        copy.attributes.insert(DEDUP_KEY.to_owned(), id.as_str().to_owned());
         copy.attributes.insert(SQS_FIFO.to_owned(), "1".to_owned());
     }
     copy
