@@ -20,7 +20,7 @@ const VARINT_LEN_MAX: usize = 10;
 /// Returns the encoded length of `value` as a varint, in bytes.
 pub(crate) const fn varint_len(value: u64) -> usize {
     // Each byte holds seven bits. Zero takes one byte.
-    ((63 - (value | 1).leading_zeros() as usize) / 7) + 1
+    if value < 0x80 { 1 } else { value.ilog2() as usize / 7 + 1 }
 }
 
 /// Writes `value` as a varint.
@@ -49,6 +49,7 @@ pub(crate) const fn delimited_len(field: u32, len: usize) -> usize {
 }
 
 /// Writes the tag and length of a length-delimited field with `len` bytes of content.
+#[inline]
 pub(crate) fn put_delimiter(out: &mut impl BufMut, field: u32, len: usize) {
     put_varint(out, u64::from(field) << 3 | DELIMITED);
     put_varint(out, len as u64);
@@ -102,11 +103,30 @@ pub(crate) struct MalformedProtobuf {
     pub(crate) what: &'static str,
 }
 
+/// Parses the varint at the start of `bytes`. Returns its value and its length, or what is wrong.
+fn parse_varint(bytes: &[u8]) -> Result<(u64, usize), &'static str> {
+    let mut value = 0_u64;
+    for (index, byte) in bytes.iter().take(VARINT_LEN_MAX).enumerate() {
+        // Only the lowest bit of the tenth byte fits in a `u64`.
+        if index == VARINT_LEN_MAX - 1 && *byte > 1 {
+            return Err("a varint that exceeds 64 bits");
+        }
+        value |= u64::from(byte & 0x7f) << (7 * index);
+        if *byte < 0x80 {
+            return Ok((value, index + 1));
+        }
+    }
+    Err("a truncated varint")
+}
+
 /// An iterator over the fields of one encoded message. Ranges are relative to the whole buffer.
+///
+/// Its steps are always inlined. As calls, which return their results in memory, they cost several
+/// times as much as the parsing.
 pub(crate) struct Fields<'a> {
+    /// The buffer, up to the end of the message.
     bytes: &'a [u8],
     at: usize,
-    end: usize,
 }
 
 impl<'a> Fields<'a> {
@@ -114,7 +134,7 @@ impl<'a> Fields<'a> {
     /// `bytes`.
     pub(crate) fn within(bytes: &'a [u8], range: Range<usize>) -> Fields<'a> {
         let end = range.end.min(bytes.len());
-        Fields { bytes, at: range.start.min(end), end }
+        Fields { bytes: &bytes[..end], at: range.start.min(end) }
     }
 
     /// Returns the position at which the next field starts.
@@ -122,39 +142,24 @@ impl<'a> Fields<'a> {
         self.at
     }
 
-    #[inline]
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, MalformedProtobuf> {
-        // Fast path: tags and most values fit in one byte.
-        match self.bytes[..self.end].get(self.at) {
-            Some(byte) if *byte < 0x80 => {
-                self.at += 1;
-                Ok(u64::from(*byte))
-            }
-            _ => self.long_varint(),
-        }
+        let at = self.at;
+        // Tags and most values fit in one byte, and most lengths in two.
+        let (value, len) = match self.bytes.get(at..).unwrap_or_default() {
+            [only @ ..0x80, ..] => (u64::from(*only), 1),
+            [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, 2),
+            rest => parse_varint(rest).map_err(|what| MalformedProtobuf { at, what })?,
+        };
+        self.at = at + len;
+        Ok(value)
     }
 
-    fn long_varint(&mut self) -> Result<u64, MalformedProtobuf> {
-        let start = self.at;
-        let mut value = 0_u64;
-        for (index, byte) in self.bytes[start..self.end].iter().take(VARINT_LEN_MAX).enumerate() {
-            // Only the lowest bit of the tenth byte fits in a `u64`.
-            if index == VARINT_LEN_MAX - 1 && *byte > 1 {
-                return Err(MalformedProtobuf { at: start, what: "a varint that exceeds 64 bits" });
-            }
-            value |= u64::from(byte & 0x7f) << (7 * index);
-            if *byte < 0x80 {
-                self.at = start + index + 1;
-                return Ok(value);
-            }
-        }
-        Err(MalformedProtobuf { at: start, what: "a truncated varint" })
-    }
-
+    #[inline(always)]
     fn skip(&mut self, len: u64) -> Result<Range<usize>, MalformedProtobuf> {
         let start = self.at;
         match usize::try_from(len).ok().and_then(|len| start.checked_add(len)) {
-            Some(end) if end <= self.end => {
+            Some(end) if end <= self.bytes.len() => {
                 self.at = end;
                 Ok(start..end)
             }
@@ -163,7 +168,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads the number and header of the next field, and advances to its content.
-    #[inline]
+    #[inline(always)]
     fn read_header(&mut self) -> Result<(u32, FieldHeader), MalformedProtobuf> {
         let start = self.at;
         let tag = self.varint()?;
@@ -181,7 +186,7 @@ impl<'a> Fields<'a> {
         Ok((number, header))
     }
 
-    #[inline]
+    #[inline(always)]
     fn field(&mut self) -> Result<(u32, Value), MalformedProtobuf> {
         let (number, header) = self.read_header()?;
         let value = match header {
@@ -196,15 +201,15 @@ impl<'a> Fields<'a> {
 impl Iterator for Fields<'_> {
     type Item = Result<(u32, Value), MalformedProtobuf>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.at >= self.end {
+        if self.at >= self.bytes.len() {
             return None;
         }
         let field = self.field();
         if field.is_err() {
             // Stop iterating after the first error.
-            self.at = self.end;
+            self.at = self.bytes.len();
         }
         Some(field)
     }
@@ -266,6 +271,14 @@ mod tests {
     }
 
     #[test]
+    fn a_varint_does_not_continue_beyond_its_message() {
+        let bytes = [0x08, 0x81, 0x01];
+        let truncated = MalformedProtobuf { at: 1, what: "a truncated varint" };
+        assert_eq!(Fields::within(&bytes, 0..2).collect::<Vec<_>>(), [Err(truncated)]);
+        assert_eq!(walk(&bytes), [Ok((1, Value::Number(129)))]);
+    }
+
+    #[test]
     fn malformed_encodings_are_described() {
         for (bytes, what) in [
             (&[0x08][..], "a truncated varint"),
@@ -274,6 +287,7 @@ mod tests {
                 &[0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2],
                 "a varint that exceeds 64 bits",
             ),
+            (&[0x08, 0x80, 0x80], "a truncated varint"),
             (&[0x12, 5, 1, 2], "a truncated field"),
             (&[0x12, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1], "a truncated field"),
             (&[0x00, 1], "an invalid field number"),
