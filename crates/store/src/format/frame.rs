@@ -216,8 +216,12 @@ pub(crate) fn mark(tip: JournalTip, lost: bool) -> FrameHeader {
     }
 }
 
+/// Returns the checksum of the file's number followed by the header from its ninth byte on.
 fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], file: u64) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &bytes[8..])
+    // For so few bytes, a second call would cost more than the copy.
+    let mut covered = *bytes;
+    covered[..8].copy_from_slice(&file.to_le_bytes());
+    crc32c::crc32c(&covered)
 }
 
 /// Returns whether `payload` consists of exactly `count` length-prefixed records, and at least one.
