@@ -73,7 +73,7 @@ impl Catalog {
     /// `Precondition` for a companion, and `Denied` for an audit log.
     pub fn check_publishable(&self, name: &TopicName) -> Result<(), Fault> {
         // This runs for every publish, so other names are accepted without a lookup.
-        if name.parts().next() != Some(crate::SYSTEM_NAMESPACE) {
+        if !name.is_in(crate::SYSTEM_NAMESPACE) {
             return Ok(());
         }
         match self.topic_role(name) {

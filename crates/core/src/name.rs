@@ -123,6 +123,13 @@ impl TopicName {
         self.0[1..].split('/')
     }
 
+    /// Returns whether the topic belongs to `namespace`, without searching the name.
+    #[inline]
+    pub fn is_in(&self, namespace: &str) -> bool {
+        let rest = self.0[1..].strip_prefix(namespace);
+        rest.is_some_and(|rest| rest.starts_with('/')) && !namespace.contains('/')
+    }
+
     pub fn namespace(&self) -> NamespaceName {
         NamespaceName(self.split().0.into())
     }
@@ -307,6 +314,15 @@ label! {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_topic_is_only_in_its_whole_namespace() {
+        let topic = TopicName::parse("/größe/a/b").expect("a topic");
+        assert!(topic.is_in("größe"));
+        for other in ["", "grö", "größer", "größe/a", "/größe", "a"] {
+            assert!(!topic.is_in(other), "{other}");
+        }
+    }
 
     #[test]
     fn well_formed_topics_parse() {

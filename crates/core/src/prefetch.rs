@@ -22,6 +22,7 @@ const ITEMS_MAX: usize = 2;
 pub struct CacheLines(usize);
 
 impl CacheLines {
+    #[inline]
     fn new(address: usize, len: usize) -> CacheLines {
         let count =
             if len == 0 { 0 } else { (address % CACHE_LINE_LEN + len).div_ceil(CACHE_LINE_LEN) };

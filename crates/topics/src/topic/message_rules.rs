@@ -50,7 +50,7 @@ impl TopicHandle {
     fn check_publishable(&self) -> Result<(), Fault> {
         let name = &self.identity().name;
         // Taking the catalog's view for every publish would make all threads share its lock.
-        if name.parts().next() != Some(SYSTEM_NAMESPACE) {
+        if !name.is_in(SYSTEM_NAMESPACE) {
             return Ok(());
         }
         self.0.deps.catalog.view().check_publishable(name)
