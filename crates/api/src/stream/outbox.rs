@@ -35,6 +35,8 @@ use tonic::Status;
 /// Limit on unsent responses, and separately on requests that await a topic's response. At either
 /// limit the session stops reading requests. The refusals of one batch can exceed it.
 const PENDING_RESPONSES_MAX: usize = 16_384;
+/// Number of expected responses to settlements for which a frame allocates ahead.
+const SETTLED_RESERVE_LEN: usize = 63;
 /// The estimated memory of an unsent response, without its texts.
 const RESPONSE_BYTES: u64 = 64;
 /// The memory of unsent responses is charged in steps of this size. The first step is part of what
@@ -341,6 +343,10 @@ impl OutboxState {
                 self.text_bytes += refused.iter().map(size).sum::<usize>();
                 let refusals = proto::SettleRefusals { queue: *queue, id: *id, refused };
                 self.ready.settle_refusals.push(refusals);
+            }
+            if self.ready.settled.is_empty() {
+                // The pending requests mostly share a journal write, and so a frame.
+                self.ready.settled.reserve_exact(1 + self.pending.min(SETTLED_RESERVE_LEN));
             }
             self.ready.settled.push(settled);
         }

@@ -24,6 +24,7 @@ use danube_broker_topics::{FastMap, Few};
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::edge::{EVICTION_WARNING, is_edge_producer};
+use danube_core::lazy_box::LazyBox;
 use danube_core::name::ProducerName;
 use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::sequence::{BatchOrigin, RUNS_MAX};
@@ -74,7 +75,7 @@ impl SessionProducer {
 
 /// The ranges of a producer's sequence numbers that were permanently rejected, in order.
 #[derive(Default)]
-struct RejectedSequences(VecDeque<Range<u64>>);
+struct RejectedSequences(LazyBox<VecDeque<Range<u64>>>);
 
 impl RejectedSequences {
     /// Returns the last sequence number before `first` that was not permanently rejected.

@@ -18,7 +18,7 @@ use danube_wire::limit::truncate_reason;
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::stream as proto;
 use danube_wire::task_event::{check_result, shorten};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
@@ -80,6 +80,9 @@ pub(super) async fn settle(
 
 /// Removes the output and the steps from a request. Returns them with the range of each.
 fn take_entries(request: &mut proto::Settle) -> (Vec<proto::Range>, Vec<Entry>) {
+    if request.emits.is_empty() && request.records.is_empty() {
+        return Default::default();
+    }
     let emits = request.emits.drain(..);
     let emits = emits.map(|emit| (emit.range, Entry::Output(emit.output.unwrap_or_default())));
     let records = request.records.drain(..);
@@ -145,8 +148,8 @@ fn parse_settlements(
     for (range, disposition) in entries {
         add(Some(range), true, disposition);
     }
-    let mut results = BTreeMap::from_iter(request.results);
-    let mut errors = BTreeMap::from_iter(request.errors);
+    let mut results = by_offset(request.results);
+    let mut errors = by_offset(request.errors);
     for range in request.acks {
         split(range, &mut results, |range, result| {
             add(Some(range), false, result.map_or(ClientDisposition::Ack, completion))
@@ -199,6 +202,11 @@ fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: Settl
     }
 }
 
+/// Sorts a request's results or errors. Most requests have none.
+fn by_offset<T>(values: HashMap<u64, T>) -> BTreeMap<u64, T> {
+    if values.is_empty() { BTreeMap::new() } else { values.into_iter().collect() }
+}
+
 /// Splits `range` so that each offset with a value is a range of its own, and passes each part to
 /// `add`.
 fn split<T>(
@@ -207,11 +215,12 @@ fn split<T>(
     mut add: impl FnMut(proto::Range, Option<T>),
 ) {
     let end = range.first.saturating_add(range.count.into());
-    for (offset, value) in values.extract_if(range.first..end, |_, _| true) {
+    while let Some((&offset, _)) = values.range(range.first..end).next() {
+        let value = values.remove(&offset);
         if offset > range.first {
             add(proto::Range { count: (offset - range.first) as u32, ..range }, None);
         }
-        add(proto::Range { first: offset, count: 1, ..range }, Some(value));
+        add(proto::Range { first: offset, count: 1, ..range }, value);
         range.first = offset + 1;
         range.count = (end - offset - 1) as u32;
     }
