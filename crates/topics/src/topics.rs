@@ -282,15 +282,16 @@ impl Topics {
         let deps = Arc::clone(&self.deps);
         let closing = Arc::clone(&self.closing);
         let dormant = Arc::clone(&self.dormant);
+        // Boxed, because the task of every loaded topic has room for it.
         let from_template = topic
             .template
             .clone()
-            .map(|template| (template, name.clone(), Arc::clone(&self.unused)));
+            .map(|template| Box::new((template, name.clone(), Arc::clone(&self.unused))));
         let actor_future =
             lazy(move |_| dormant.wake(id)).then(|()| actor_future).map(move |attached| {
                 closing.lock().add(attached);
-                if let Some((template, name, unused)) = from_template {
-                    unused.lock().mark_idle(deps.clock.now(), &template, &name);
+                if let Some((template, name, unused)) = from_template.as_deref() {
+                    unused.lock().mark_idle(deps.clock.now(), template, name);
                 }
             });
         Ok((handle, actor_future))

@@ -36,7 +36,9 @@ impl<T> Mailbox<T> {
     /// Removes and returns all queued requests.
     pub(super) fn take(&self) -> Few<T> {
         let taken = self.queued.lock().as_mut().map(std::mem::take).unwrap_or_default();
-        self.capacity.add_permits(taken.len());
+        if !taken.is_empty() {
+            self.capacity.add_permits(taken.len());
+        }
         taken
     }
 

@@ -386,7 +386,7 @@ enum StreamEndState {
     #[default]
     Open,
     /// The stream has ended, and the reason has not yet been reported to the client.
-    Pending(StreamEndReason),
+    Pending(Box<StreamEndReason>),
     Reported,
 }
 
@@ -656,7 +656,7 @@ impl ConsumerQueue {
         queue.permits.clear();
         queue.charged = 0;
         queue.bytes = 0;
-        queue.end = StreamEndState::Pending(ended);
+        queue.end = StreamEndState::Pending(Box::new(ended));
         let waker = queue.waker.take();
         drop(queue);
         if let Some(waker) = waker {
@@ -727,7 +727,7 @@ impl QueueReader {
                 queue.end = StreamEndState::Open;
                 Poll::Pending
             }
-            StreamEndState::Pending(ended) => Poll::Ready(Some(Err(ended))),
+            StreamEndState::Pending(ended) => Poll::Ready(Some(Err(*ended))),
             StreamEndState::Reported => Poll::Ready(None),
         }
     }
@@ -762,7 +762,7 @@ impl QueueReader {
     pub fn take_end(&mut self) -> Option<StreamEndReason> {
         let mut queue = self.shared.queue.lock();
         let StreamEndState::Pending(ended) = &queue.end else { return None };
-        let ended = ended.clone();
+        let ended = StreamEndReason::clone(ended);
         queue.end = StreamEndState::Reported;
         Some(ended)
     }

@@ -134,12 +134,8 @@ impl Completions {
         self.signals.completed();
     }
 
-    fn take(&self) -> Vec<Completion> {
-        if self.signals.take_completed() {
-            std::mem::take(&mut self.done.lock())
-        } else {
-            Vec::new()
-        }
+    fn take(&self) -> Option<Vec<Completion>> {
+        self.signals.take_completed().then(|| std::mem::take(&mut *self.done.lock()))
     }
 }
 
@@ -714,9 +710,11 @@ impl Dispatch for ReliableTopic {
         let mut has_more = true;
         while has_more {
             has_more = false;
-            for completion in self.completions.take() {
-                self.on_completion(now, completion);
-                has_more = true;
+            if let Some(completions) = self.completions.take() {
+                for completion in completions {
+                    self.on_completion(now, completion);
+                    has_more = true;
+                }
             }
             has_more |= self.logs.is_some() && self.advance_logs(now);
             self.with_each(now, |sub, turn| {
@@ -732,6 +730,10 @@ impl Dispatch for ReliableTopic {
     }
 
     fn flush(&mut self, now: Tick) {
+        // A turn that only delivers has nothing to write.
+        if self.progress.is_idle() && !self.history.is_kept() && self.dead_letters.is_empty() {
+            return;
+        }
         let topic = &self.topic;
         let log = &self.log;
         let mark = self.history.unwritten_mark(log);
@@ -763,12 +765,11 @@ impl Dispatch for ReliableTopic {
     }
 
     fn lines(&self) -> Vec<CacheLines> {
-        let subscriptions =
-            self.subscriptions.all().iter().take(1).flat_map(ReliableSubscription::lines);
-        [self.log.lines_of_read(), CacheLines::shared(&self.completions.done)]
-            .into_iter()
-            .chain(subscriptions)
-            .collect()
+        let own = [self.log.lines_of_read(), CacheLines::shared(&self.completions.done)];
+        match self.subscriptions.all().first() {
+            Some(first) => own.into_iter().chain(first.lines()).collect(),
+            None => own.to_vec(),
+        }
     }
 
     fn subscription_count(&self) -> usize {

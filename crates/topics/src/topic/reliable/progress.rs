@@ -87,6 +87,13 @@ impl ProgressJournal {
         });
     }
 
+    /// Returns whether [`flush`](Self::flush) has nothing to do, unless there are history events.
+    pub(super) fn is_idle(&self) -> bool {
+        self.steps.is_empty()
+            && self.waiting.is_empty()
+            && matches!(self.journaled, ProgressJournalState::InSync)
+    }
+
     /// Fails while a rewrite is pending, which further progress would put off.
     pub(super) fn check_in_sync(&self, topic: &TopicIdentity) -> Result<(), Fault> {
         match self.journaled {

@@ -92,7 +92,6 @@ pub(super) struct ReliableSubscription {
     pub(super) seek_generation: u64,
     pub(super) kind: SubscriptionType,
     pub(super) engine: DeliveryEngine,
-    policy: FailurePolicy,
     window_max: u32,
     /// The in-flight limit to apply when a native-protocol consumer opens a stream. `None` if the
     /// subscription has an explicit limit.
@@ -122,9 +121,7 @@ pub(super) struct ReliableSubscription {
     cancelled: Tombstones,
     /// Whether out-of-order delivery has been enabled in the engine.
     reorders: bool,
-    /// Deliveries queued for busy workers, as (consumer, ticket), and the time at which they are
-    /// reassigned.
-    stranded: Option<(Tick, Vec<(ConsumerId, u64)>)>,
+    stranded: Option<Box<tasks::Stranded>>,
     /// Created by the first pull.
     pulls: Option<Box<pulls::Pulls>>,
     /// Set if the subscription's messages expire.
@@ -154,7 +151,7 @@ impl ReliableSubscription {
             queue: Arc::clone(&topic.settings.load().queue),
             records_end_reasons: deps.catalog.check_tasks().is_ok(),
             outcome_records: outcome_records(deps, topic),
-            ..EngineConfig::new(record.kind, policy.clone(), window_max)
+            ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
         engine.set_clock(deps.clock.now(), Clock::wall());
@@ -167,7 +164,6 @@ impl ReliableSubscription {
             }),
             kind: record.kind,
             engine,
-            policy,
             window_max,
             native_window: match record.max_unacked_messages {
                 Some(_) => None,
@@ -325,7 +321,7 @@ impl ReliableSubscription {
             self.change_kind(turn, record.kind);
         }
         if let Some(policy) = &record.failure_policy
-            && *policy != self.policy
+            && *policy != self.engine.config().policy
         {
             self.set_policy(turn, policy.clone());
         }
@@ -337,8 +333,7 @@ impl ReliableSubscription {
     }
 
     fn set_policy(&mut self, turn: &mut Turn<'_>, policy: FailurePolicy) {
-        self.policy = policy.clone();
-        self.update_stream_terms();
+        self.update_stream_terms(&policy);
         self.step(turn, EngineEvent::PolicyChanged(policy));
     }
 
@@ -367,7 +362,7 @@ impl ReliableSubscription {
         // Report the gaps again, so that offsets without a message do not count as backlog.
         self.report_gaps(turn, to);
         self.traced.end_all("seek");
-        self.update_stream_terms();
+        self.update_stream_terms(&self.engine.config().policy);
         old
     }
 
@@ -383,7 +378,7 @@ impl ReliableSubscription {
         let stall_check = self.stall_detector.next_deadline(self.engine.overdue_at());
         let deadlines = self.engine.next_deadline().into_iter().chain(stall_check);
         deadlines
-            .chain(self.stranded.as_ref().map(|stranded| stranded.0))
+            .chain(self.stranded.as_ref().map(|stranded| stranded.reassign_at))
             .chain(self.absent.values().copied())
             .chain(self.pulls.as_ref().and_then(|pulls| pulls.detach_at))
             .min()

@@ -3,6 +3,7 @@
 use danube_core::Offset;
 use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
+use danube_core::lazy_box::LazyBox;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use tokio::sync::Notify;
@@ -21,7 +22,7 @@ pub(super) enum WakeOn {
 #[derive(Default)]
 pub(super) struct TaskWatchers {
     /// By the task, the reason to wake, and the address of the call's notifier.
-    calls: BTreeMap<(Offset, WakeOn, usize), Weak<Notify>>,
+    calls: LazyBox<BTreeMap<(Offset, WakeOn, usize), Weak<Notify>>>,
     len_after_sweep: usize,
 }
 

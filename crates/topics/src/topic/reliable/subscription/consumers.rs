@@ -8,7 +8,7 @@ use crate::topic::stream::{
 use danube_broker_telemetry::Clock;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{DeliveryEngine, EngineConfig, EngineEvent};
-use danube_core::{ConsumerId, Fault, SubscriptionType, Tick};
+use danube_core::{ConsumerId, FailurePolicy, Fault, SubscriptionType, Tick};
 use std::sync::Arc;
 
 /// How long a disconnected consumer's key filters stay in effect. Until then, a KeyShared
@@ -53,13 +53,13 @@ impl ReliableSubscription {
     pub(super) fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let EngineConfig { queue, records_end_reasons, outcome_records, .. } =
+        let EngineConfig { policy, queue, records_end_reasons, outcome_records, .. } =
             self.engine.config().clone();
         let config = EngineConfig {
             queue,
             records_end_reasons,
             outcome_records,
-            ..EngineConfig::new(kind, self.policy.clone(), self.window_max)
+            ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();
         self.engine = DeliveryEngine::new(config, progress, turn.log.bounds().next);
@@ -98,7 +98,7 @@ impl ReliableSubscription {
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
         let mut queue = ConsumerQueue::new(key, Arc::clone(turn.signals), wire.drained_max());
-        queue.set_terms(self.terms());
+        queue.set_terms(self.terms(&self.engine.config().policy));
         let reader = queue.reader();
         self.absent.remove(&consumer);
         events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max() });
@@ -132,12 +132,12 @@ impl ReliableSubscription {
         reader
     }
 
-    fn terms(&self) -> DeliveryTerms {
-        DeliveryTerms { epoch: self.engine.epoch(), lease_ms: self.policy.ack_timeout_ms }
+    fn terms(&self, policy: &FailurePolicy) -> DeliveryTerms {
+        DeliveryTerms { epoch: self.engine.epoch(), lease_ms: policy.ack_timeout_ms }
     }
 
-    pub(super) fn update_stream_terms(&self) {
-        self.streams.values().for_each(|queue| queue.set_terms(self.terms()));
+    pub(super) fn update_stream_terms(&self, policy: &FailurePolicy) {
+        self.streams.values().for_each(|queue| queue.set_terms(self.terms(policy)));
     }
 
     pub(in crate::topic::reliable) fn drained(&mut self, turn: &mut Turn<'_>, key: StreamKey) {

@@ -14,12 +14,16 @@ use danube_wire::stream::Delivered;
 
 impl ReliableSubscription {
     pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
-        let mut wall = None;
-        for effect in effects.drain(..) {
-            self.perform(turn, effect, &mut wall);
+        if !effects.is_empty() {
+            let mut wall = None;
+            for effect in effects.drain(..) {
+                self.perform(turn, effect, &mut wall);
+            }
         }
         EFFECTS.set(effects);
-        self.push_filled(turn);
+        if !self.filled.is_empty() {
+            self.push_filled(turn);
+        }
     }
 
     /// Pushes each consumer's staged deliveries to its stream as one batch.
@@ -159,7 +163,7 @@ impl ReliableSubscription {
             seek_generation: self.seek_generation,
             attempt,
             reason,
-            target: self.policy.dead_letter_topic.clone(),
+            target: self.engine.config().policy.dead_letter_topic.clone(),
             body: body.clone(),
             saved: self.engine.progress().tasks().saved.get(&offset).cloned(),
             log: self.engine.task_log(offset).copied().map(Box::new),

@@ -7,7 +7,7 @@ use danube_catalog::{Catalog, Tombstones};
 use danube_core::delivery::records::SavedTaskState;
 use danube_core::delivery::{EngineEffect, EngineEvent, OutcomeRecords};
 use danube_core::task::{TaskId, TaskOptions};
-use danube_core::{Offset, Tick};
+use danube_core::{ConsumerId, Offset, Tick};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::record::Record;
 use danube_wire::record::header::{POISON_POLICY, REPLAY_COUNT, SQS_FIFO};
@@ -15,6 +15,13 @@ use std::sync::Arc;
 
 /// How long a task stays queued for a busy worker while another worker is free, in milliseconds.
 const STRANDED_MS: u64 = 50;
+
+/// Deliveries that are queued for busy workers.
+pub(super) struct Stranded {
+    /// Each worker with the oldest ticket in its queue.
+    tickets: Vec<(ConsumerId, u64)>,
+    pub(super) reassign_at: Tick,
+}
 
 impl ReliableSubscription {
     /// Applies the topic's pause, task queue policy and feature flags to the engine.
@@ -113,8 +120,11 @@ impl ReliableSubscription {
     pub(super) fn note_stranded(&mut self, now: Tick) {
         if self.stranded.is_none() {
             let is_pull_waiting = || self.pulls.as_ref().is_some_and(|pulls| pulls.is_waiting());
-            let stranded = self.engine.stranded(is_pull_waiting);
-            self.stranded = (!stranded.is_empty()).then(|| (now.after_ms(STRANDED_MS), stranded));
+            let tickets = self.engine.stranded(is_pull_waiting);
+            if !tickets.is_empty() {
+                let reassign_at = now.after_ms(STRANDED_MS);
+                self.stranded = Some(Box::new(Stranded { tickets, reassign_at }));
+            }
         }
     }
 
@@ -141,8 +151,9 @@ impl ReliableSubscription {
     /// Withdraws the tasks that a busy worker has not taken within [`STRANDED_MS`], so that the
     /// engine can assign them to another worker.
     pub(super) fn move_stranded(&mut self, turn: &mut Turn<'_>) {
-        let Some((_, stranded)) = self.stranded.take_if(|(at, _)| *at <= turn.now) else { return };
-        for (consumer, ticket) in stranded {
+        let due = self.stranded.take_if(|stranded| stranded.reassign_at <= turn.now);
+        let Some(stranded) = due else { return };
+        for (consumer, ticket) in stranded.tickets {
             if self.streams.get(&consumer).is_some_and(|queue| queue.withdraw(ticket)) {
                 self.step(turn, EngineEvent::WorkerBusy { consumer });
             }
