@@ -32,7 +32,7 @@ class PeerBytes(Case):
         return "for calls between brokers; try again later, or raise the setting limits.request_bytes"
 
     def prepare(self, greedy: Tenant, quiet: Tenant) -> None:
-        self.broker.ctl("topics", "create", TOPIC, "--partitions", 2, "--persistence", "wal")
+        self.broker.ctl("topics", "create", TOPIC, "--partitions", 2, "--dispatch-strategy", "reliable", "--persistence", "wal")
         first = f"{TOPIC}-part-0"
         session = Session(greedy)
         filters = b"".join(field(5, f"{number:x>255}") for number in range(256))
