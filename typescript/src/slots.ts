@@ -227,7 +227,8 @@ export class Slots<Worker, Task> {
     held.hasLease = false;
     held.abandonedAt = now;
     held.owner.leases--;
-    if (held.phase === "running") this.#isolation.resume(held);
+    // A suspect that is about to run will not take its child process, so nothing would report that one as idle again.
+    if (held.phase === "running" && !this.#starting.has(held)) this.#isolation.resume(held);
     else this.#end(held);
   }
 

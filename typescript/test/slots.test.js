@@ -218,6 +218,20 @@ test("a waiting pull gives up its children for a worker that has tasks, but not 
   assert.deepEqual(plan(KEEP_MS), ["b max 2", "a max 0"]);
 });
 
+test("a suspect whose lease ends just before it runs leaves its child process to the next task", () => {
+  const { slots, plan, answer } = withWorkers(["a"], true);
+  slots.setIdleChildren(1);
+  assert.deepEqual(plan(0), ["a max 1"]);
+  slots.admit("a", "suspect", true);
+  answer("a", false, 0);
+  assert.deepEqual(plan(0), ["suspect start"]);
+  slots.confirmed("suspect", true, 0);
+  slots.leaseEnded("suspect", 0);
+  const effects = plan(0);
+  slots.handlerEnded("suspect");
+  assert.deepEqual([...effects, ...plan(0)], ["suspect run", "a max 1"]);
+});
+
 test("with an older broker, every worker pulls its share of the children, and none peeks again", () => {
   const { slots, plan, answer } = withWorkers(["a", "b"], true);
   slots.setIdleChildren(1);
