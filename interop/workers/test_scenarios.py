@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 import unittest
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +28,8 @@ AT_A_TIME = 4
 OUTPUT_SHOWN = 3_000
 # These wait for leases to expire, so they start first.
 SLOWEST_MODULES = ("soak", "steps", "isolation", "slots", "shutdown")
+# These do nothing but wait, so they run beside the others and take no turn.
+IDLE_SCENARIOS = ("output.an_idle_stream_gets_comments_which_a_reader_skips",)
 SCENARIO_LIMIT_S = 3 * PATIENCE_S + 10 * ROUNDS
 RUNS_IN_STALLS = 3
 
@@ -64,7 +67,8 @@ class Scenarios(unittest.IsolatedAsyncioTestCase):
         runs = {}
         for number, (name, scenario) in enumerate(selected_scenarios().items()):
             new_lab = partial(Lab, self, package=package, broker=broker, client=client, stalls=stalls)
-            runs[name] = asyncio.create_task(run_in_turn(scenario, f"s{number:03}", new_lab, turns))
+            turn = nullcontext() if name in IDLE_SCENARIOS else turns
+            runs[name] = asyncio.create_task(run_in_turn(scenario, f"s{number:03}", new_lab, turn))
         self.assertTrue(runs, "SCENARIOS selects nothing")
         for name, run in runs.items():
             with self.subTest(name):

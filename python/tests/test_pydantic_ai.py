@@ -194,6 +194,13 @@ class Agents(unittest.TestCase):
                 self.assertEqual(ctx.run_sync(handler, replay=True), "one two three")
                 self.assertEqual((ctx.output, model.requests), ({"a/1/model": ["one", " two", " three"]}, 2))
 
+    def test_text_beyond_the_limits_of_the_output_is_logged_and_stays_in_the_result(self) -> None:
+        ctx = TestContext("one " + "x" * (257 << 10))
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertTrue(ctx.run_sync(handler_of(durable(Script(), stream=True))) == ctx.data)
+        self.assertEqual(ctx.output, {"a/1/model": ["one"]})
+        self.assertIn("continues with incomplete output", logs.output[0])
+
     def test_an_event_handler_sees_each_event_once_beside_the_output(self) -> None:
         kinds, ctx = [], TestContext("go")
 

@@ -5,6 +5,7 @@ import inspect
 import itertools
 import os
 import pickle
+import queue
 import threading
 import time
 import unittest
@@ -35,6 +36,7 @@ from danube_tasks import (
     worker,
 )
 from danube_tasks._lease import Lease, Refusal
+from danube_tasks._output import OutputBuffer
 from danube_tasks._session import Queue as SessionQueue
 from danube_tasks.testing import Parked, TestContext
 from support import PATIENCE_S, Case, soon
@@ -398,12 +400,8 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_refusal_hits_only_the_step_that_has_caused_it(self) -> None:
         async def handler(ctx: Context) -> Any:
-            async def streaming() -> int:
-                with suppress(OutputTooLarge):
-                    await ctx.emit("token")
-                return 1
-
-            found = await asyncio.gather(*(ctx.step(name, streaming) for name in "abc"), return_exceptions=True)
+            steps = [ctx.step("a", int, 1), ctx.step("b", int, 1), ctx.step("c", ctx.emit, "token")]
+            found = await asyncio.gather(*steps, return_exceptions=True)
             with self.assertRaisesRegex(OutputTooLarge, "it is full"):
                 await ctx.emit("more")
             return list(map(str, found))
@@ -414,8 +412,41 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
             return Refusal("OutputTooLarge", "it is full") if settle.emits else None
 
         accepted = refusing(ctx := TestContext(), refusal_of)
-        self.assertEqual(await self.run_handler(handler, ctx), ["1", 'step "b" was refused: StepLogFull: no room', "1"])
+        lost = 'step "c" failed: OutputTooLarge: the output of "c" was refused: it is full'
+        self.assertEqual(await self.run_handler(handler, ctx), ["1", 'step "b" was refused: StepLogFull: no room', lost])
         self.assertEqual([record.step.index for settle in accepted for record in settle.records], [0, 1])
+
+    async def test_dropped_output_fails_a_handler_unless_it_has_caught_the_error(self) -> None:
+        async def returns(ctx: Context) -> None:
+            await ctx.emit("token")
+
+        async def parks(ctx: Context) -> None:
+            await ctx.emit("token")
+            await ctx.wait("go")
+
+        async def catches(ctx: Context) -> str:
+            with suppress(OutputTooLarge):
+                while True:
+                    await ctx.emit("token")
+                    await asyncio.sleep(0.001)
+            return "continued"
+
+        def run_refused(handler: Any) -> Any:
+            refusing(ctx := TestContext(), lambda settle: Refusal("OutputTooLarge", "it is full") if settle.emits else None)
+            return self.run_handler(handler, ctx)
+
+        for handler in (returns, parks):
+            with self.assertRaisesRegex(OutputTooLarge, "it is full"):
+                await run_refused(handler)
+        self.assertEqual(await run_refused(catches), "continued")
+        refusing(ctx := TestContext(), mock.Mock(side_effect=ConnectionError))
+        with self.assertRaises(ConnectionError):
+            await self.run_handler(returns, ctx)
+
+    def test_the_buffer_takes_no_record_beyond_the_limit(self) -> None:
+        buffer = OutputBuffer()
+        taken = sum(buffer.add("main", "1", None) and len(buffer.take()) for _ in range(100_001))
+        self.assertEqual(taken, 100_000)
 
     async def test_output_is_combined_and_split_and_a_new_run_replaces_it(self) -> None:
         chunks = ["x" * 1_000] * 2_000
@@ -547,6 +578,34 @@ class WithBroker(Case):
                 self.assertEqual(await soon(self.client.result(task)), 1)
         warnings = [record.getMessage() for record in logs.records if "cannot store" in record.getMessage()]
         self.assertEqual(warnings, [f"task {task} cannot store steps or output, retrying: the disk is full"])
+
+    async def test_output_waits_in_its_buffer_while_the_disk_is_full(self) -> None:
+        ask, emitted, is_full = Lease._ask, [], True
+        chunks = [f"{number:0100000}" for number in range(30)]
+
+        async def ask_full(lease: Lease, *arguments: Any) -> tuple[Any, Any]:
+            if is_full:
+                refusals.put(len(emitted))
+                return mock.Mock(stale=False), Refusal("Busy", "the disk is full")
+            return await ask(lease, *arguments)
+
+        @worker("jobs", retries=0)
+        async def job(ctx: Context) -> None:
+            for chunk in chunks:
+                await ctx.emit(chunk)
+                emitted.append(chunk)
+
+        refusals = queue.SimpleQueue[int]()
+        with mock.patch.object(Lease, "_ask", ask_full):
+            async with self.client.working(job), asyncio.timeout(PATIENCE_S):
+                task = await self.client.submit(job)
+                # The request that is refused and the buffer hold up to 1 MiB each.
+                for _ in range(3):
+                    self.assertLess(await asyncio.to_thread(refusals.get, timeout=PATIENCE_S), 22)
+                is_full = False
+                events = [event async for event in self.client.output(task)]
+        self.assertTrue([chunk for event in events for chunk in event.data] == chunks)
+        self.assertEqual(events[-1].state, "done")
 
     async def test_an_old_broker_fails_the_task_before_the_step_runs(self) -> None:
         join = SessionQueue.__init__

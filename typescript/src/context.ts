@@ -304,10 +304,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   async drive<R>(subscription: string, work: () => Promise<R>): Promise<R> {
     this.#subscription = subscription;
+    let hasReturned = false;
     try {
-      return await this.leavable(work);
+      const result = await this.leavable(work);
+      hasReturned = true;
+      return result;
     } finally {
-      if (this.#steps) await this.#finishSteps(this.#steps);
+      if (this.#steps) await this.#finishSteps(this.#steps, hasReturned);
     }
   }
 
@@ -402,9 +405,12 @@ export class Context<T = unknown> extends StoredMessage<T> {
     }
   }
 
-  async #finishSteps(steps: Steps): Promise<void> {
+  async #finishSteps(steps: Steps, hasReturned: boolean): Promise<void> {
     try {
       await steps.finish();
+      const loss = steps.run.writer.unreportedLoss(undefined);
+      // The error of a handler that has failed says more.
+      if (loss && (hasReturned || this.parked)) throw loss;
     } catch (error) {
       this.parked = undefined;
       throw error;

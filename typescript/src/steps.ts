@@ -190,7 +190,8 @@ export class Steps {
   emit(chunk: unknown, options: Optional<{ part: string }>): Promise<void> {
     checkNames(options, ["part"]);
     if (this.#hasFinished) throw new LeaseLost("the attempt has ended, so it cannot emit");
-    const part = (options.part ?? this.current) || "main";
+    const emitter = this.current;
+    const part = (options.part ?? emitter) || "main";
     checkText("part", part);
     if (byteLength(part) > PART_LEN_MAX)
       throw new StepRefused(part, "Invalid", `the name of a part has at most ${PART_LEN_MAX} bytes`);
@@ -198,7 +199,7 @@ export class Steps {
     if (text === undefined) throw new TypeError("a chunk is a JSON value; encode bytes as text");
     if (exceeds({ text }, RECORD_LEN_MAX))
       throw new OutputTooLarge(`a chunk of part ${JSON.stringify(part)} has more than ${RECORD_LEN_MAX} bytes`);
-    return this.run.writer.emit(part, text);
+    return this.run.writer.emit(part, text, emitter);
   }
 
   async finish(): Promise<void> {
@@ -274,8 +275,16 @@ export class Steps {
       step.isRunning = false;
     }
     const entry = { tag: "step", name, ...stored, ran_ms: Math.round(performance.now() - began) };
-    await this.run.record(entry);
-    return { entry, cause };
+    try {
+      await this.run.record(entry);
+      return { entry, cause };
+    } catch (error) {
+      if (error !== this.run.writer.unreportedLoss(name)) throw error;
+      // The step has had its effects, so a handler that catches the error must not run it again.
+      const failed = { ...entry, ...storedFailure(failureOf(error)) };
+      await this.run.record(failed);
+      return { entry: failed, cause: error };
+    }
   }
 
   /** The broker would refuse only the last entries of a large fan-out, after the children of the others have started. */

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { aroundHandler, aroundSubmit, worker } from "danube-tasks";
+import { OutputBuffer } from "./node_modules/danube-tasks/dist/output-buffer.js";
 import { connect, range, sharedBroker, until, untilState } from "./support.js";
 
 const broker = await sharedBroker();
@@ -43,10 +44,9 @@ test("a step is one request, which other tasks share, and a new task reads no lo
   const tasks = [await start(client, "shared", handler, { concurrency: 3 })];
   tasks.push(await client.submit("shared"), await client.submit("shared"));
   await Promise.all(tasks.map((task) => client.result(task)));
-  // A stall repeats a request, and a renewal can delay one task's step.
-  const requests = new Map(client.settled.map(({ record }) => [JSON.stringify(record), record]));
-  const sizes = [...requests.values()].map(({ length }) => length);
-  assert.deepEqual([sizes.reduce((a, b) => a + b), Math.max(...sizes)], [60, 3]);
+  // A stall repeats steps, possibly in other batches, and a renewal can delay one task's step.
+  const steps = new Set(client.settled.flatMap(({ record }) => record.map((step) => JSON.stringify(step))));
+  assert.deepEqual([steps.size, Math.max(...client.settled.map(({ record }) => record.length))], [60, 3]);
   assert.ok(!urls.some((url) => url.includes(":steps")));
 });
 
@@ -86,7 +86,7 @@ test("an aborted reader ends, and its task continues", async (t) => {
   assert.deepEqual([kind, id, value], ["signal", "click", Uint8Array.of(255)]);
 });
 
-test("a busy broker or a lost response delays a step, and refused output does not fail it", async (t) => {
+test("a busy broker or a lost response delays a step, and refused output fails only the step that has emitted it", async (t) => {
   let sent = 0;
   const client = observed(t, async ({ record, emit }, url, init) => {
     if (emit) return refusing(emit[0], "OutputTooLarge");
@@ -95,10 +95,10 @@ test("a busy broker or a lost response delays a step, and refused output does no
     return undefined;
   });
   const task = await start(client, "busy", async (ctx) => {
-    await ctx.step("a", () => ctx.emit("dropped"));
-    return ctx.step("b", () => ctx.emit("refused").catch(({ name }) => name));
+    const failed = await ctx.step("a", () => ctx.emit("dropped")).catch(({ name, type }) => `${name} ${type}`);
+    return [failed, await ctx.step("b", () => ctx.emit("refused").catch(({ name }) => name))];
   });
-  assert.equal(await client.result(task), "OutputTooLarge");
+  assert.deepEqual(await client.result(task), ["StepFailed OutputTooLarge", "OutputTooLarge"]);
   assert.deepEqual(
     client.logged.filter((line) => line.includes("cannot store")),
     [`task ${task} cannot store steps or output, retrying: as a test`],
@@ -107,6 +107,38 @@ test("a busy broker or a lost response delays a step, and refused output does no
     (await client.steps(task)).map(({ name }) => name),
     ["a", "b"],
   );
+});
+
+test("dropped output fails a handler that parks, but not one that has caught the error", async (t) => {
+  const client = observed(t, ({ emit }) => emit && refusing(emit[0], "OutputTooLarge"));
+  const parks = await start(client, "parks", (ctx) => ctx.emit("token").then(() => ctx.wait("go")));
+  await assert.rejects(client.result(parks, { timeout: 60 }), { type: "OutputTooLarge" });
+  const emitUntilRefused = (ctx) => until(() => ctx.emit("token").catch(({ name }) => name));
+  assert.equal(await client.result(await start(client, "catches", emitUntilRefused)), "OutputTooLarge");
+});
+
+test("the buffer takes no record beyond the limit", () => {
+  const buffer = new OutputBuffer();
+  const taken = range(100_001).filter(() => buffer.add("main", "1", undefined) && buffer.take(() => true));
+  assert.equal(taken.length, 100_000);
+});
+
+test("output waits in its buffer while the disk is full", async (t) => {
+  const chunks = range(30).map((number) => String(number).padStart(100_000));
+  const emittedAtRefusals = [];
+  let emitted = 0;
+  const client = observed(t, ({ emit }) => {
+    if (!emit || emittedAtRefusals.length === 3) return undefined;
+    emittedAtRefusals.push(emitted);
+    return refusing(emit[0], "Busy");
+  });
+  const task = await start(client, "disk", async (ctx) => {
+    for (; emitted < chunks.length; emitted++) await ctx.emit(chunks[emitted]);
+  });
+  const events = await collect(client.output(task));
+  // One chunk is being sent, and the next eleven fill the buffer.
+  assert.deepEqual([emittedAtRefusals.at(-1), events.at(-1).state], [11, "done"]);
+  assert.ok(events.flatMap(({ data }) => data).join() === chunks.join());
 });
 
 test("a refusal fails only its own step, or the ack that carries it", async (t) => {

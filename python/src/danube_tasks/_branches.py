@@ -103,6 +103,10 @@ class Branches:
         with self._lock:
             self._last_uses.pop((tag, name), None)
 
+    @property
+    def is_parked(self) -> bool:
+        return self._park is not None
+
     def raise_if_parked(self) -> None:
         if self._park:
             raise copy.copy(self._park)

@@ -1,26 +1,39 @@
 """Collects the chunks that a delivery emits, and cuts them into records. It does no I/O and reads no clock."""
 
 import json
+from dataclasses import dataclass, field
 from json.encoder import encode_basestring_ascii
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn
 
 from ._step_errors import OutputTooLarge
 from ._values import to_json
 
 RECORD_LEN_MAX = 256 << 10
+# The broker's limits on the whole output of a task.
+OUTPUT_LEN_MAX = 64 << 20
+OUTPUT_RECORDS_MAX = 100_000
 # With this many bytes buffered, `emit` waits.
 BUFFER_LEN_MAX = 1 << 20
 # The least time between two records, unless a flush forces one, in seconds.
 INTERVAL_S = 0.05
-# What a chunk and a part count beyond their text, so that the buffer also bounds their number.
+# What a chunk and a record count beyond their text, so that the buffer also bounds their number.
 _CHUNK_COST = 8
-_PART_COST = 512
+_RECORD_COST = 512
+# The most that the broker counts for a chunk beyond its text, and for a record beyond its part and chunks.
+_CHUNK_FRAMING = 4
+_RECORD_FRAMING = 9
+
+Emitter = str | None
+"""The numbered name of the step that has emitted a chunk, or None for the handler."""
 
 
-class OutputRecord(NamedTuple):
+@dataclass(slots=True)
+class OutputRecord:
     part: str
     begin: bool
-    chunks: list[str]
+    chunks: list[str] = field(default_factory=list)
+    emitters: set[Emitter] = field(default_factory=set)
+    size: int = 0
 
 
 def encode_chunk(chunk: Any) -> str:
@@ -40,31 +53,39 @@ def _refuse_constant(name: str) -> NoReturn:
 class OutputBuffer:
     def __init__(self) -> None:
         self.size = 0
-        self._parts: dict[str, list[str]] = {}
+        self._records: list[OutputRecord] = []
+        # The record that takes the next chunk of each part.
+        self._open: dict[str, OutputRecord] = {}
         self._begun: set[str] = set()
+        # What the task's limits leave. The broker also counts the output of earlier deliveries.
+        self._len_left, self._records_left = OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX
 
-    def add(self, part: str, chunk: str) -> None:
-        if part not in self._parts:
-            self._parts[part] = []
-            self.size += _PART_COST
-        self._parts[part].append(chunk)
-        self.size += len(chunk) + _CHUNK_COST
+    def add(self, part: str, chunk: str, emitter: Emitter) -> bool:
+        """Returns False, and adds nothing, if the chunk would exceed the task's limits.
+
+        The first record of each part replaces what earlier deliveries have emitted of it.
+        """
+        size, stored_len = len(chunk) + _CHUNK_COST, len(chunk) + _CHUNK_FRAMING
+        record = self._open.get(part)
+        if record is None or record.size + size > RECORD_LEN_MAX:
+            stored_len += len(part.encode()) + _RECORD_FRAMING
+            if stored_len > self._len_left or not self._records_left:
+                return False
+            record = self._open[part] = OutputRecord(part, part not in self._begun)
+            self._records.append(record)
+            self._begun.add(part)
+            self._records_left -= 1
+            self.size += _RECORD_COST
+        elif stored_len > self._len_left:
+            return False
+        record.chunks.append(chunk)
+        record.emitters.add(emitter)
+        record.size += size
+        self.size += size
+        self._len_left -= stored_len
+        return True
 
     def take(self) -> list[OutputRecord]:
-        """Empties the buffer. The first record of each part replaces what earlier deliveries have emitted of it."""
-        records: list[OutputRecord] = []
-        for part, chunks in self._parts.items():
-            if self.size <= RECORD_LEN_MAX:
-                records.append(OutputRecord(part, part not in self._begun, chunks))
-                self._begun.add(part)
-                continue
-            room = 0
-            for chunk in chunks:
-                if len(chunk) + _CHUNK_COST > room:
-                    records.append(OutputRecord(part, part not in self._begun, []))
-                    self._begun.add(part)
-                    room = RECORD_LEN_MAX
-                records[-1].chunks.append(chunk)
-                room -= len(chunk) + _CHUNK_COST
-        self._parts, self.size = {}, 0
+        """Empties the buffer."""
+        records, self._records, self._open, self.size = self._records, [], {}, 0
         return records

@@ -1,6 +1,7 @@
 """Reads the step log of one delivery, and appends its entries and its output.
 
 Invariant: one request is in flight at a time, so each index is known when it is sent. What queues up meanwhile goes in the next.
+Invariant: a step or a handler whose chunks were dropped gets an error, from `emit` or else at its end.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from typing import Any, NamedTuple
 from ._errors import DanubeError, LeaseLost
 from ._io import Promise, io_thread, log, on_io, spawn
 from ._lease import Refusal
-from ._output import BUFFER_LEN_MAX, INTERVAL_S, OutputBuffer, OutputRecord
+from ._output import BUFFER_LEN_MAX, INTERVAL_S, OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX, Emitter, OutputBuffer, OutputRecord
 from ._replay import Replay
 from ._step_errors import OutputTooLarge, StepRefused
 from ._step_store import StepStore
@@ -26,6 +27,9 @@ ENTRY_LEN_MAX = 1 << 20
 _BATCH_LEN = 256
 # Output is due at multiples of this time, in seconds, so that the records of many tasks share a timer, a frame and a sync.
 _TICK_S = 0.005
+_OUTPUT_IS_FULL = Refusal(
+    "OutputTooLarge", f"the task's output would exceed {OUTPUT_RECORDS_MAX} records or {OUTPUT_LEN_MAX >> 20} MiB"
+)
 
 
 class _Pending(NamedTuple):
@@ -38,6 +42,18 @@ class _Pending(NamedTuple):
 class _RefusedOutput(NamedTuple):
     part: str
     refusal: Refusal
+
+    def error(self) -> OutputTooLarge | StepRefused:
+        if self.refusal.type == "OutputTooLarge":
+            return OutputTooLarge(f'the output of "{self.part}" was refused: {self.refusal.message}')
+        return StepRefused(self.part, *self.refusal)
+
+
+class OutputLost(Exception):
+    """The value of a step was not recorded, because chunks that it has emitted were dropped. `error` says why."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
 
 
 class StepLog:
@@ -61,7 +77,12 @@ class StepLog:
         self._is_output_watched = False
         self._output_due = -math.inf
         self._has_output_timer = False
+        # Once set, `emit` takes no chunk, so that no reader gets a part with a hole.
         self._refused_output: _RefusedOutput | None = None
+        # The emitters of the chunks that were dropped since the broker has refused one, and those for which `emit` has raised.
+        self._dropped: set[Emitter] = set()
+        self._informed: set[Emitter] = set()
+        self._is_output_in_doubt = False
 
     async def load(self) -> None:
         await on_io(self._read(is_first=True))
@@ -71,21 +92,21 @@ class StepLog:
         await on_io(self._read(is_first=False))
 
     async def record(self, step: Any) -> None:
-        """Returns once the entry and all earlier output are durable. Raises `StepRefused`."""
+        """Returns once the entry and all earlier output are durable. Raises `StepRefused` or `OutputLost`."""
         check_size(step)
         await self._queue(step, step.ByteSize())
 
-    async def emit(self, part: str, chunk: str) -> None:
+    async def emit(self, part: str, chunk: str, emitter: Emitter) -> None:
         if self._error:
             raise self._error
-        if refused := self._refused_output:
-            if refused.refusal.type == "OutputTooLarge":
-                raise OutputTooLarge(f'the output of "{refused.part}" was refused: {refused.refusal.message}')
-            raise StepRefused(refused.part, *refused.refusal)
         with self.lock:
-            was_watched, self._is_output_watched = self._is_output_watched, True
-            self._output.add(part, chunk)
-            is_full = self._output.size >= BUFFER_LEN_MAX
+            is_taken = not self._refused_output and self._output.add(part, chunk, emitter)
+            if is_taken:
+                was_watched, self._is_output_watched = self._is_output_watched, True
+                is_full = self._output.size >= BUFFER_LEN_MAX
+        if not is_taken:
+            self._informed.add(emitter)
+            raise self._end_output(part, _OUTPUT_IS_FULL).error()
         self._has_emitted = True
         if is_full:
             await self.flush()
@@ -102,8 +123,20 @@ class StepLog:
             with suppress(Exception):
                 await self.flush()
 
+    def unreported_loss(self, emitter: Emitter) -> Exception | None:
+        """Returns the error for chunks that were dropped without `emit` having raised. They must have been flushed."""
+        if self._refused_output and emitter in self._dropped and emitter not in self._informed:
+            return self._refused_output.error()
+        return self._error if self._is_output_in_doubt else None
+
     def close(self) -> None:
         self._error = self._error or LeaseLost(f"the handler of task {self._task} has ended")
+
+    def _end_output(self, part: str, refusal: Refusal) -> _RefusedOutput:
+        if not self._refused_output:
+            self._refused_output = _RefusedOutput(part, refusal)
+            log.warning("task %s can emit no further output: %s: %s", self._task, *refusal)
+        return self._refused_output
 
     async def _queue(self, step: Any, size: int) -> None:
         if os.getpid() != self._process:
@@ -169,6 +202,7 @@ class StepLog:
             await self._send(records, [pending for pending in batch if pending.step is not None])
         except Exception as error:
             self._error = error
+            self._is_output_in_doubt |= bool(records)
         # Before the handler continues, so that its end has nothing to wait for.
         self._is_sending = False
         for pending in batch:
@@ -187,13 +221,15 @@ class StepLog:
     async def _send(self, records: Sequence[OutputRecord], entries: Sequence[_Pending]) -> None:
         if self._error:
             raise self._error
-        if self._refused_output:
-            records = ()
+        if self._dropped:
+            self._dropped.update(*(record.emitters for record in records))
+            records, entries = (), [pending for pending in entries if not self._fails_for_its_output(pending)]
         if not records and not entries:
             return
         settle = Settle()
-        for index, (part, begin, chunks) in enumerate(records, self._output_index):
-            settle.emits.add(range=self._store.range, output={"index": index, "part": part, "begin": begin, "chunks": chunks})
+        for index, record in enumerate(records, self._output_index):
+            output = {"index": index, "part": record.part, "begin": record.begin, "chunks": record.chunks}
+            settle.emits.add(range=self._store.range, output=output)
         for index, pending in enumerate(entries, self.replay.next_index):
             pending.step.index = index
             settle.records.add(range=self._store.range, step=pending.step)
@@ -209,8 +245,15 @@ class StepLog:
         elif entries:
             entries[0].stored.set_exception(StepRefused(entries[0].step.name, *refusal))
         else:
-            self._refused_output = _RefusedOutput(records[0].part, refusal)
-            log.warning("the further output of task %s is dropped: %s: %s", self._task, *refusal)
+            self._end_output(records[0].part, refusal)
+            self._dropped.update(records[0].emitters)
+
+    def _fails_for_its_output(self, pending: _Pending) -> bool:
+        step = pending.step
+        error = self.unreported_loss(step.name) if step.tag == "step" and not step.is_failure else None
+        if error:
+            pending.stored.set_exception(OutputLost(error))
+        return error is not None
 
     def _stored(self, records: int, entries: Sequence[_Pending]) -> None:
         self._output_index += records

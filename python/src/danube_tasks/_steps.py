@@ -18,7 +18,7 @@ from ._output import encode_chunk
 from ._registry import TopicSchema
 from ._replay import Need, SignalKey
 from ._step_errors import StepFailed, StepRefused, WaitTimeout
-from ._step_log import StepLog, check_size
+from ._step_log import OutputLost, StepLog, check_size
 from ._step_store import StepStore
 from ._step_types import Child, Signal, decode_value
 from ._task_id import Expected
@@ -180,13 +180,14 @@ class Steps:
         return await on_io(self._store.schema(topic, subject))
 
     async def emit(self, chunk: Any, part: str | None) -> None:
+        emitter = self.current
         if part is None:
-            part = self.current or "main"
+            part = emitter or "main"
         else:
             _check_name(part)
         self._check_supported(part)
         self._branches.raise_if_parked()
-        await self.log.emit(part, encode_chunk(chunk))
+        await self.log.emit(part, encode_chunk(chunk), emitter)
 
     async def end(self, error: BaseException | None) -> None:
         """Call it when the handler has ended. Waits for running steps, flushes the output, and raises a park that was caught."""
@@ -199,6 +200,9 @@ class Steps:
             self.log.close()
         if is_interrupted:
             return
+        # The error of a handler that has failed says more.
+        if (loss := self.log.unreported_loss(None)) and (isinstance(error, Parked | None) or self._branches.is_parked):
+            raise loss
         try:
             self._branches.raise_if_parked()
         except Parked:
@@ -272,13 +276,16 @@ class Steps:
         ran_ms = step.ran_ms = round(1000 * (time.monotonic() - began))
         try:
             await self._record(step)
+            return cause
+        except OutputLost as lost:
+            step, cause = _failure_step("step", name, type(lost.error).__name__, str(lost.error)), lost.error
         except StepRefused as refused:
             if refused.type != "StepTooLarge":
                 raise
-            # The step has had its effects, so a handler that catches the error must not run it again.
             step, cause = _failure_step("step", name, refused.type, refused.message), refused
-            step.ran_ms = ran_ms
-            await self._record(step)
+        # The step has had its effects, so a handler that catches the error must not run it again.
+        step.ran_ms = ran_ms
+        await self._record(step)
         return cause
 
     async def _await_signal(self, name: str, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:

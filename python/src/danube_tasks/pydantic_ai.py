@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from weakref import WeakSet
 
 try:
     from pydantic import JsonValue
@@ -32,12 +32,15 @@ except ImportError as error:
 from ._agent_steps import AgentSteps, StepBackend, is_in_step
 from ._current import current_task
 from ._duration import Duration, millis
+from ._io import log
 from ._outcome import Parked
 from ._step_errors import OutputTooLarge, WaitTimeout
 
 __all__ = ["DanubeDurability"]
 
 _run_id: ContextVar[str | None] = ContextVar("danube_agent_run", default=None)
+# The contexts for which dropped output has been logged.
+_warned: WeakSet[object] = WeakSet()
 
 
 @dataclass(init=False)
@@ -184,5 +187,9 @@ async def _emitting_text(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterat
 async def _emit(chunk: Any) -> None:
     """Drops what exceeds the limits of the output, since the step's value has it too."""
     if task := current_task():
-        with suppress(OutputTooLarge):
+        try:
             await task.emit(chunk)
+        except OutputTooLarge as error:
+            if task not in _warned:
+                _warned.add(task)
+                log.warning("task %s continues with incomplete output: %s", task.id, error)
