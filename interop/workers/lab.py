@@ -103,6 +103,8 @@ class Lab:
         self.directory = package.home / "runs" / name
         self.directory.mkdir(parents=True)
         (self.directory / "records").touch()
+        self.wrapper: list[str] = []
+        """The command under which programs are started."""
         self._numbers = itertools.count()
 
     async def create_queue_with_short_leases(self, queue: str, retries: int, *flags: str) -> None:
@@ -156,7 +158,7 @@ class Lab:
         with log.open("wb") as output:
             fcntl.flock(output, fcntl.LOCK_EX)
             streams = {"stdin": asyncio.subprocess.DEVNULL, "stdout": output, "stderr": output}
-            command = [self.package.interpreter, *arguments]
+            command = [*self.wrapper, self.package.interpreter, *arguments]
             started = await asyncio.create_subprocess_exec(*command, cwd=self.package.home, env=environment, **streams)
         process = Process(started, log)
         self.processes.append(process)

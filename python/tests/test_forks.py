@@ -16,8 +16,9 @@ from danube_tasks.testing import sync_local_broker
 from support import PATIENCE_S
 
 APP = """
-import asyncio, ctypes, multiprocessing, os, signal, stat, sys, threading, time
+import asyncio, ctypes, multiprocessing, operator, os, signal, stat, sys, threading, time
 from contextlib import suppress
+from functools import partial
 from danube_tasks import _child, worker
 from danube_tasks._memory import own_resident, resident_of
 
@@ -106,12 +107,11 @@ async def native(ctx):
 
 @worker(QUEUE + "-gil", retries=0)
 def holds_the_gil(ctx):
-    # The functions of a PyDLL keep the GIL, so no other thread runs after the line has been written.
+    # The functions of a PyDLL keep the GIL, and `map` runs no bytecode, so no other thread runs after the line has been written.
     library, mutex = ctypes.PyDLL(None), ctypes.create_string_buffer(128)
     library.pthread_mutex_init(mutex, None)
-    library.pthread_mutex_lock(mutex)
-    library.write(1, b"holding\\n", 8)
-    library.pthread_mutex_lock(mutex)
+    lock = partial(library.pthread_mutex_lock, mutex)
+    list(map(operator.call, [lock, partial(library.write, 1, b"holding\\n", 8), lock]))
 
 @worker(QUEUE + "-children", retries=0)
 def has_children(ctx):
@@ -156,16 +156,32 @@ class Forks(unittest.TestCase):
 
     def test_a_shutdown_ends_although_native_code_holds_the_gil(self) -> None:
         command = self.python("command", "-m", "danube_tasks", "worker", "app", "-l", "error", "--grace", "0")
-        source = "import app, danube_tasks; danube_tasks.run(app.holds_the_gil, grace=600)"
-        program = self.python("program", "-c", source)
-        self.assertFalse(self.result("command-children"))
+        source = """
+            import app, asyncio, danube_tasks, os, signal
+
+            class Policy(asyncio.DefaultEventLoopPolicy):
+                def new_event_loop(self):
+                    # The loop takes the wake-up descriptor, as that of Windows does, and must still get its signals.
+                    loop = super().new_event_loop()
+                    loop.add_signal_handler(signal.SIGUSR1, os.write, 1, b"signalled\\n")
+                    return loop
+
+            asyncio.set_event_loop_policy(Policy())
+            danube_tasks._watchdog.is_first_process = lambda: True
+            danube_tasks.run(app.holds_the_gil, app.has_children, grace=600)
+        """
+        program = self.python("program", "-c", textwrap.dedent(source))
+        self.assertEqual([self.result("command-children"), self.result("program-children")], [False, False])
+        program.send_signal(signal.SIGUSR1)
+        self.assertEqual(self.wait_for_line(program), "signalled\n")
         for queue, process in (("command-gil", command), ("program-gil", program)):
             self.client.submit(queue)
             self.assertEqual(self.wait_for_line(process), "holding\n")
             process.terminate()
         # A second signal ends the grace period.
         program.send_signal(signal.SIGINT)
-        self.assertEqual([command.wait(PATIENCE_S), program.wait(PATIENCE_S)], [-signal.SIGKILL] * 2)
+        # The first process of a container ignores SIGKILL, and exits in a handler instead.
+        self.assertEqual([command.wait(PATIENCE_S), program.wait(PATIENCE_S)], [-signal.SIGKILL, signal.SIGRTMIN + 9])
 
     def test_handlers_in_a_child_process(self) -> None:
         flags = ("-l", "error", "--processes", "1", "--max-memory-per-child", "200MiB")

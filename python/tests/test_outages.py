@@ -53,3 +53,29 @@ class Outages(Case):
             await asyncio.wait([working], timeout=0.2)
             may_end.set()
             self.assertTrue(await soon(working))
+
+    async def test_a_further_cancellation_ends_the_wait_for_a_cleanup(self):
+        started, may_end = asyncio.Event(), asyncio.Event()
+
+        @worker("jobs")
+        async def slow(ctx):
+            try:
+                started.set()
+                await asyncio.Future()
+            finally:
+                await may_end.wait()
+
+        self.addCleanup(may_end.set)
+        task = await self.client.submit("jobs")
+        # The second cancellation comes after the grace period, and within it.
+        for grace, state in ((0, "waiting"), (600, "running")):
+            with mock.patch.object(_group, "CLEANUP_S", 0):
+                started.clear()
+                serving = asyncio.create_task(self.client.serve(slow, grace=grace))
+                await soon(started.wait())
+                serving.cancel()
+                await self.until(task, state)
+                with self.assertRaises(TimeoutError):
+                    await soon(asyncio.wait_for(serving, 0.01))
+                self.assertTrue(serving.cancelled())
+                await self.until(task, "waiting")

@@ -3,12 +3,13 @@
 
 import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./command.js";
 import { DanubeError } from "./errors.js";
+import { exitProcess } from "./exit.js";
 import { currentLaunch, findLauncher, isReloaded } from "./launch.js";
 import { loadWorkers } from "./load.js";
 import { Pool } from "./pool.js";
 import { VERSION } from "./process.js";
 import { runAndReload } from "./reload.js";
-import { runUntilSignal } from "./run.js";
+import { runUntilSignal, SIGNALS } from "./run.js";
 import { findSignalPipes } from "./signal-pipes.js";
 import { startWatchdog } from "./watchdog.js";
 import { worker, type Worker } from "./worker.js";
@@ -20,6 +21,10 @@ async function work(command: Command): Promise<void> {
   const launch = currentLaunch();
   const signalPipes = findSignalPipes();
 
+  // The first process of a container would lose a signal that has no listener.
+  const exitEarly = () => process.exit(0);
+  if (process.pid === 1) for (const signal of SIGNALS) process.on(signal, exitEarly);
+
   const { concurrency } = command;
   let workers = await loadWorkers(command.targets);
   if (concurrency !== undefined) {
@@ -30,7 +35,10 @@ async function work(command: Command): Promise<void> {
   const client = clientOf(command, logger);
   const pool = command.pool && new Pool(command.pool, launch, workers, logger);
   const working = new Working(client, client.backend, workers, command.grace, pool);
-  await runUntilSignal(client, working, startWatchdog({ command, launcher, signalPipes }, working, client.backend));
+  const watchdog = startWatchdog({ command, launcher, signalPipes }, working, client.backend);
+  const running = runUntilSignal(client, working, watchdog);
+  for (const signal of SIGNALS) process.off(signal, exitEarly);
+  await running;
 }
 
 async function main(): Promise<void> {
@@ -49,4 +57,4 @@ try {
   process.exitCode = error instanceof UsageError ? 2 : 1;
 }
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.
-process.exit();
+await exitProcess();

@@ -4,6 +4,7 @@ import { writeSync } from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
 import { sleep } from "./async.js";
 import { BATCH_MAX } from "./batch.js";
+import { fileRequests, killProcess } from "./exit.js";
 import { hasEnded } from "./launch.js";
 import { topicPath } from "./names.js";
 import { countWaitingSignals } from "./signal-pipes.js";
@@ -102,14 +103,20 @@ async function exitOnMainThread(): Promise<void> {
   const { Session } = await import("node:inspector");
   const session = new Session();
   session.connectToMainThread();
-  session.post("Runtime.evaluate", { expression: "process.exit(0)" });
+  // An exit stops this thread, and then waits for file operations without a limit.
+  session.post("Runtime.evaluate", { expression: `(${String(fileRequests)})().length || process.exit(0)` });
   session.disconnect();
-  // Ticks are counted, so that a pause of the whole process does not use up the time.
-  for (let waitedMs = 0; waitedMs < STEP_MS; waitedMs += TICK_MS) await sleep(TICK_MS);
+  await pause(STEP_MS);
+}
+
+/** Counts ticks, so that a pause of the whole process does not use up the time. */
+async function pause(ms: number): Promise<void> {
+  for (let waitedMs = 0; waitedMs < ms; waitedMs += TICK_MS) await sleep(TICK_MS);
 }
 
 parentPort?.on("message", receive);
-// After a failure, the leases run out.
-await releaseLeases(await watch()).catch(() => undefined);
+// After a failure, the leases run out. Its imports hang if file operations occupy all of Node's threads.
+const releasing = releaseLeases(await watch()).catch(() => undefined);
+await Promise.race([releasing, pause(3 * STEP_MS)]);
 await exitOnMainThread().catch(() => undefined);
-process.kill(process.pid, "SIGKILL");
+killProcess();

@@ -4,6 +4,7 @@ import argparse
 import dataclasses
 import importlib
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ from ._client import Client
 from ._duration import seconds
 from ._errors import DanubeError
 from ._exit import exit_soon
+from ._first_process import exit_on, is_first_process
 from ._io import log
 from ._launch import Launcher
 from ._logs import log_to_stderr
@@ -162,6 +164,9 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def main() -> int:
+    if is_first_process():
+        # A SIGTERM would be lost while the modules are imported.
+        exit_on(signal.SIGTERM)
     try:
         return _run(_parser().parse_args())
     except (UsageError, DanubeError) as error:

@@ -17,7 +17,7 @@ from ._fork import files_of, private_files
 from ._group import RunnerGroup, running
 from ._io import io_thread, log, on_io, spawn
 from ._pool import Pool
-from ._signals import on_signals
+from ._signals import keeping_wakeup, on_signals
 from ._sync import SyncClient
 from ._watchdog import Watchdog
 from ._worker import Worker
@@ -81,9 +81,11 @@ class Program:
     async def _main(self) -> None:
         self._loop_files = files_of(asyncio.get_running_loop())
         private_files.update(self._loop_files)
-        async with self._client, running(self._client, self._workers, self._grace_s, self._pool, awaits_cleanup=False) as group:
-            self._group = group
-            await on_io(self._serve(group))
+        workers = running(self._client, self._workers, self._grace_s, self._pool, awaits_cleanup=False)
+        with keeping_wakeup():
+            async with self._client, workers as group:
+                self._group = group
+                await on_io(self._serve(group))
 
     async def _serve(self, group: RunnerGroup) -> None:
         serving, stopping = spawn(group.serve()), spawn(self._stop.wait())

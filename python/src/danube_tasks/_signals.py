@@ -31,6 +31,8 @@ class _Forking(threading.local):
 
 _replaced: dict[int, _Replacement] = {}
 _wakeup_descriptor: int | None = None
+# The wake-up socket of an event loop, which gets a copy of each signal.
+_relay: socket.socket | None = None
 _forking = _Forking()
 
 
@@ -67,13 +69,18 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[soc
         if handled >= _FATAL_COUNT:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
+            # Only the first process of a container survives that.
+            os._exit(128 + number)
         io.post(count, "handler")
 
     def read() -> None:
         with suppress(BlockingIOError):
             if (number := _peek_signal(reader)) and signal.getsignal(number) is handle:
                 count("socket")
-            reader.recv(1)
+            data = reader.recv(1)
+            if relay := _relay:
+                with suppress(OSError):
+                    relay.send(data)
 
     def close() -> None:
         io.loop.remove_reader(reader)
@@ -94,6 +101,46 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[soc
     finally:
         _restore()
         io.post(close)
+
+
+@contextmanager
+def keeping_wakeup() -> Iterator[None]:
+    """Takes the wake-up socket of `on_signals` back from the running event loop. Windows' loop and uvloop set their own."""
+    global _relay
+    ours = _wakeup_descriptor
+    if ours is None or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    theirs = signal.set_wakeup_fd(ours, warn_on_full_buffer=False)
+    relay = None if theirs in (ours, -1) else _copy_socket(theirs)
+    if relay is None:
+        signal.set_wakeup_fd(theirs, warn_on_full_buffer=False)
+        yield
+        return
+    _relay = relay
+    private_files.add(relay)
+    try:
+        yield
+    finally:
+        if (current := signal.set_wakeup_fd(theirs)) != ours:
+            signal.set_wakeup_fd(current)
+        _relay = None
+        private_files.discard(relay)
+        # The I/O thread may be sending.
+        io_thread().post(relay.close)
+
+
+def _copy_socket(descriptor: int) -> socket.socket | None:
+    """Returns None for a pipe."""
+    try:
+        borrowed = socket.socket(fileno=descriptor)
+    except OSError:
+        return None
+    try:
+        borrowed.setblocking(False)
+        return borrowed.dup()
+    finally:
+        borrowed.detach()
 
 
 def _peek_signal(reader: socket.socket) -> int | None:

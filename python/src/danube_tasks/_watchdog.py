@@ -1,6 +1,7 @@
 """The worker's side of the watchdog process, which ends a shutdown that no thread of the worker can end."""
 
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -8,9 +9,13 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from . import _watchdog_main
+from ._first_process import exit_on, is_first_process
 from ._fork import private_files
 from ._io import io_thread, log
 from ._watchdog_main import GRACE_OVER, STOPPING
+
+# The real-time signal that ends the first process of a container, counted from SIGRTMIN. Libraries take those at either end.
+_SPARE_SIGNAL = 9
 
 
 class Watchdog:
@@ -19,6 +24,7 @@ class Watchdog:
     def __init__(self, grace_s: float, on_grace_over: Callable[[], None]) -> None:
         self._grace_s, self._on_grace_over = grace_s, on_grace_over
         self._control: socket.socket | None = None
+        self._process: subprocess.Popen[bytes] | None = None
         self._is_stopping = False
 
     def start(self, wakeup: socket.socket, numbers: list[int]) -> None:
@@ -29,13 +35,9 @@ class Watchdog:
         ours.setblocking(False)
         private_files.add(ours)
         self._control = ours
-        descriptors = [theirs.fileno(), wakeup.fileno()]
-        arguments = map(str, [os.getpid(), *descriptors, self._grace_s, *map(int, numbers)])
-        command = [sys.executable, "-I", "-S", _watchdog_main.__file__, *arguments]
-        null = subprocess.DEVNULL
         try:
             with theirs:
-                subprocess.run(command, stdin=null, stdout=null, pass_fds=descriptors, start_new_session=True, check=True)
+                self._launch([theirs, wakeup], [os.getpid(), _fatal_signal(), self._grace_s, *map(int, numbers)])
         except (OSError, subprocess.CalledProcessError) as error:
             log.warning("native code that holds the GIL can delay a shutdown, because the watchdog has not started: %s", error)
         finally:
@@ -57,6 +59,24 @@ class Watchdog:
             with control, suppress(OSError):
                 control.shutdown(socket.SHUT_RDWR)
 
+    def _launch(self, sockets: list[socket.socket], arguments: list[float]) -> None:
+        """The standard input of the process has one line for each socket."""
+        command = [sys.executable, "-I", "-S", _watchdog_main.__file__, *map(str, arguments)]
+        null = subprocess.DEVNULL
+        if sys.platform == "win32":
+            # A socket is shared with a process id, and the executable of a virtual environment only starts the interpreter.
+            command[0] = getattr(sys, "_base_executable", sys.executable)
+            # A process in a new group does not get the console's Ctrl-C.
+            flags = subprocess.CREATE_NEW_PROCESS_GROUP
+            process = self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=null, creationflags=flags)
+            assert process.stdin
+            with process.stdin:
+                process.stdin.write("\n".join(each.share(process.pid).hex() for each in sockets).encode())
+        else:
+            descriptors = [each.fileno() for each in sockets]
+            lines = "\n".join(map(str, descriptors)).encode()
+            subprocess.run(command, input=lines, stdout=null, pass_fds=descriptors, start_new_session=True, check=True)
+
     def _read(self, control: socket.socket) -> None:
         try:
             has_ended = not control.recv(4096)
@@ -70,7 +90,20 @@ class Watchdog:
             self.report_shutdown(has_grace=False)
 
 
+def _fatal_signal() -> int:
+    """Returns a signal that ends this process while the GIL is held."""
+    if sys.platform == "win32":
+        # With this number, `os.kill` calls `TerminateProcess`.
+        return int(signal.SIGTERM)
+    if not is_first_process():
+        return int(signal.SIGKILL)
+    number = signal.SIGRTMIN + _SPARE_SIGNAL
+    if not exit_on(number):
+        raise OSError("the first process of a container needs ctypes for it; start the worker under an init process")
+    return number
+
+
 def _can_start() -> bool:
     # The executable of a frozen or embedding application is no interpreter, and an archive has no script to run.
     is_interpreter = os.path.basename(sys.executable or "").lower().startswith(("python", "pypy"))
-    return os.name == "posix" and is_interpreter and not hasattr(sys, "frozen") and os.path.isfile(_watchdog_main.__file__)
+    return is_interpreter and not hasattr(sys, "frozen") and os.path.isfile(_watchdog_main.__file__)

@@ -10,6 +10,7 @@ import select
 import signal
 import socket
 import sys
+import threading
 import time
 from contextlib import suppress
 
@@ -20,12 +21,14 @@ STOPPING, GRACE_OVER = b"s", b"g"
 _TICK_S = 0.25
 _SILENT_TICKS = 20
 _OVERTIME_TICKS = 48
+_REPORT_TICKS = 4
+_REPORT = b"danube-tasks: killing the worker, because native code blocks its shutdown; use --processes\n"
 
 
 def _receive(connection: socket.socket, flags: int = 0) -> bytes | None:
     """Returns None if nothing is waiting."""
     try:
-        return connection.recv(4096, flags | socket.MSG_DONTWAIT)
+        return connection.recv(4096, flags)
     except BlockingIOError:
         return None
 
@@ -46,8 +49,9 @@ def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace
         messages = _receive(control)
         if messages == b"":
             return False
-        # A process that native code has forked may keep the socket of a dead worker open.
-        os.kill(worker, 0)
+        # A process that native code has forked may keep the socket of a dead worker open. On Windows, signal 0 is Ctrl-C.
+        if sys.platform != "win32":
+            os.kill(worker, 0)
         if messages:
             is_stopping, silent_ticks = True, 0
         if is_stopping or unread:
@@ -59,17 +63,32 @@ def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace
     return True
 
 
-def _main(worker: str, control: str, wakeup: str, grace_s: str, *numbers: str) -> None:
-    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_IGN)
-    # As the worker's child, it would block a handler that waits for all its children.
-    if os.fork():
-        os._exit(0)
-    with suppress(OSError), socket.socket(fileno=int(control)) as ours, socket.socket(fileno=int(wakeup)) as theirs:
-        if _must_kill(int(worker), ours, theirs, float(grace_s), [int(number) for number in numbers]):
-            # The kill comes first, because a write to a full pipe would block.
-            os.kill(int(worker), signal.SIGKILL)
-            os.write(2, b"danube-tasks: killed the worker, because native code blocks its shutdown; use --processes\n")
+def _open(line: str) -> socket.socket:
+    if sys.platform == "win32":
+        connection = socket.fromshare(bytes.fromhex(line))
+    else:
+        connection = socket.socket(fileno=int(line))
+    connection.setblocking(False)
+    return connection
+
+
+def _main(worker: str, fatal_signal: str, grace_s: str, *numbers: str) -> None:
+    lines = sys.stdin.read().split()
+    if sys.platform != "win32":
+        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.SIG_IGN)
+        # As the worker's child, it would block a handler that waits for all its children.
+        if os.fork():
+            os._exit(0)
+    with suppress(OSError), _open(lines[0]) as control, _open(lines[1]) as wakeup:
+        if _must_kill(int(worker), control, wakeup, float(grace_s), [int(number) for number in numbers]):
+            # The report comes first, because this process ends with a container's first one. A full pipe would block it.
+            with suppress(RuntimeError):
+                reporter = threading.Thread(target=os.write, args=(2, _REPORT), daemon=True)
+                reporter.start()
+                for _ in range(_REPORT_TICKS):
+                    reporter.join(_TICK_S)
+            os.kill(int(worker), int(fatal_signal))
 
 
 if __name__ == "__main__":
