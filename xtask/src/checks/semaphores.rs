@@ -147,7 +147,10 @@ fn creates_limit(line: &str) -> bool {
             .iter()
             .any(|name| path.starts_with(name) || path.contains(&format!("::{name}")))
     };
-    let is_queue = line.split_once("channel(").is_some_and(|(_, len)| len.contains("_MAX"));
+    // A method of that name returns a gRPC channel.
+    let is_queue = line
+        .split_once("channel(")
+        .is_some_and(|(before, len)| !before.ends_with('.') && len.contains("_MAX"));
     is_queue || (line.contains("::") && paths.any(is_constructor))
 }
 
@@ -172,7 +175,7 @@ mod tests {
     fn pools_and_queues_are_found_outside_tests() {
         let text = "#[cfg(test)]\nmod tests {\n    Pool::new(1);\n\n    Pool::new(1);\n}\n\
                     Pool::of_bytes(A_MAX);\nmpsc::channel(A_MAX);\nTurns::new(2);\n\
-                    mpsc::channel(1);\nDescriptorPool::new();\n";
+                    mpsc::channel(1);\nDescriptorPool::new();\nself.channel(A_MAX);\n";
         let found = locations(&[("crates/web/src/a.rs", text)], &[]);
         assert_eq!(found, [7, 8, 9].map(|line| format!("crates/web/src/a.rs:{line}")));
     }
