@@ -1,4 +1,4 @@
-"""Descriptions of a topic that keep the large result of one partition, while the broker of the other is down."""
+"""Descriptions of a topic that keep the large result of its first partition, while the broker of the last is down."""
 
 import grpc
 from brokers import TIMEOUT_S
@@ -12,6 +12,8 @@ KEY_SHARED = 3
 CONSUMERS = 16
 #: A few more than fit in the share.
 CALLS = 20
+#: A call works on 16 partitions at a time, so its wait of a second for the last begins only when it has the large result.
+PARTITIONS = 17
 
 
 def describe(tenant: Tenant, channel: grpc.Channel, topic: str) -> grpc.Future:
@@ -32,7 +34,8 @@ class PeerBytes(Case):
         return "for calls between brokers; try again later, or raise the setting limits.request_bytes"
 
     def prepare(self, greedy: Tenant, quiet: Tenant) -> None:
-        self.broker.ctl("topics", "create", TOPIC, "--partitions", 2, "--dispatch-strategy", "reliable", "--persistence", "wal")
+        stored = ["--dispatch-strategy", "reliable", "--persistence", "wal"]
+        self.broker.ctl("topics", "create", TOPIC, "--partitions", PARTITIONS, *stored)
         first = f"{TOPIC}-part-0"
         session = Session(greedy)
         filters = b"".join(field(5, f"{number:x>255}") for number in range(256))
@@ -43,18 +46,20 @@ class PeerBytes(Case):
         victim = self.brokers[2]
         node = next(line.split()[0] for line in self.broker.ctl("brokers", "list").splitlines() if victim.grpc in line)
         self.broker.ctl("brokers", "activate", "--broker-id", node)
-        self.broker.ctl("topics", "unload", f"{TOPIC}-part-1")
+        self.broker.ctl("topics", "unload", f"{TOPIC}-part-{PARTITIONS - 1}")
         victim.kill()
 
     def exhaust(self, greedy: Tenant) -> str:
         channel = greedy.channel()
 
-        def call() -> str | None:
-            error = describe(greedy, channel, TOPIC).exception()
-            assert error, "both partitions are served"
-            return error.details() if "limits." in error.details() else None
+        def call_together() -> str | None:
+            """Starts all calls at once, so that their waits overlap on a slow machine too."""
+            calls = [describe(greedy, channel, TOPIC) for _ in range(CALLS)]
+            errors = [call.exception() for call in calls]
+            assert all(errors), "all partitions are served"
+            return next((error.details() for error in errors if "limits." in error.details()), None)
 
-        return keep_calling(greedy, CALLS, call)
+        return keep_calling(greedy, 1, call_together)
 
     def use(self, quiet: Tenant) -> None:
         assert quiet.queue.encode() in describe(quiet, quiet.channel(), quiet.queue).result()
