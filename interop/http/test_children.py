@@ -1,6 +1,7 @@
 """The broker publishes each child once, and gives its parent one outcome for it."""
 
 import unittest
+from contextlib import suppress
 from typing import Any
 
 from brokers import wait_until
@@ -211,7 +212,13 @@ class Children(BrokerCase):
             with self.assertRaisesRegex(AssertionError, why):
                 self.broker.ctl("topics", *command, "--yes")
         release(self.api, self.target)
-        wait_until(lambda: self.api.delete(self.path).ok)
+
+        def try_to_delete() -> bool:
+            with suppress(AssertionError):
+                self.broker.ctl("topics", "delete", self.topic, "--yes")
+            return not self.api.has_topic(self.topic)
+
+        wait_until(try_to_delete)
         self.assertEqual([child["text"] for child in self.api.pull_all(self.target, 1)], ["promised"])
 
     def test_a_killed_broker_continues_without_a_client_and_doubles_no_child(self) -> None:
