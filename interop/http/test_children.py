@@ -205,12 +205,14 @@ class Children(BrokerCase):
 
     def test_a_deletion_drops_no_child_of_an_acknowledged_task(self) -> None:
         hold_up(self.api, self.target)
-        parent = Parent(self.api, self.topic)
-        settle(self.api, record=[parent.entry(self.target, "promised")], ack=[parent.message["receipt"]])
-        why = f"the children of 1 task are still to be published or cancelled, beginning with `{parent.id}`"
+        given_up, parent = (Parent(self.api, self.topic) for _ in range(2))
+        for task, text in ((given_up, "dropped"), (parent, "promised")):
+            settle(self.api, record=[task.entry(self.target, text)], ack=[task.message["receipt"]])
+        why = f"the children of 2 tasks are still to be published or cancelled, beginning with `{given_up.id}`"
         for command in (["delete", self.topic], ["unsubscribe", self.topic, "--subscription", "workers"]):
             with self.assertRaisesRegex(AssertionError, why):
                 self.broker.ctl("topics", *command, "--yes")
+        self.api.call(f"/tasks{given_up.id}:cancel")
         release(self.api, self.target)
 
         def try_to_delete() -> bool:
@@ -219,7 +221,7 @@ class Children(BrokerCase):
             return not self.api.has_topic(self.topic)
 
         wait_until(try_to_delete)
-        self.assertEqual([child["text"] for child in self.api.pull_all(self.target, 1)], ["promised"])
+        self.assertEqual(self.broker.payloads(self.target)[-1:], [b"promised"])
 
     def test_a_killed_broker_continues_without_a_client_and_doubles_no_child(self) -> None:
         self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "2")
