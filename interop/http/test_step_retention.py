@@ -214,7 +214,7 @@ class Retention(BrokerCase):
 
 
 class Relocation(unittest.TestCase):
-    def test_a_waiting_task_keeps_its_log_through_a_move_a_drain_and_a_restore(self) -> None:
+    def test_a_waiting_and_a_dead_task_keep_their_logs_through_a_move_a_drain_and_a_restore(self) -> None:
         topic = "/default/agents"
         backups = f"file://{self.enterContext(tempfile.TemporaryDirectory())}"
         with Broker.cluster() as [broker, *_], Api(broker) as api:
@@ -233,6 +233,10 @@ class Relocation(unittest.TestCase):
                 settle(api, record=[step(message, index, name)], park=[{"receipt": message["receipt"], "seen": 2 * index + 1}])
 
             broker.ctl("topics", "create", topic, "--intent", "task_queue")
+            dead = api.publish(topic)
+            [message] = api.pull(topic)
+            settle(api, record=[step(message, 0, "paid")], nack=[{"receipt": message["receipt"], "error": PERMANENT}])
+            wait_until(lambda: api.task(dead)["state"] == "dead_lettered")
             task = start_sleeper(api, topic)
             leave("topics", "unload", topic)
             continue_as(1, "move")
@@ -246,3 +250,4 @@ class Relocation(unittest.TestCase):
             self.assertEqual(steps(api, task), before)
             continue_as(3, "restore")
             self.assertEqual(names(api, task)[4:], ["drain", "after restore", "restore"])
+            self.assertEqual(names(api, restored.ctl_json("tasks", "retry", dead)["new_task"]), ["paid"])
