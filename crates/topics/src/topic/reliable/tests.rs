@@ -1,8 +1,11 @@
 //! Tests of the subscription driver without a topic actor.
 
 use super::*;
+use crate::topic::message::Subscribe;
+use crate::topic::stream::ConsumerProtocol;
 use crate::topics::tests::standalone;
 use danube_broker_access::shares::Holder;
+use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::BrokerWideStats;
 use danube_core::ownership::DrainReason;
 use danube_core::{ConsumerName, Delivery, Intent, ProducerId, SubscriptionType, TopicName};

@@ -1,0 +1,369 @@
+//! Serves the calls of a topic's actor for a reliable topic.
+
+use super::ReliableTopic;
+use super::history::{HistoryLink, SettleRequest};
+use super::subscription::ReliableSubscription;
+use super::subscription_set::SubscriptionSet;
+use crate::topic::describe::SubscriptionDescription;
+use crate::topic::dispatch::{AttachRefusal, Dispatch, ReadableRange};
+use crate::topic::gauges::SubscriptionTotals;
+use crate::topic::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use crate::topic::publish::append_fault;
+use crate::topic::settlement::{ClientSettlement, JournalWaiter, SettleCallback};
+use crate::topic::stream::{ConsumerProtocol, StreamEndReason};
+use crate::topic::tasks::TaskCall;
+use danube_broker_access::token_ref::TokenRef;
+use danube_broker_telemetry::Clock;
+use danube_catalog as catalog;
+use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::prefetch::CacheLines;
+use danube_core::receipts;
+use danube_core::{
+    ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
+};
+use danube_store::{AppendError, TopicLog};
+use danube_wire::proto::control::TaskTimes;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Returns the journal records that store the seek generations of all subscriptions.
+fn seek_records(log: &TopicLog, subscriptions: &SubscriptionSet) -> Vec<ProgressRecord> {
+    let current = subscriptions.all().iter().map(|sub| (sub.id, sub.seek_generation));
+    log.read_entries(SubscriptionId::SEEKS, |stored| receipts::seek_records(stored, current))
+}
+
+impl Dispatch for ReliableTopic {
+    /// Drops the batch, which fails the publish. Unreachable in practice, because publishes to a
+    /// reliable topic go directly to the log.
+    fn publish(&mut self, batch: PublishBatch) {
+        drop(batch);
+    }
+
+    fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
+        let topic = Arc::clone(&self.topic);
+        let sync = topic.wal_sync_mode();
+        let write = topic.writes.token();
+        let respond = move |result: Result<_, AppendError>| {
+            let opened = result.map(|opened| OpenedProducer { id, opened });
+            // The send fails only if the client has disconnected.
+            let _ = reply.send(opened.map_err(|error| append_fault(&topic, &error)));
+            drop(write);
+        };
+        let log = self.log.clone();
+        self.log.open_producer(id, move |result| match result {
+            // A producer may take the last sequence number to confirm its messages, as an edge
+            // does.
+            Ok(opened) if opened.last_sequence > 0 => {
+                log.confirm(sync, move |confirmed| respond(confirmed.map(|()| opened)));
+            }
+            result => respond(result),
+        });
+    }
+
+    fn range(&self) -> ReadableRange {
+        let bounds = self.log.bounds();
+        ReadableRange { start: bounds.start, next: bounds.next }
+    }
+
+    fn admit(
+        &self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        kind: Option<SubscriptionType>,
+    ) -> Result<(), AttachRefusal> {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or(Ok(()), |sub| sub.admit(now, consumer, kind.unwrap_or(sub.kind)))
+    }
+
+    fn settings_changed(&mut self, now: Tick) {
+        self.sync_outcome_records(now);
+        self.sync_log_retention();
+        self.set_rate(now);
+        self.with_each(now, ReliableSubscription::apply_queue_policy);
+    }
+
+    fn sync_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    ) {
+        if !self.has_subscription(name) {
+            self.add_subscription(now, name, record);
+        }
+        self.with_subscription(now, name, |sub, turn| sub.apply_catalog(turn, record));
+    }
+
+    fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
+        self.subscriptions.by_name().map(|sub| (sub.name.clone(), sub.id)).collect()
+    }
+
+    fn has_subscription(&self, subscription: &SubscriptionName) -> bool {
+        self.subscriptions.id(subscription).is_some()
+    }
+
+    fn attach(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        request: &Subscribe,
+        record: &catalog::Subscription,
+    ) {
+        if !self.has_subscription(&request.subscription) {
+            self.add_subscription(now, &request.subscription, record);
+        }
+        let account = self.deps.delivery_account(&self.topic.name, Some(&request.holder));
+        self.with_subscription(now, &request.subscription, |sub, turn| {
+            sub.memory.transfer_to(&account, request.token.as_ref());
+            sub.names.insert(consumer, request.consumer.clone());
+            sub.attach(turn, consumer, request.kind, request.key_filters.clone());
+        });
+    }
+
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        key_filters: &[String],
+        wire: ConsumerProtocol,
+        token: Option<&TokenRef>,
+    ) -> Result<OpenedStream, Fault> {
+        let deps = Arc::clone(&self.deps);
+        let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+        let opened = self.with_subscription(now, subscription, |sub, turn| {
+            sub.time_if_queue(&deps, turn.topic, is_worker);
+            sub.attach(turn, consumer, sub.kind, key_filters.to_vec());
+            let reader = sub.open(turn, consumer, wire);
+            if let Some(token) = token {
+                sub.record_stream_token(turn, consumer, token);
+            }
+            OpenedStream {
+                reader,
+                subscription: subscription.clone(),
+                envelope: Arc::clone(&sub.envelope),
+                cursor: sub.cursor(),
+            }
+        });
+        opened.ok_or_else(|| self.topic.no_subscription(subscription))
+    }
+
+    fn settle(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        settlements: Vec<ClientSettlement>,
+        done: SettleCallback,
+    ) {
+        if self.logs.as_ref().is_some_and(|staging| staging.is_busy())
+            || settlements.iter().any(ClientSettlement::uses_logs)
+        {
+            let subscription = subscription.clone();
+            let request = SettleRequest { subscription, settlements, done, staged: None };
+            return self.stage_settlements(request);
+        }
+        self.apply_settlements(now, subscription, settlements, None, done);
+    }
+
+    fn seek(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        to: Offset,
+        reply: Reply<()>,
+    ) -> Option<Offset> {
+        self.sync_outcome_records(now);
+        let uses_receipts = self.deps.uses_receipts();
+        let old = self.with_subscription(now, subscription, |sub, turn| {
+            if uses_receipts {
+                sub.seek_generation =
+                    receipts::next_seek_generation(sub.seek_generation, Clock::wall());
+            }
+            // A dead letter that is written after the seek would finish its message again.
+            turn.dead_letters.retain(|pending| pending.subscription != sub.id);
+            turn.history.on_seek();
+            sub.seek(turn, to)
+        });
+        self.progress.steps.extend(seek_records(&self.log, &self.subscriptions));
+        match old {
+            Some(_) => self.progress.waiting.push(JournalWaiter::CursorMoved(reply)),
+            None => {
+                let _ = reply.send(Err(self.topic.no_subscription(subscription)));
+            }
+        }
+        old
+    }
+
+    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>) {
+        if to > self.log.bounds().start {
+            self.sync_outcome_records(now);
+            let previous = self.purged_to();
+            self.with_each(now, |sub, turn| sub.purge(turn, previous, to));
+            // One record has the purge and the cursors, so that it is atomic across a crash.
+            let step = ProgressStep::Moved { cursor: to };
+            self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
+        }
+        self.progress.waiting.push(JournalWaiter::CursorMoved(reply));
+    }
+
+    fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {
+        self.on_tombstones(now, cancelled);
+    }
+
+    fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String) {
+        self.on_task_call(now, call, name);
+    }
+
+    fn end_stalling_filters(&mut self, now: Tick, revoked: &[ConsumerId]) {
+        self.with_each(now, |sub, turn| sub.end_stalling_filters(turn, revoked));
+    }
+
+    fn release_revoked(
+        &mut self,
+        now: Tick,
+        view: &catalog::Catalog,
+        consumers: &HashSet<ConsumerId>,
+    ) {
+        let namespace = self.deps.delivery_account(&self.topic.name, None);
+        self.with_each(now, |sub, turn| sub.release_revoked(turn, view, consumers, &namespace));
+    }
+
+    fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
+        if let Some(mut sub) = self.subscriptions.remove(subscription) {
+            sub.end_streams(&StreamEndReason::Stopped(fault.clone()));
+            self.sync_log_subscriptions();
+        }
+    }
+
+    fn on_broker_paused(&mut self, now: Tick) {
+        self.with_each(now, |sub, turn| _ = sub.step(turn, EngineEvent::BrokerPaused));
+    }
+
+    fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
+        self.record_new_marks(now);
+        self.on_tail(now);
+        self.on_drained(now);
+        for key in self.signals.take_closed() {
+            self.with_id(now, key.subscription, |sub, turn| sub.closed(turn, key));
+        }
+        let wall = Clock::wall();
+        self.with_each(now, |sub, turn| sub.on_deadline(turn, wall));
+        // Cached reads complete immediately and may trigger more reads, so repeat until none is
+        // left.
+        let mut has_more = true;
+        while has_more {
+            has_more = false;
+            if let Some(completions) = self.completions.take() {
+                for completion in completions {
+                    self.on_completion(now, completion);
+                    has_more = true;
+                }
+            }
+            has_more |= self.logs.is_some() && self.advance_logs(now);
+            self.with_each(now, |sub, turn| {
+                has_more |=
+                    sub.take_cached(turn) || sub.withdraw_expired(turn) || sub.serve_pulls(turn)
+            });
+        }
+        if self.signals.stopping().is_some() {
+            self.with_each(now, ReliableSubscription::withdraw_at_stop);
+        }
+        self.with_each(now, |sub, turn| sub.check_stall(turn));
+        Vec::new()
+    }
+
+    fn flush(&mut self, now: Tick) {
+        // A turn that only delivers has nothing to write.
+        if self.progress.is_idle() && !self.history.is_kept() && self.dead_letters.is_empty() {
+            return;
+        }
+        let topic = &self.topic;
+        let log = &self.log;
+        let mark = self.history.unwritten_mark(log);
+        if !self.progress.steps.is_empty() {
+            self.progress.steps.extend(mark.clone());
+        }
+        let restate = || {
+            let subscriptions = self.subscriptions.all().iter();
+            subscriptions
+                .flat_map(ReliableSubscription::restate)
+                .chain(seek_records(log, &self.subscriptions))
+                .chain(self.logs.iter().flat_map(|staging| staging.restate()))
+                .chain(mark)
+                .collect()
+        };
+        self.watchers.on_progress(&self.progress.steps);
+        let link = HistoryLink { deps: &self.deps, topic, completions: &self.completions };
+        let history = |is_rewrite| self.history.take_write(&link, log, is_rewrite);
+        self.progress.flush(now, topic, log, &self.completions, restate, history);
+        if !self.dead_letters.is_empty() {
+            self.send_dead_letters();
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Tick> {
+        let deadlines =
+            self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
+        deadlines.chain(self.progress.next_deadline()).min()
+    }
+
+    fn lines(&self) -> Vec<CacheLines> {
+        let own = [self.log.lines_of_read(), CacheLines::shared(&self.completions.done)];
+        match self.subscriptions.all().first() {
+            Some(first) => own.into_iter().chain(first.lines()).collect(),
+            None => own.to_vec(),
+        }
+    }
+
+    fn subscription_count(&self) -> usize {
+        self.subscriptions.all().len()
+    }
+
+    fn connected(&self) -> u64 {
+        self.subscriptions.all().iter().map(ReliableSubscription::connected).sum()
+    }
+
+    fn measure(&mut self, now: Tick) -> SubscriptionTotals {
+        let mut totals = SubscriptionTotals::default();
+        let tail = self.tail;
+        self.with_each(now, |sub, turn| {
+            sub.release_memory(turn);
+            sub.protect_unsent(turn);
+            let stats = sub.measure(turn);
+            totals.subscriptions += 1;
+            totals.consumers += stats.consumers;
+            totals.pull_consumers += u64::from(sub.has_pull_consumer());
+            totals.task_times = TaskTimes::sum(totals.task_times, sub.task_times(now));
+            totals.backlog += stats.backlog;
+            totals.unattended += u64::from(stats.backlog > 0 && stats.consumers == 0);
+            totals.in_flight += stats.queued + stats.in_flight;
+            totals.waiting += stats.waiting_redelivery;
+            totals.blocked += stats.blocked;
+            totals.dead_lettering += stats.dead_lettering;
+            totals.finished += tail.0.saturating_sub(stats.backlog);
+        });
+        if self.topic.name.is_dead_letter() {
+            let bounds = self.log.bounds();
+            let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
+            let waiting = replayed.backlog(bounds.next) - replayed.backlog(bounds.start);
+            self.metrics.dead_letters(waiting);
+        }
+        totals
+    }
+
+    fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
+        // Include messages that the caller published just before this request.
+        self.on_tail(now);
+        self.describe_subscriptions(now)
+    }
+
+    fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or((false, 0), |sub| sub.consumer(consumer))
+    }
+
+    fn stop(&mut self, end: &StreamEndReason) {
+        self.subscriptions.all_mut().iter_mut().for_each(|sub| sub.end_streams(end));
+    }
+}
