@@ -1,8 +1,8 @@
 //! An index of how much each namespace keeps in the catalog. It is derived from the catalog's
 //! topics and subjects, and never stored.
 
-use crate::{Map, SchemaVersion, Subject, Subscription, Topic};
-use danube_core::name::{NamespaceName, TopicName};
+use crate::{Map, SchemaVersion, Subject, Subscription, Topic, TopicOverrides};
+use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName, TopicName};
 use danube_core::schema::SubjectName;
 
 /// The estimated memory of a subscription of a loaded topic, without its consumers.
@@ -13,6 +13,10 @@ const CONSUMER_BYTES: u64 = 512;
 const KEY_FILTER_BYTES: u64 = 32;
 /// The catalog, the topic's actor and the subscription's engine each keep a key filter.
 const KEY_FILTER_COPIES: u64 = 3;
+/// The estimated memory of a schedule and its creator, without their texts.
+const SCHEDULE_BYTES: u64 = 512;
+/// The estimated memory of a label, a queue setting or an attribute, without its texts.
+const PAIR_BYTES: u64 = 96;
 
 /// The amounts that a namespace, or all of them together, keep in the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,6 +31,8 @@ pub struct Footprint {
     pub cancellation_bytes: u64,
     /// The estimated memory of subscriptions and their recorded consumers.
     pub subscription_bytes: u64,
+    /// The estimated memory of schedules, queue settings and labels.
+    pub state_bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -48,7 +54,7 @@ pub(crate) fn schema_bytes(definition: &str, description: &str, tags: &[String])
 }
 
 /// Returns the size with which a recorded consumer counts.
-pub(crate) fn consumer_bytes(key_filters: &[String]) -> u64 {
+pub fn consumer_bytes(key_filters: &[String]) -> u64 {
     let filters = key_filters.iter().map(|filter| KEY_FILTER_BYTES + filter.len() as u64);
     CONSUMER_BYTES + KEY_FILTER_COPIES * filters.sum::<u64>()
 }
@@ -57,6 +63,56 @@ pub(crate) fn consumer_bytes(key_filters: &[String]) -> u64 {
 pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
     let consumers = subscription.consumers.values();
     SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
+}
+
+fn pair_bytes(name: &str, value: &str) -> u64 {
+    PAIR_BYTES + (name.len() + value.len()) as u64
+}
+
+impl TopicOverrides {
+    /// Returns the size with which the schedules, queue settings and labels count.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes_of(|_, _| true)
+    }
+
+    /// Like [`bytes`](Self::bytes), for the entries that `is_counted` selects by their group, such
+    /// as `labels`, and their name.
+    pub(crate) fn bytes_of(&self, is_counted: impl Fn(&str, &str) -> bool) -> u64 {
+        let mut bytes = 0;
+        for (group, pairs) in [("labels", &self.labels), ("queue", &self.queue)] {
+            let counted = pairs.iter().filter(|(name, _)| is_counted(group, name));
+            bytes += counted.map(|(name, value)| pair_bytes(name, value)).sum::<u64>();
+        }
+        for (name, schedule) in &self.schedules {
+            if !is_counted("schedules", name) {
+                continue;
+            }
+            let optional = [&schedule.cron, &schedule.every, &schedule.timezone, &schedule.key];
+            let texts = optional.into_iter().flatten().chain([name, &schedule.message]);
+            bytes += SCHEDULE_BYTES + texts.map(String::len).sum::<usize>() as u64;
+            let attributes = schedule.attributes.iter();
+            bytes += attributes.map(|(name, value)| pair_bytes(name, value)).sum::<u64>();
+        }
+        bytes
+    }
+}
+
+impl Topic {
+    /// Returns the estimated memory of an attached consumer, beyond what the catalog counts for it.
+    pub fn unstored_consumer_bytes(
+        &self,
+        subscription: &SubscriptionName,
+        consumer: &ConsumerName,
+        key_filters: &[String],
+    ) -> u64 {
+        let bytes = consumer_bytes(key_filters);
+        // A subscription for replies is not stored either.
+        let Some(subscription) = self.subscriptions.get(subscription) else {
+            return SUBSCRIPTION_BYTES + bytes;
+        };
+        let stored = subscription.consumers.get(consumer);
+        bytes.saturating_sub(stored.map_or(0, |record| consumer_bytes(&record.key_filters)))
+    }
 }
 
 impl Footprints {
@@ -90,6 +146,7 @@ impl Footprints {
         let subscriptions = topic.subscriptions.values().map(subscription_bytes).sum();
         self.resize_subscriptions(name, 0, subscriptions);
         self.resize_cancellations(name, 0, topic.cancelled.bytes());
+        self.resize_overrides(name, 0, topic.overrides.bytes());
         self.update(Some(name.namespace()), |footprint| footprint.topics += 1);
     }
 
@@ -97,6 +154,7 @@ impl Footprints {
         let subscriptions = topic.subscriptions.values().map(subscription_bytes).sum();
         self.resize_subscriptions(name, subscriptions, 0);
         self.resize_cancellations(name, topic.cancelled.bytes(), 0);
+        self.resize_overrides(name, topic.overrides.bytes(), 0);
         self.update(Some(name.namespace()), |footprint| {
             footprint.topics = footprint.topics.saturating_sub(1);
         });
@@ -121,6 +179,16 @@ impl Footprints {
         self.update(Some(name.namespace()), |footprint| {
             footprint.subscription_bytes =
                 footprint.subscription_bytes.saturating_sub(before) + after;
+        });
+    }
+
+    /// Records that the overrides of the topic `name` have changed their size.
+    pub(crate) fn resize_overrides(&mut self, name: &TopicName, before: u64, after: u64) {
+        if before == after {
+            return;
+        }
+        self.update(Some(name.namespace()), |footprint| {
+            footprint.state_bytes = footprint.state_bytes.saturating_sub(before) + after;
         });
     }
 

@@ -83,7 +83,7 @@ pub use companions::{
 };
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
-pub use footprint::Footprint;
+pub use footprint::{Footprint, consumer_bytes};
 pub use issued_token::IssuedToken;
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;

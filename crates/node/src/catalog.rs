@@ -1,6 +1,7 @@
 //! This broker's access to the catalog: reads of the local replica, and changes through Raft.
 
 use crate::CALL_TIMEOUT;
+use crate::change_turns::ChangeTurns;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Change, Command, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
@@ -39,6 +40,7 @@ struct Inner {
     reconciled: watch::Sender<u64>,
     last_settings: Mutex<Option<Arc<TopicSettings>>>,
     limiter: OnceLock<ChangeLimiter>,
+    turns: ChangeTurns,
 }
 
 impl CatalogClient {
@@ -47,12 +49,13 @@ impl CatalogClient {
         let reconciled = watch::Sender::new(0);
         let last_settings = Mutex::default();
         let limiter = OnceLock::new();
-        let inner = Inner { meta, in_cluster, defaults, reconciled, last_settings, limiter };
+        let turns = ChangeTurns::default();
+        let inner = Inner { meta, in_cluster, defaults, reconciled, last_settings, limiter, turns };
         CatalogClient(Arc::new(inner))
     }
 
-    /// Sets the check that every later change must pass before it is proposed. Only the first call
-    /// has an effect.
+    /// Sets the check that every later change must pass before it is proposed, and makes
+    /// namespaces take turns. Only the first call has an effect.
     pub fn limit_changes(&self, limiter: ChangeLimiter) {
         let _ = self.0.limiter.set(limiter);
     }
@@ -104,9 +107,19 @@ impl CatalogClient {
             let reported = self.until(|view| !view.should_await_queue_end(&command.change));
             let _ = tokio::time::timeout(QUEUE_END_TIMEOUT, reported).await;
         }
-        let limiter = self.0.limiter.get();
-        let _reserved = limiter.map(|check| check(&self.view(), &command.change)).transpose()?;
-        self.0.meta.propose_command(command).await
+        let Some(check) = self.0.limiter.get() else {
+            return self.0.meta.propose_command(command).await;
+        };
+        let turn = self.0.turns.wait(self.view(), &command).await?;
+        let reserved = check(&self.view(), &command.change)?;
+        let meta = self.0.meta.clone();
+        // The proposal goes on if its caller disconnects, so it must keep what it has taken.
+        let proposal = tokio::spawn(async move {
+            let outcome = meta.propose_command(command).await;
+            drop((turn, reserved));
+            outcome
+        });
+        proposal.await.unwrap_or_else(|_| Err(Fault::retry("the broker is stopping; try again")))
     }
 
     /// Commits a change, then waits until the reconciler has applied it to this broker's topics.

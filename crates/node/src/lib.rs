@@ -7,6 +7,7 @@
 mod addresses;
 mod availability;
 mod catalog;
+mod change_turns;
 pub mod data_dir;
 mod options;
 mod rejoin;

@@ -31,8 +31,8 @@ pub(crate) mod tests;
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::spawn_board::SpawnBoard;
 use crate::topic::{
-    AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicIdentity,
-    TopicRouter, VolatileOffsets, last_firings,
+    AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
+    TopicIdentity, TopicRouter, VolatileOffsets, last_firings,
 };
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
@@ -210,6 +210,7 @@ impl Topics {
                 clock: config.clock,
                 incarnation: config.incarnation,
                 broker_url: config.broker_url,
+                kept: KeptMemory::new(&config.access),
                 access: config.access,
                 pacing: Default::default(),
                 publish_limit: Default::default(),
@@ -656,12 +657,14 @@ impl Topics {
 
     /// Wakes the dormant consumers of a topic that has moved to another broker.
     pub fn notify_moved(&self, id: TopicId) {
+        self.deps.kept.iter().for_each(|kept| kept.tasks.forget(id));
         self.history_indexes.lock().remove(&id);
         self.dormant.wake(id);
     }
 
     /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
+        self.deps.kept.iter().for_each(|kept| kept.tasks.forget(id));
         self.volatile.lock().remove(&id);
         self.history_indexes.lock().remove(&id);
 

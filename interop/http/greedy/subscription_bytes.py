@@ -1,4 +1,4 @@
-"""One namespace creates more and more subscriptions, on every path that creates one."""
+"""One namespace attaches more and more consumers, and creates subscriptions on every path that creates one."""
 
 import grpc
 import requests
@@ -25,6 +25,16 @@ def subscribe(tenant: Tenant, consumer: str, *key_filters: str) -> str:
     return ""
 
 
+def pass_through(tenant: Tenant, consumer: str, filter_count: int) -> str:
+    """Attaches a consumer that the catalog does not store, and disconnects. Returns the first response."""
+    options = field(1, 1) + field(2, "known") + field(3, consumer) + field(5, "x" * 1000) * filter_count
+    session = Session(tenant)
+    session.send(field(4, options) + field(5, field(1, 1) + field(2, f"/{tenant.name}/churned")))
+    response = session.read_until(b"churned")
+    session.close()
+    return response.decode(errors="replace")
+
+
 class SubscriptionBytes(Case):
     limit = 256 << 10
 
@@ -33,7 +43,15 @@ class SubscriptionBytes(Case):
             tenant.create_queue("fanned")
         assert subscribe(greedy, "early") == ""
 
+    def exhaust_with_departed_consumers(self, greedy: Tenant) -> None:
+        topic = greedy.create_queue("churned")
+        assert self.remedy() not in pass_through(greedy, "first", 0)
+        assert any(self.remedy() in pass_through(greedy, f"passing{number}", 16) for number in range(8))
+        assert self.remedy() not in pass_through(greedy, "passing0", 16), "a known consumer can return"
+        self.broker.ctl("topics", "delete", topic)
+
     def exhaust(self, greedy: Tenant) -> str:
+        self.exhaust_with_departed_consumers(greedy)
         names = (f"pulled{number}" for number in range(64))
         refusal = greedy.until_refused(lambda: pull(greedy, next(names)))
         assert self.remedy() in greedy.ctl("topics", "create-subscription", "/greedy/fanned", "-s", "created").stderr

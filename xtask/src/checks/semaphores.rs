@@ -50,6 +50,7 @@ const LISTED: &[(&str, Scope)] = &[
     ("meta/src/handle.rs", Internal),
     ("mqtt/src/ingest.rs", Own),
     ("mqtt/src/topics.rs", Internal),
+    ("node/src/change_turns.rs", Fair("a_change_waits_only_for_those_of_its_own_namespace")),
     ("registry/src/schemas.rs", TURNS),
     ("replica/src/blobs.rs", Internal),
     ("replica/src/client.rs", Internal),

@@ -9,6 +9,7 @@ mod reads;
 mod resource;
 pub(crate) mod rule;
 mod stored;
+mod topic_memory;
 mod turns;
 
 pub use holder::Holder;
@@ -16,6 +17,7 @@ pub(crate) use holder::network;
 pub use pool::{Account, Permit, Pool, PoolStatus};
 pub use reads::{ReadBudget, ReadPermit};
 pub use resource::{Resource, SharedLimits, Unit};
+pub use topic_memory::TopicMemory;
 pub use turns::{Turn, Turns};
 
 use danube_core::Fault;

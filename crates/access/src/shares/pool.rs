@@ -325,17 +325,11 @@ impl Account {
 
     /// Like [`try_take`](Self::try_take), with `stored` counted as in use.
     pub(super) fn try_take_beside(&self, stored: Stored, amount: u64) -> Result<Permit, Fault> {
-        let account = &*self.0;
-        let is_charged = {
-            let mut ledger = account.pool.ledger.lock();
-            let usage = Usage { used: ledger.usage.used + stored.total, ..ledger.usage };
-            usage.allows(account.class, account.held.load(Relaxed) + stored.own, amount)
-                && account.charge(&mut ledger, amount)
-        };
-        if !is_charged {
-            return Err(account.refuse_with("delete what it no longer needs"));
+        let mut permit = self.empty_permit();
+        if !permit.grow_beside(stored, amount) {
+            return Err(self.0.refuse_with("delete what it no longer needs"));
         }
-        Ok(Permit { account: self.clone(), amount })
+        Ok(permit)
     }
 
     /// Waits until the holder may take `amount`, or its whole share if that is less. One holder's
@@ -379,6 +373,11 @@ impl Account {
     /// Counts a refusal, and returns its error.
     pub(super) fn refusal(&self) -> Fault {
         self.0.refuse()
+    }
+
+    /// Like [`refusal`](Self::refusal), with what the holder can do about it.
+    pub(super) fn refusal_with(&self, remedy: &str) -> Fault {
+        self.0.refuse_with(remedy)
     }
 
     /// Checks that the holder could take an eighth more than it has.
@@ -474,6 +473,20 @@ impl Permit {
         let held = account.held.load(Relaxed);
         let has_room = ledger.usage.allows(account.class, held, amount + held + spare);
         let is_charged = has_room && account.charge(&mut ledger, amount);
+        if is_charged {
+            self.amount += amount;
+        }
+        is_charged
+    }
+
+    /// Takes `amount` more if the holder may, with `stored` counted as in use.
+    pub(super) fn grow_beside(&mut self, stored: Stored, amount: u64) -> bool {
+        let account = &*self.account.0;
+        let mut ledger = account.pool.ledger.lock();
+        let usage = Usage { used: ledger.usage.used + stored.total, ..ledger.usage };
+        let is_charged =
+            usage.allows(account.class, account.held.load(Relaxed) + stored.own, amount)
+                && account.charge(&mut ledger, amount);
         if is_charged {
             self.amount += amount;
         }

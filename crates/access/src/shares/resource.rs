@@ -140,9 +140,15 @@ resources! {
     }
     SubscriptionBytes {
         key: "subscription_bytes",
-        description: "the memory of subscriptions and their stored consumers",
+        description: "the memory of subscriptions and their consumers",
         unit: Bytes,
         default: 8 << 30,
+    }
+    StateBytes {
+        key: "state_bytes",
+        description: "the memory of the state of tasks, schedules, queue settings and labels",
+        unit: Bytes,
+        default: 32 << 30,
     }
     SchemaSubjects {
         key: "schema_subjects",

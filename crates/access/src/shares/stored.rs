@@ -1,8 +1,8 @@
 //! Limits what each namespace keeps in the catalog.
 //!
-//! The catalog itself says how much is in use, so these pools hold only the changes in progress.
-//! The check runs before a change is proposed, and never when one is applied: brokers can have
-//! different limits, and a catalog that exceeds them still opens.
+//! The catalog itself says how much is in use, so it takes permits only for changes in
+//! progress. The check runs before a change is proposed, and never when one is applied: brokers can
+//! have different limits, and a catalog that exceeds them still opens.
 
 use super::pool::Stored;
 use super::{Holder, Permit, PoolStatus, Resource, Shares};
@@ -12,10 +12,11 @@ use danube_catalog::{Catalog, Footprint};
 use danube_core::Fault;
 
 /// Returns the amount of `resource` in `footprint`, or 0 if the catalog does not keep it.
-fn amount(footprint: Footprint, resource: Resource) -> u64 {
+pub(super) fn amount(footprint: Footprint, resource: Resource) -> u64 {
     match resource {
         Resource::Topics => footprint.topics,
         Resource::SubscriptionBytes => footprint.subscription_bytes,
+        Resource::StateBytes => footprint.state_bytes,
         Resource::SchemaSubjects => footprint.subjects,
         Resource::SchemaBytes => footprint.schema_bytes,
         Resource::CancellationBytes => footprint.cancellation_bytes,

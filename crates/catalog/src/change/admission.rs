@@ -184,7 +184,8 @@ impl Catalog {
         Ok(())
     }
 
-    pub(crate) fn first_partition(&self, name: &TopicName) -> Option<&Topic> {
+    /// Returns the first partition of the topic `name`, or the topic itself if it has none.
+    pub fn first_partition(&self, name: &TopicName) -> Option<&Topic> {
         self.topic(self.partitions(name).first()?)
     }
 }

@@ -74,6 +74,7 @@ impl ConfigureTopic {
             catalog.check_persistence(level, Delivery::Reliable)?;
         }
         let mut topics = Vec::with_capacity(partitions.len());
+        let mut checked: Option<TopicOverrides> = None;
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if self.set.needs_log() && topic.delivery == Delivery::NonReliable {
@@ -82,12 +83,20 @@ impl ConfigureTopic {
                      persistence, retention, queue settings and schedules do not apply"
                 )));
             }
+            let before = topic.overrides.bytes();
             topic.overrides.merge(&self.set, stamp.authority);
             for name in &self.clear {
                 topic.overrides.clear(name, stamp.authority)?;
             }
-            topic.overrides.check()?;
-            topics.push(TopicRef { id: topic.id, name });
+            // Parsing the same schedules for each partition would hold up all other changes.
+            if checked.as_ref() != Some(&*topic.overrides) {
+                topic.overrides.check()?;
+                checked = Some((*topic.overrides).clone());
+            }
+            let id = topic.id;
+            let after = topic.overrides.bytes();
+            catalog.footprints.resize_overrides(&name, before, after);
+            topics.push(TopicRef { id, name });
         }
         let created_dlq = match &self.set.dead_letter_topic {
             Some(target) => ensure_dead_letter_topic(catalog, &self.topic, target, stamp)?,

@@ -1,11 +1,14 @@
 //! Computes what a change would add to the catalog, so that a broker can limit each namespace
 //! before it proposes the change.
 
-use super::{AddPartitions, AttachConsumer, CancelTree, Change, CreateTopic, UpdateQueue};
+use super::{
+    AddPartitions, AttachConsumer, CancelTree, Change, ConfigureTopic, CreateTopic, UpdateQueue,
+};
 use crate::footprint::{SUBSCRIPTION_BYTES, consumer_bytes, namespace_of_subject, schema_bytes};
 use crate::{Catalog, Footprint, SYSTEM_NAMESPACE};
 use danube_core::WallMs;
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
+use std::collections::BTreeSet;
 
 /// What a change adds to the footprint of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +28,14 @@ impl Catalog {
                 self.growth_of_topic(create)
             }
             Change::BranchTopic(branch) => {
-                of_topics(&branch.target, self.partitions(&branch.source).len())
+                let mut growth = of_topics(&branch.target, self.partitions(&branch.source).len());
+                let copied = self
+                    .first_partition(&branch.source)
+                    .map_or(0, |first| first.overrides.bytes_of(|group, _| group != "schedules"));
+                growth.added.state_bytes = growth.added.topics * copied;
+                growth
             }
+            Change::ConfigureTopic(configure) => self.growth_of_overrides(configure),
             Change::AddPartitions(add) => self.growth_of_partitions(add),
             Change::CancelTree(cancel) => self.growth_of_cancellation(cancel, now),
             Change::AttachConsumer(attach) => self.growth_of_consumer(attach)?,
@@ -55,6 +64,7 @@ impl Catalog {
     /// A partition that a producer creates gets the webhook subscriptions of the first.
     fn growth_of_topic(&self, create: &CreateTopic) -> Growth {
         let mut growth = of_topics(&create.name, create.partitions.unwrap_or(1) as usize);
+        growth.added.state_bytes = growth.added.topics * create.origin(self).overrides.bytes();
         if let Some((base, _)) = create.name.partition()
             && let Some(first) = self.first_partition(&base)
         {
@@ -62,6 +72,24 @@ impl Catalog {
             growth.added.subscription_bytes = webhooks.count() as u64 * SUBSCRIPTION_BYTES;
         }
         growth
+    }
+
+    /// What is replaced or cleared is deducted, so a change that frees memory adds nothing.
+    fn growth_of_overrides(&self, configure: &ConfigureTopic) -> Growth {
+        let ConfigureTopic { topic: base, set, clear } = configure;
+        let cleared = clear.iter().filter_map(|name| name.split_once('.'));
+        let mut removed: BTreeSet<(&str, &str)> = cleared.collect();
+        removed.extend(set.labels.keys().map(|name| ("labels", name.as_str())));
+        removed.extend(set.queue.keys().map(|name| ("queue", name.as_str())));
+        removed.extend(set.schedules.keys().map(|name| ("schedules", name.as_str())));
+        let set_bytes = set.bytes();
+        let mut added = Footprint::default();
+        for partition in self.partitions(base) {
+            let Some(topic) = self.topic(&partition) else { continue };
+            let freed = topic.overrides.bytes_of(|group, name| removed.contains(&(group, name)));
+            added.state_bytes += set_bytes.saturating_sub(freed);
+        }
+        Growth { namespace: base.namespace(), added }
     }
 
     /// A subscription counts in each partition that lacks it.
@@ -83,7 +111,8 @@ impl Catalog {
         Some(of_subscriptions(name, bytes))
     }
 
-    /// A new partition gets the tombstones and the subscriptions of the first, without consumers.
+    /// A new partition gets the tombstones, overrides and subscriptions of the first, without
+    /// consumers.
     fn growth_of_partitions(&self, add: &AddPartitions) -> Growth {
         let existing = self.partitions(&add.topic);
         let count = (add.partitions as usize).saturating_sub(existing.len());
@@ -91,6 +120,8 @@ impl Catalog {
         let mut growth = of_topics(&add.topic, count);
         growth.added.cancellation_bytes =
             growth.added.topics * first.map_or(0, |topic| topic.cancelled.bytes());
+        growth.added.state_bytes =
+            growth.added.topics * first.map_or(0, |topic| topic.overrides.bytes());
         let subscriptions = first.map_or(0, |topic| topic.subscriptions.size() as u64);
         growth.added.subscription_bytes = growth.added.topics * subscriptions * SUBSCRIPTION_BYTES;
         growth

@@ -45,6 +45,13 @@ pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
 /// The least time between two searches for departed consumers. It exceeds the time for which the
 /// key filters of a disconnected consumer stay in effect.
 const DEPARTURE_MS: u64 = 600_000;
+/// Above this much memory of consumers that the catalog lacks, the departed ones are forgotten even
+/// if no other attaches.
+const REMEMBERED_BYTES: u64 = 128 << 10;
+/// How many consumers without key filters a topic admits for each subscription, even past its
+/// namespace's share, so that its backlog can be worked off.
+const EXEMPT_CONSUMERS: usize = 8;
+const NEVER: Tick = Tick(u64::MAX);
 
 /// An attached consumer, which may open a stream.
 struct Consumer {
@@ -60,6 +67,12 @@ struct Consumer {
     is_absent: bool,
 }
 
+impl Consumer {
+    fn unstored_bytes(&self, topic: &catalog::Topic) -> u64 {
+        topic.unstored_consumer_bytes(&self.subscription, &self.name, &self.key_filters)
+    }
+}
+
 /// The owner of one topic partition's state.
 pub(super) struct TopicActor {
     shared: Arc<TopicShared>,
@@ -67,6 +80,8 @@ pub(super) struct TopicActor {
     consumers: SmallMap<ConsumerId, Consumer>,
     /// The earliest time of the next search for departed consumers.
     forget_at: Tick,
+    /// When to count the consumers against the namespace's share; [`NEVER`] if that is not needed.
+    count_at: Tick,
     rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
@@ -121,6 +136,7 @@ impl TopicActor {
             dispatch,
             consumers,
             forget_at: tick,
+            count_at: NEVER,
             rate_baseline,
             measure_at: None,
             footprint: Footprint::default(),
@@ -143,6 +159,11 @@ impl TopicActor {
             }
             let deadline = self.dispatch.next_deadline().into_iter().chain(self.measure_at).min();
             self.shared.gauges.set_idle(deadline.is_none());
+            // A pending count does not keep the topic loaded.
+            let deadline = match self.count_at {
+                NEVER => deadline,
+                count_at => Some(deadline.map_or(count_at, |at| at.min(count_at))),
+            };
             signals.set_turn_scheduled(self.measure_at.is_some());
             signals.set_waiting(true);
             // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
@@ -183,6 +204,7 @@ impl TopicActor {
         // topic's next actor.
         self.turn(self.shared.mailbox.close(), None);
         self.end_streams(why);
+        self.shared.deps.kept.iter().for_each(|kept| kept.consumers.forget(self.shared.topic.id));
         self.consumers.keys().copied().collect()
     }
 
@@ -199,6 +221,9 @@ impl TopicActor {
         }
         self.dispatch.flush(now);
         self.measure(now);
+        if self.count_at <= now {
+            self.count_consumers(now);
+        }
     }
 
     /// Updates the topic's gauges, at most once per [`MEASURE_DELAY_MS`].
@@ -463,6 +488,7 @@ impl TopicActor {
     ) -> Result<ConsumerId, Fault> {
         // Check again: another consumer may have attached during the catalog update.
         let id = self.admit(now, &request)?;
+        self.reserve_consumer(id, &request, record)?;
         self.dispatch.attach(now, id, &request, record);
         let Subscribe { subscription, consumer: name, key_filters, pattern, token, .. } = request;
         let consumer = Consumer {
@@ -474,16 +500,74 @@ impl TopicActor {
             is_released: false,
             is_absent: false,
         };
-        self.forget_departed(now);
+        if self.consumers.len() > catalog::CONSUMERS_MAX {
+            self.forget_departed(now);
+        }
         self.consumers.insert(id, consumer);
+        self.count_consumers_soon();
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
         Ok(id)
+    }
+
+    /// Reserves what attaching a consumer adds to those that the catalog lacks.
+    fn reserve_consumer(
+        &self,
+        id: ConsumerId,
+        request: &Subscribe,
+        record: &catalog::Subscription,
+    ) -> Result<(), Fault> {
+        let TopicShared { deps, topic, .. } = &*self.shared;
+        let Some(kept) = &deps.kept else { return Ok(()) };
+        let view = deps.catalog.view();
+        let Some((_, stored)) = view.topic_by_id(topic.id) else { return Ok(()) };
+        let Subscribe { subscription, consumer, key_filters, .. } = request;
+        let bytes = stored.unstored_consumer_bytes(subscription, consumer, key_filters);
+        let added = match self.consumers.get(&id) {
+            Some(known) => bytes.saturating_sub(known.unstored_bytes(stored)),
+            // It has taken the place of another in the catalog.
+            None if record.consumers.size() >= catalog::CONSUMERS_MAX => {
+                catalog::consumer_bytes(key_filters)
+            }
+            None => bytes,
+        };
+        let is_exempt = key_filters.is_empty()
+            && self.consumers.len() < EXEMPT_CONSUMERS * stored.subscriptions.size();
+        if added == 0 || is_exempt {
+            return Ok(());
+        }
+        kept.consumers.reserve(&view, topic.id, &topic.name, added)
+    }
+
+    fn count_consumers_soon(&mut self) {
+        let deps = &self.shared.deps;
+        if deps.kept.is_some() {
+            self.count_at = self.count_at.min(deps.clock.now().after_ms(MEASURE_DELAY_MS));
+        }
+    }
+
+    /// Reports the memory of the consumers that the catalog lacks to the namespace's share.
+    fn count_consumers(&mut self, now: Tick) {
+        self.count_at = NEVER;
+        let shared = Arc::clone(&self.shared);
+        let view = shared.deps.catalog.view();
+        let Some(kept) = &shared.deps.kept else { return };
+        let Some((name, topic)) = view.topic_by_id(shared.topic.id) else { return };
+        let total = |actor: &TopicActor| -> u64 {
+            actor.consumers.values().map(|consumer| consumer.unstored_bytes(topic)).sum()
+        };
+        let mut bytes = total(self);
+        if bytes > REMEMBERED_BYTES {
+            self.forget_departed(now);
+            self.count_at = self.forget_at.max(now.after_ms(MEASURE_DELAY_MS));
+            bytes = total(self);
+        }
+        kept.consumers.report(&view, topic.id, name, bytes);
     }
 
     /// Forgets the consumers that the catalog lacks and that have been disconnected since the last
     /// search, as an unload would. A busy topic would otherwise keep every name that ever attached.
     fn forget_departed(&mut self, now: Tick) {
-        if self.consumers.len() <= catalog::CONSUMERS_MAX || now < self.forget_at {
+        if now < self.forget_at {
             return;
         }
         self.forget_at = now.after_ms(DEPARTURE_MS);
@@ -554,6 +638,7 @@ impl TopicActor {
         ));
         self.dispatch.remove(subscription, &fault);
         self.consumers.retain(|_, consumer| consumer.subscription != *subscription);
+        self.count_consumers_soon();
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
     }
 

@@ -1,7 +1,8 @@
 //! The broker services that a topic actor depends on.
 
 use super::{
-    CompletionTasks, PublishPacing, ReadyQueue, TopicHandle, TopicIdentity, VolatileOffsets,
+    CompletionTasks, KeptMemory, PublishPacing, ReadyQueue, TopicHandle, TopicIdentity,
+    VolatileOffsets,
 };
 use crate::cluster_hooks::BrokerLease;
 use crate::spawn_board::SpawnBoard;
@@ -75,6 +76,8 @@ pub(crate) struct TopicDeps {
     /// This broker's URL, which the compatible API puts into message ids.
     pub(crate) broker_url: String,
     pub(crate) access: Arc<AccessControl>,
+    /// `None` on a broker that requires no token.
+    pub(crate) kept: Option<KeptMemory>,
     pub(crate) pacing: PublishPacing,
     pub(crate) publish_limit: OnceLock<Arc<dyn PublishLimit>>,
     /// `None` on a standalone broker.

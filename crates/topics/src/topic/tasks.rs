@@ -108,7 +108,7 @@ impl TopicHandle {
     /// Validates the task attributes of a message before it is published.
     ///
     /// # Errors
-    /// `Invalid`, naming the offending attribute.
+    /// `Invalid`, naming the offending attribute, or `Exhausted` if the task's state has no room.
     pub(super) fn admit_task<'a>(
         &self,
         attributes: impl Iterator<Item = (&'a str, &'a str)>,
@@ -121,6 +121,9 @@ impl TopicHandle {
                  task_queue",
                 attribute::DELIVER_AT
             )));
+        }
+        if task.reorders {
+            self.check_task_memory(&task)?;
         }
         if task.expires_at.is_some() && !self.0.signals.has(FeatureMark::Expiry) {
             self.check_may_expire()?;

@@ -343,6 +343,7 @@ impl Dispatch for ReliableTopic {
             totals.dead_lettering += stats.dead_lettering;
             totals.finished += tail.0.saturating_sub(stats.backlog);
         });
+        self.count_task_state();
         if self.topic.name.is_dead_letter() {
             let bounds = self.log.bounds();
             let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
@@ -365,5 +366,6 @@ impl Dispatch for ReliableTopic {
 
     fn stop(&mut self, end: &StreamEndReason) {
         self.subscriptions.all_mut().iter_mut().for_each(|sub| sub.end_streams(end));
+        self.count_task_state();
     }
 }

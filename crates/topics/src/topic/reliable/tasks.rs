@@ -5,6 +5,7 @@
 //! transfers them that way.
 
 use super::super::dispatch::Dispatch;
+use super::super::kept_memory::{delayed_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
@@ -375,14 +376,35 @@ impl ReliableTopic {
                 _ => empty + len + status_text.map_or(0, str::len),
             };
         }
-        if added_bytes > 0 { self.check_saved_room(added_bytes) } else { Ok(()) }
+        if added_bytes > 0 { self.check_saved_room(0, added_bytes) } else { Ok(()) }
     }
 
-    pub(super) fn check_saved_room(&self, added_bytes: usize) -> Result<(), Fault> {
+    /// Reports the memory of the topic's task state to its namespace's share.
+    pub(super) fn count_task_state(&self) {
+        let Some(kept) = &self.deps.kept else { return };
+        let may_delay = self.signals.has(FeatureMark::Reorders);
+        let mut bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes()) as u64;
+        for sub in self.subscriptions.all() {
+            let progress = sub.engine.progress();
+            bytes += progress_bytes(progress);
+            if may_delay {
+                bytes += delayed_bytes(progress.backlog(self.tail));
+            }
+        }
+        kept.tasks.report(&self.deps.catalog.view(), self.topic.id, &self.topic.name, bytes);
+    }
+
+    /// Admits `added_bytes` of saved state, beside `admitted_bytes` that are not applied yet.
+    pub(super) fn check_saved_room(
+        &self,
+        admitted_bytes: usize,
+        added_bytes: usize,
+    ) -> Result<(), Fault> {
         let subscriptions = self.subscriptions.all().iter();
         let saved_bytes = subscriptions.map(|sub| sub.engine.progress().tasks().limited_bytes());
         let unclaimed_bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes());
-        if saved_bytes.sum::<usize>() + unclaimed_bytes + added_bytes > SAVED_BYTES_MAX {
+        let used_bytes = saved_bytes.sum::<usize>() + unclaimed_bytes + admitted_bytes;
+        if used_bytes + added_bytes > SAVED_BYTES_MAX {
             return Err(Fault::exhausted(format!(
                 "topic `{}`: its unfinished tasks have reached the limit of {} MiB of checkpoints \
                  and answers; make them smaller, or resume or cancel parked tasks",
@@ -390,6 +412,6 @@ impl ReliableTopic {
                 SAVED_BYTES_MAX >> 20
             )));
         }
-        Ok(())
+        self.deps.reserve_task_state(&self.topic, added_bytes)
     }
 }

@@ -221,7 +221,7 @@ impl ReliableTopic {
         if added_bytes == 0 {
             return Ok(());
         }
-        self.check_saved_room(batch.state_bytes + added_bytes)
+        self.check_saved_room(batch.state_bytes, added_bytes)
     }
 
     /// Adds a settlement's entry, if it has one, to the draft of its delivery.
