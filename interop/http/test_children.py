@@ -1,7 +1,6 @@
 """The broker publishes each child once, and gives its parent one outcome for it."""
 
 import unittest
-from contextlib import suppress
 from typing import Any
 
 from brokers import wait_until
@@ -173,6 +172,8 @@ class Children(BrokerCase):
         fail(self.api, parent.message)
         settle(self.api, record=[other.entry(self.target, "later") for _ in range(70)])
         wait_until(lambda: "its children cannot be published yet" in self.api.task(parent.id)["detail"])
+        with self.assertRaisesRegex(AssertionError, "it becomes a dead letter once its children are published"):
+            self.broker.ctl("tasks", "retry", parent.id, "--from-start")
         release(self.api, self.target)
         children = self.api.pull_all(self.target, 71)
         wait_until(lambda: self.api.task(parent.id)["state"] == "dead_lettered")
@@ -205,23 +206,24 @@ class Children(BrokerCase):
 
     def test_a_deletion_drops_no_child_of_an_acknowledged_task(self) -> None:
         hold_up(self.api, self.target)
-        given_up, parent = (Parent(self.api, self.topic) for _ in range(2))
+        parent, given_up = (Parent(self.api, self.topic) for _ in range(2))
         for task, text in ((given_up, "dropped"), (parent, "promised")):
             settle(self.api, record=[task.entry(self.target, text)], ack=[task.message["receipt"]])
         why = f"the children of 2 tasks are still to be published or cancelled, beginning with `{given_up.id}`"
         for command in (["delete", self.topic], ["unsubscribe", self.topic, "--subscription", "workers"]):
             with self.assertRaisesRegex(AssertionError, why):
                 self.broker.ctl("topics", *command, "--yes")
+
+        def try_to_delete() -> str:
+            try:
+                return self.broker.ctl("topics", "delete", self.topic, "--yes")
+            except AssertionError as refusal:
+                return str(refusal)
+
         self.api.call(f"/tasks{given_up.id}:cancel")
+        wait_until(lambda: f"1 task are still to be published or cancelled, beginning with `{parent.id}`" in try_to_delete())
         release(self.api, self.target)
-
-        def try_to_delete() -> bool:
-            with suppress(AssertionError):
-                self.broker.ctl("topics", "delete", self.topic, "--yes")
-                return True
-            return False
-
-        wait_until(try_to_delete)
+        wait_until(lambda: try_to_delete().startswith("deleted"))
         self.assertEqual(self.broker.payloads(self.target)[-1:], [b"promised"])
 
     def test_a_killed_broker_continues_without_a_client_and_doubles_no_child(self) -> None:

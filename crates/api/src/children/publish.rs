@@ -91,6 +91,13 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
             let stored = read_entry(family, found).await?;
             let (one, bytes) =
                 prepare(family, *spawn, stored, lineage, prepared.len(), &mut requests)?;
+            // Spawns that are dropped end in a round of their own, which needs no target. Otherwise
+            // they would stay pending for as long as the next one is held up.
+            let is_dropped = |one: &Prepared| one.spawned.error.is_some();
+            if prepared.first().is_some_and(is_dropped) && !is_dropped(&one) {
+                requests.clear();
+                break;
+            }
             memory.try_grow(bytes)?;
             prepared.push(one);
         }

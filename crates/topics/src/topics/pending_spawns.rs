@@ -67,14 +67,11 @@ impl Topics {
     }
 
     /// Returns the tasks whose children are still to be published or cancelled, in one subscription
-    /// or in all. They may have finished.
-    pub(super) fn owing_tasks(
-        &self,
-        topic: &Topic,
-        only: Option<SubscriptionId>,
-    ) -> BTreeSet<Offset> {
+    /// or in all. They may have finished. The first one waits behind no other, so cancelling it
+    /// drops its spawns at once.
+    pub(super) fn owing_tasks(&self, topic: &Topic, only: Option<SubscriptionId>) -> Vec<Offset> {
         let log = self.deps.store.topic(topic.id, topic.epoch);
-        let mut tasks = BTreeSet::new();
+        let mut tasks = Vec::new();
         for record in topic.subscriptions.values() {
             if only.is_none_or(|only| only == record.id) {
                 log.read_subscription(record.id, record.start, |progress| {
@@ -82,6 +79,8 @@ impl Topics {
                 });
             }
         }
+        let mut seen = BTreeSet::new();
+        tasks.retain(|task| seen.insert(*task));
         tasks
     }
 

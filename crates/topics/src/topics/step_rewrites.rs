@@ -10,6 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::{Companion, Subscription};
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::task_log::{LogHead, LogRewrite, LogTable, TaskLog};
+use danube_core::intent::PoisonPolicy;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::record::Record;
@@ -154,7 +155,8 @@ impl Topics {
     /// Does nothing where the task is not blocked.
     ///
     /// # Errors
-    /// `Retry` if the log changes meanwhile, or the error of a read or a write.
+    /// `Precondition` if the task waits to become a dead letter, `Retry` if the log changes
+    /// meanwhile, or the error of a read or a write.
     pub async fn cut_blocked_steps(
         &self,
         queue: &TopicHandle,
@@ -172,11 +174,20 @@ impl Topics {
             let is_blocked =
                 matches!(found.status.phase, TaskPhase::Blocked | TaskPhase::Exhausted);
             let name = found.subscription.filter(|name| only.is_none_or(|only| only == name));
+            let policy = name.as_ref().and_then(|name| topic.failure_policy(name));
+            let is_dying = matches!(found.status.phase, TaskPhase::Blocked)
+                && policy.is_some_and(|policy| policy.poison_policy == PoisonPolicy::DeadLetter);
             let subscription = name.and_then(|name| topic.subscriptions.get(&name));
-            let head = found.status.log.and_then(|log| log.heads().steps);
+            let head = found.status.log.as_ref().and_then(|log| log.heads().steps);
+            let has_spawns = found.status.log.is_some_and(|log| log.counts.unconfirmed > 0);
             let Some((subscription, head)) = subscription.zip(head).filter(|_| is_blocked) else {
                 continue;
             };
+            if is_dying && has_spawns {
+                return Err(Fault::precondition(
+                    "it becomes a dead letter once its children are published; retry it then",
+                ));
+            }
             let cut = |log: &mut Vec<StoredStep>| {
                 if from_start {
                     log.clear()
