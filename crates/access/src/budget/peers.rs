@@ -23,6 +23,9 @@ use std::sync::Arc;
 /// small part of that broker's share here.
 const REQUEST_BYTES_FACTOR: u64 = 24;
 const PEER_BYTES_MIN: u64 = 48 << 20;
+/// The Raft port may use this much even if the pool is smaller. Its connections, entries and parts
+/// of segments do not shrink with `limits.request_bytes`.
+const RAFT_BYTES_MIN: u64 = 4_096 << 20;
 
 /// The port at which a call of another broker arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +76,8 @@ impl PeerBudget {
     pub fn new(limits: &SharedLimits) -> PeerBudget {
         let capacity = limits.get(Resource::RequestBytes).saturating_mul(REQUEST_BYTES_FACTOR);
         // Half the range leaves room for the sums of the rule that divides the pool.
-        PeerBudget(Pool::of_peer_bytes(capacity.clamp(PEER_BYTES_MIN, u64::MAX / 2)))
+        let pool = Pool::of_peer_bytes(capacity.clamp(PEER_BYTES_MIN, u64::MAX / 2));
+        PeerBudget(pool.with_room_for_operators(RAFT_BYTES_MIN))
     }
 
     pub fn pool(&self) -> &Pool {
@@ -171,6 +175,22 @@ mod tests {
             open_calls.extend(is_admitted.then_some(response));
         }
         assert_eq!(open_calls.len(), 48 + 1);
+    }
+
+    #[tokio::test]
+    async fn a_small_limit_on_requests_takes_no_memory_from_raft() {
+        let mut limits = SharedLimits::default();
+        limits.set(Resource::RequestBytes, MIB);
+        let budget = PeerBudget::new(&limits);
+        let broker = budget.pool().account(&Holder::Network([10, 0, 0, 7].into()));
+        let _share = broker.try_take(36 * MIB).unwrap();
+        assert!(broker.try_take(1).is_err());
+        let handle = |request: Request| async move {
+            to_bytes(request.into_body(), usize::MAX).await.unwrap();
+            Response::default()
+        };
+        budget.serve(PeerPort::Raft, announcing(64 * MIB), handle).await.unwrap();
+        assert!(budget.pool().account(&Holder::Operator).try_take(RAFT_BYTES_MIN).is_err());
     }
 
     #[tokio::test]

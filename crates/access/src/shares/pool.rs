@@ -101,6 +101,14 @@ impl Pool {
         self
     }
 
+    /// Lets operators take more until `amount` is in use, even if the pool is smaller.
+    pub(crate) fn with_room_for_operators(self, amount: u64) -> Pool {
+        let mut ledger = self.0.ledger.lock();
+        ledger.usage.operator_capacity = ledger.usage.capacity.max(amount);
+        drop(ledger);
+        self
+    }
+
     fn of(limited: Limited, capacity: u64) -> Pool {
         Pool(Arc::new(PoolState {
             limited,

@@ -29,11 +29,14 @@ pub(crate) struct Usage {
     pub unauthenticated: u64,
     /// What a lone tenant must leave free.
     pub kept_free: u64,
+    /// The use up to which operators may take more. It is at least `capacity`.
+    pub operator_capacity: u64,
 }
 
 impl Usage {
     pub(crate) fn empty(capacity: u64) -> Usage {
-        Usage { capacity, used: 0, unauthenticated: 0, kept_free: capacity / 4 }
+        let kept_free = capacity / 4;
+        Usage { capacity, used: 0, unauthenticated: 0, kept_free, operator_capacity: capacity }
     }
 
     /// Returns the most that a holder of this class can get while the pool is otherwise unused.
@@ -41,7 +44,7 @@ impl Usage {
         match class {
             HolderClass::Tenant => self.capacity - self.kept_free,
             HolderClass::Unauthenticated => (self.capacity / NETWORK_DIVISOR).max(1),
-            HolderClass::Operator => self.capacity,
+            HolderClass::Operator => self.operator_capacity,
         }
     }
 
@@ -50,7 +53,7 @@ impl Usage {
         let used = self.used.saturating_add(amount);
         let wanted = held.saturating_add(amount);
         match class {
-            HolderClass::Operator => used <= self.capacity,
+            HolderClass::Operator => used <= self.operator_capacity,
             _ if wanted > self.largest_share(class) => false,
             HolderClass::Tenant => self.leaves_enough(used, held, wanted),
             HolderClass::Unauthenticated => {
