@@ -152,7 +152,8 @@ impl ConnectionSlots {
     }
 
     /// Counts a connection that this broker opens for `holder` like one of the holder's own.
-    /// Returns `None` if the holder has its share of the connections, or of their memory.
+    /// Returns `None` if the holder has its share of such connections, of all connections, or of
+    /// their memory.
     pub fn take_outgoing(&self, holder: &Holder) -> Option<OutgoingSlot> {
         self.slots.take_outgoing(holder)
     }

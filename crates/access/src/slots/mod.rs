@@ -27,6 +27,9 @@ use tokio::net::TcpStream;
 const RESERVED_NEWCOMERS: usize = 4;
 /// The memory of a newcomer. It covers an idle connection of any kind, so a probe needs no more.
 pub(crate) const NEWCOMER_LEN: u64 = 512 << 10;
+/// The connections that a broker opens for callers may use its slots divided by this. Callers can
+/// do without them, and each also takes a slot at the other broker, where no share limits it.
+const OUTGOING_DIVISOR: u64 = 16;
 
 /// The pool for the buffers of a listener's connections.
 #[derive(Clone)]
@@ -55,6 +58,7 @@ struct Permits {
 
 /// What a connection holds that this broker has opened for a caller.
 pub struct OutgoingSlot {
+    _outgoing: Permit,
     _slot: Permit,
     _memory: Permit,
 }
@@ -63,6 +67,8 @@ pub struct OutgoingSlot {
 pub(crate) struct Slots {
     name: &'static str,
     pool: Pool,
+    /// Limits the part of `pool` that outgoing connections use.
+    outgoing: Pool,
     memory: BufferMemory,
     /// Whether newcomers have the small shares of unauthenticated networks.
     requires_token: bool,
@@ -109,6 +115,7 @@ impl Slots {
         Arc::new(Slots {
             name,
             pool,
+            outgoing: Pool::of_connections(capacity / OUTGOING_DIVISOR),
             memory,
             requires_token,
             established,
@@ -170,6 +177,7 @@ impl Slots {
     /// Takes a slot and its memory for a connection that this broker opens for `holder`.
     pub(crate) fn take_outgoing(&self, holder: &Holder) -> Option<OutgoingSlot> {
         Some(OutgoingSlot {
+            _outgoing: self.outgoing.account(holder).take_if_free(1)?,
             _slot: self.pool.account(holder).take_if_free(1)?,
             _memory: self.memory.pool.account(holder).take_if_free(NEWCOMER_LEN)?,
         })
@@ -314,6 +322,15 @@ mod tests {
             }
             established.push(socket);
         }
+    }
+
+    #[test]
+    fn outgoing_connections_leave_most_slots_to_clients() {
+        let slots = Slots::new("test", 1_024, false, None, BufferMemory::separate(false));
+        let take = |number: u8| slots.take_outgoing(&Holder::Network([10, 0, 0, number].into()));
+        let of_one: Vec<_> = (0..200).filter_map(|_| take(0)).collect();
+        let of_others: Vec<_> = (1..200).filter_map(take).collect();
+        assert_eq!((of_one.len(), of_others.len(), slots.open()), (48, 12, 60));
     }
 
     #[tokio::test]

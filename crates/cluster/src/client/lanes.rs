@@ -160,13 +160,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_of_many_callers_has_one_connection_of_its_own() {
+    async fn each_caller_has_one_connection_of_its_own_while_there_are_slots() {
         let lanes = lanes_with(&Pool::new(Resource::ConnectionBytes, 1 << 30));
         let streams: Vec<_> = (0..200).map(|number| lanes.enter(&caller(number % 100))).collect();
         let links: HashSet<_> =
             streams.iter().map(|stream| ptr::from_ref(stream.choose_links(URL, false))).collect();
-        assert_eq!(links.len(), 100);
-        assert!(!links.contains(&ptr::from_ref(&lanes.shared)));
+        // A sixteenth of the 256 slots, without their reserve.
+        assert_eq!(links.len(), 15 + 1);
+        assert!(links.contains(&ptr::from_ref(&lanes.shared)));
+        assert!(!is_shared(&streams[0], URL, false));
         assert!(is_shared(&streams[0], URL, true), "so many would fill a relay");
     }
 
