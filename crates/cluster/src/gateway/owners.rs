@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 const PARTITION_RPC: &str = "/danube.peer.v1.Peer/Partition";
 /// Timeout of one attempt to call a partition's owner.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a change to a topic waits for the owners of its other partitions to apply it.
+/// How long a change to a topic waits for other brokers to apply it.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends `call` to the owner of `partition`, or runs `local` if that is this broker. Waits and
@@ -102,17 +102,75 @@ fn is_for_next_owner(gateway: &Gateway, partition: &TopicName, fault: &Fault) ->
         && (is_moving || gateway.stopping.is_cancelled() || !is_served_here(gateway, partition))
 }
 
-/// Waits until the other owners of the partitions of `topic` have applied the catalog changes that
-/// followed `before`. An owner that does not respond applies them when it catches up.
+/// Returns the brokers that act on a change to the partitioned `topic`: the owners of its
+/// partitions, and all live brokers if their number has changed. Any broker splits a publish by
+/// that number, and a repeat that is split differently is stored again.
+fn affected_brokers(before: &Catalog, after: &Catalog, topic: &TopicName) -> BTreeSet<NodeId> {
+    let mut brokers = before.partition_owners(topic);
+    brokers.extend(after.partition_owners(topic));
+    let count_before = before.partitions(topic).len();
+    // A broker that lacks a topic catches up by itself.
+    if count_before > 0 && count_before != after.partitions(topic).len() {
+        let all = after.brokers().map(|(node, _)| node);
+        brokers.extend(all.filter(|node| !after.is_declared_dead(*node)));
+    }
+    brokers
+}
+
+/// Waits until the other brokers that act on a change to `topic` have applied the catalog changes
+/// that followed `before`. One that does not respond applies them when it catches up.
 pub(super) async fn wait_until_applied(gateway: &Gateway, before: &Catalog, topic: &TopicName) {
     if before.level() < SPREAD_LEVEL || before.topic(topic).is_some() {
         return;
     }
-    let mut owners: BTreeSet<NodeId> = before.partition_owners(topic);
-    owners.extend(gateway.catalog.view().partition_owners(topic));
-    owners.remove(&gateway.catalog.node());
-    let calls = owners.into_iter().map(|owner| {
-        gateway.peers.call(owner, |mut peer| async move { peer.apply_catalog(Empty {}).await })
+    let mut brokers = affected_brokers(before, &gateway.catalog.view(), topic);
+    brokers.remove(&gateway.catalog.node());
+    let calls = brokers.into_iter().map(|broker| {
+        gateway.peers.call(broker, |mut peer| async move { peer.apply_catalog(Empty {}).await })
     });
     let _ = timeout(APPLY_TIMEOUT, join_all(calls)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::BrokerAddresses;
+    use danube_catalog::change::{
+        AddPartitions, Change, Command, CreateTopic, LEVEL, RegisterBroker,
+    };
+    use danube_core::{Delivery, WallMs};
+
+    fn apply(view: &mut Catalog, change: Change, node: u64) {
+        view.apply(&Command::new(change, WallMs(1)).from_node(NodeId(node))).expect("applied");
+    }
+
+    #[test]
+    fn new_partitions_affect_the_brokers_that_own_none() {
+        let mut before = Catalog::default();
+        for node in 1..=3 {
+            let at = BrokerAddresses {
+                broker: format!("http://broker{node}:6650"),
+                admin: format!("http://broker{node}:6650"),
+                http: format!("http://broker{node}:8080"),
+                raft: format!("broker{node}:7650"),
+                proxy: None,
+            };
+            apply(&mut before, RegisterBroker { at, level: LEVEL, drained: false }.into(), node);
+        }
+        let topic = TopicName::parse("/default/t").expect("well formed");
+        let create = CreateTopic {
+            name: topic.clone(),
+            partitions: Some(1),
+            intent: None,
+            delivery: Delivery::Reliable,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: false,
+        };
+        apply(&mut before, create.into(), 1);
+        let mut after = before.clone();
+        apply(&mut after, AddPartitions { topic: topic.clone(), partitions: 2 }.into(), 1);
+        assert_eq!(affected_brokers(&before, &before, &topic).len(), 1);
+        assert_eq!(affected_brokers(&before, &after, &topic).len(), 3);
+    }
 }
