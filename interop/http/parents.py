@@ -85,3 +85,16 @@ class Parent:
             f"{outcome['state']} {outcome['error']['type']}" if outcome["is_failure"] else outcome["value"]["text"]
             for outcome in self.outcomes(count)
         ]
+
+
+def orphan(parent: Parent) -> None:
+    fail(parent.api, parent.message)
+    wait_until(lambda: parent.api.task(parent.id)["state"] == "dead_lettered")
+
+
+def expire_history(api: Api, topic: str, *archived: str) -> None:
+    """Waits until a new task of `topic` has expired, and the archive has the ends of these earlier ones."""
+    later = api.publish(topic)
+    echo(api, api.pull_all(topic, 1))
+    api.broker.ctl("topics", "configure", topic, "--queue", "keep_finished=1s")
+    wait_until(lambda: api.task(later).get("is_expired") and not any(api.task(task).get("is_expired") for task in archived))

@@ -7,7 +7,7 @@ from typing import Any
 
 from brokers import Broker, wait_until
 from harness import Api, BrokerCase, ok
-from parents import Parent, echo, fail, hold_up, release
+from parents import Parent, echo, expire_history, fail, hold_up, orphan, release
 
 FILE_BYTES = 1 << 20
 PERMANENT = {"message": "no", "permanent": True}
@@ -135,6 +135,42 @@ class Retention(BrokerCase):
         echo(self.api, self.api.pull_all(children, 2))
         self.assertEqual(parent.results(4), ["long before", "before", "after", "good"])
         self.assertEqual(self.api.publish(children), f"{children}@8")
+
+    def test_children_that_end_after_their_parent_has_died_reach_its_retry_after_their_history_has_expired(self) -> None:
+        self.create_topic()
+        children = f"{self.topic}-children"
+        unserved = f"{self.topic}-unserved"
+        for topic in (children, unserved):
+            self.broker.ctl("topics", "create", topic, "--intent", "task_queue")
+        parent = Parent(self.api, self.topic)
+        parent.spawn(children, "joined", "fails early", "late", "fails late", "silent", "retried")
+        parent.spawn(unserved, "first worker")
+        ids = parent.children()
+        joined, fails_early, late, fails_late, silent, retried = self.api.pull_all(children, 6)
+        echo(self.api, [joined])
+        fail(self.api, fails_early)
+        parent.outcomes(2)
+        orphan(parent)
+        self.broker.restart()
+
+        echo(self.api, [late])
+        fail(self.api, fails_late)
+        settle(self.api, ack=[silent["receipt"]])
+        fail(self.api, retried)
+        wait_until(lambda: self.api.task(retried["id"])["state"] == "dead_lettered")
+        again = self.retry(retried["id"])
+        echo(self.api, self.api.pull_all(children, 1))
+        expire_history(self.api, children, *ids[1:6], again)
+        echo(self.api, self.api.pull_all(unserved, 1))
+        expire_history(self.api, unserved, ids[6])
+        self.assertTrue(self.api.task(joined["id"])["is_expired"])
+        self.broker.restart()
+
+        # This shortens the wait for retries of the dead children.
+        self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
+        parent.id = self.retry(parent.id)
+        failure = "dead_lettered NoPaper"
+        self.assertEqual(parent.results(7), ["joined", failure, "late", failure, "", "retried", "first worker"])
 
     def test_a_retry_has_steps_only_in_the_subscription_and_the_queue_of_its_failure(self) -> None:
         self.create_topic()

@@ -5,7 +5,7 @@ from typing import Any
 
 from brokers import Broker, wait_until
 from harness import Api, BrokerCase, events, ok
-from parents import Parent
+from parents import Parent, echo, expire_history, orphan
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -389,6 +389,10 @@ class Durability(StepsCase):
                 self.assertIn("before", next(stream)["data"])
                 parent = Parent(api, create_shipped_queue(api, "parents", lambda at: at == partition["broker_id"]))
                 children = create_shipped_queue(api, "children", lambda at: at != partition["broker_id"])
+                dead = Parent(api, self.topic)
+                late = create_shipped_queue(api, "late", lambda at: at != partition["broker_id"])
+                dead.spawn(late, "late")
+                orphan(dead)
 
                 def kill_at_the_first_child() -> None:
                     parent.spawn(children, "once")
@@ -400,3 +404,11 @@ class Durability(StepsCase):
                 self.assertEqual(parent.children(), [f"{children}@0"])
                 apply(api, emit=[chunks(chat, 1, "after")], ack=[chat["receipt"]])
                 self.assertEqual([event["data"] for event in stream], ['{"part":"main","chunks":["after"]}', '{"state":"done"}'])
+
+                [child] = api.pull_all(late, 1)
+                echo(api, [child])
+                expire_history(api, late, child["id"])
+                wait_until(lambda: api.post(f"/topics{self.topic}-dlq:results", json={"offsets": [0]}).ok)
+                dead.id = api.broker.ctl_json("tasks", "retry", dead.id)["new_task"]
+                wait_until(lambda: api.get(f"/tasks{dead.id}:steps").ok)
+                self.assertEqual(dead.results(1), ["late"])

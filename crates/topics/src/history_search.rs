@@ -25,6 +25,11 @@ pub type TaskKey = (Offset, SubscriptionId);
 /// Stands for whichever subscription had a task that no existing one has received.
 pub const DELETED_SUBSCRIPTION: SubscriptionId = SubscriptionId(0);
 
+/// The state of a mark in an archive that asks for the end of its task.
+pub(crate) const AWAITED: &str = "awaited";
+/// The state of a mark in an archive for a task that has ended without any event.
+pub(crate) const UNRECORDED: &str = "unrecorded";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     /// The last attempt without its result or traceback, and the times of everything else.
@@ -63,6 +68,8 @@ pub struct HistorySearch {
     pub has_expired_results: bool,
     /// Whether to find expired events too, as long as they are stored.
     pub(crate) includes_expired: bool,
+    /// Whether the records are in the order of their copying, not in that of their times.
+    is_of_archive: bool,
 }
 
 impl HistorySearch {
@@ -76,6 +83,7 @@ impl HistorySearch {
             earlier_attempts: 0,
             has_expired_results: false,
             includes_expired: false,
+            is_of_archive: false,
         }
     }
 
@@ -84,21 +92,21 @@ impl HistorySearch {
         (!self.omitted.contains(&task)).then(|| self.found.remove(&task).unwrap_or_default())
     }
 
-    /// Returns the tasks of which nothing is kept.
-    pub(crate) fn expired(&self) -> impl Iterator<Item = TaskKey> {
-        self.found.iter().filter(|(_, history)| history.has_expired()).map(|(task, _)| *task)
+    /// Returns a search of an archive for the tasks of which nothing is kept.
+    pub(crate) fn for_expired(&self) -> HistorySearch {
+        let expired = self.found.iter().filter(|(_, history)| history.has_expired());
+        let search = HistorySearch::new(expired.map(|(task, _)| *task), self.detail);
+        HistorySearch { is_of_archive: true, ..search }
     }
 
-    /// Adds what a search for the [expired](Self::expired) tasks has found in an archive.
+    /// Adds what the search [for expired tasks](Self::for_expired) has found.
     pub(crate) fn add_archived(&mut self, archived: HistorySearch) {
-        for (task, history) in archived.found {
-            self.found.insert(task, TaskHistory { is_truncated: true, ..history });
+        for (task, mut history) in archived.found {
+            history.is_truncated = history.events.iter().all(|event| event.state != UNRECORDED);
+            history.events.retain(|event| event.state != UNRECORDED);
+            self.found.insert(task, history);
         }
         self.omitted.extend(archived.omitted);
-    }
-
-    pub(crate) fn detail(&self) -> Detail {
-        self.detail
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -145,11 +153,17 @@ impl HistorySearch {
     pub(crate) fn visit(&mut self, stored: &StoredEvent, kept_from: u64) {
         self.end_from(stored.key.queue_end);
         if stored.key.at < kept_from {
-            return self.expire_rest();
+            if !self.is_of_archive {
+                self.expire_rest();
+            }
+            return;
         }
         let task = (Offset(stored.key.offset), SubscriptionId(stored.key.subscription));
         let task = if self.wanted.contains(&task) { task } else { (task.0, DELETED_SUBSCRIPTION) };
         let Some(mut event) = self.wanted.get(&task).and_then(|_| stored.decode()) else { return };
+        if event.state == AWAITED {
+            return;
+        }
         if event.retry_offset.is_some() {
             let retries = &mut self.found.entry(task).or_default().retries;
             if retries.len() < ATTEMPTS_MAX {
@@ -174,7 +188,9 @@ impl HistorySearch {
             }
         }
         let is_full = self.earlier_attempts >= EARLIER_ATTEMPTS_MAX;
-        let is_last = number(&event).is_some_and(|number| number <= 1 || is_full);
+        // A failure may have been archived after the link to its retry.
+        let may_have_link = self.is_of_archive && event.state != "done";
+        let is_last = !may_have_link && number(&event).is_some_and(|number| number <= 1 || is_full);
         self.bytes += event.encoded_len();
         events.push(event);
         if is_last || events.iter().filter_map(number).count() == ATTEMPTS_MAX {

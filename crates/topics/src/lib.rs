@@ -10,6 +10,7 @@ pub mod cluster_hooks;
 pub mod history_search;
 pub mod in_doubt;
 mod lost_tails;
+pub mod open_children;
 mod queue_ends;
 pub mod reconcile;
 mod results_mark;
@@ -25,8 +26,8 @@ pub mod topic;
 mod topics;
 
 pub use topics::{
-    DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth, Suspended,
-    Topics, TopicsConfig, key_filters, owner_down, retry_if_not_found,
+    ArchiveBacklog, DormantRegistration, IfMissing, LeaseIssuer, PartitionDepth, SubscriptionDepth,
+    Suspended, Topics, TopicsConfig, key_filters, owner_down, retry_if_not_found,
 };
 
 /// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.

@@ -73,19 +73,29 @@ pub(crate) fn inherited_log(
     DeadLog::parse(log).filter(|_| failed_in.parse() == Ok(queue.0))
 }
 
+/// Returns the index from which a retry drops the workers' entries.
+pub(crate) fn first_failure(log: &[StoredStep]) -> u32 {
+    let is_from_worker =
+        |step: &StoredStep| matches!(step.role(), EntryRole::Step | EntryRole::Spawn { .. });
+    let failure = log.iter().find(|step| is_from_worker(step) && step.entry.is_failure);
+    failure.map_or(u32::MAX, |step| step.entry.index)
+}
+
+/// Returns whether a retry drops an outcome, and watches its child again.
+pub(crate) fn is_watched_again(outcome: &StoredStep) -> bool {
+    outcome.entry.is_failure && !outcome.entry.task.is_empty()
+}
+
 /// Reduces a log to the workers' entries before the first failure, all signals, and what is known
 /// of the children of the spawns that remain.
 ///
 /// The outcome of a child that has failed is dropped, so that the parent sees a retry of that
 /// child within `wait`. A child that was refused has no id, and cannot be retried.
 pub(crate) fn keep_for_retry(log: &mut Vec<StoredStep>, wait: RetryWait) {
-    let is_from_worker =
-        |step: &StoredStep| matches!(step.role(), EntryRole::Step | EntryRole::Spawn { .. });
-    let failure = log.iter().find(|step| is_from_worker(step) && step.entry.is_failure);
-    let end = failure.map_or(u32::MAX, |step| step.entry.index);
+    let end = first_failure(log);
     log.retain(|step| match step.role() {
         EntryRole::Signal => true,
-        EntryRole::Outcome if step.entry.is_failure && !step.entry.task.is_empty() => false,
+        EntryRole::Outcome if is_watched_again(step) => false,
         _ => step.entry.index < end,
     });
     for step in log.iter_mut().filter(|step| matches!(step.role(), EntryRole::Spawned { .. })) {

@@ -4,6 +4,7 @@
 //! Invariant: each topic has at most one actor at a time, which [`table`] enforces. Requests that
 //! arrive during an unload wait for the next actor.
 
+mod archive_backlog;
 mod attach;
 mod audit_writer;
 mod companions;
@@ -34,6 +35,7 @@ use crate::topic::{
     AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
     TopicIdentity, TopicRouter, VolatileOffsets, last_firings,
 };
+pub use archive_backlog::ArchiveBacklog;
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;

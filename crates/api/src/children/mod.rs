@@ -7,6 +7,7 @@
 //! Invariant: a supervisor knows nothing that its successor cannot read from the queue's logs.
 
 mod cancel;
+mod dead_parents;
 mod family;
 mod lanes;
 mod outcome;
@@ -42,8 +43,10 @@ pub fn run(queues: &QueueService, deps: Arc<TaskDeps>) -> BoxFuture<'static, ()>
         let mut changes = TopicChanges::new(deps.catalog.clone());
         let mut all =
             Supervisors { deps: Arc::clone(&deps), inboxes: HashMap::new(), tasks: JoinSet::new() };
+        let mut dead_parents = std::pin::pin!(dead_parents::run(&deps));
         loop {
             tokio::select! {
+                () = &mut dead_parents => return,
                 change = changes.next_change() => match change {
                     Some(change) => all.on_change(change),
                     None => return,

@@ -5,7 +5,7 @@ use danube_broker_topics::owner_down;
 use danube_catalog::Companion;
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::peer::partition_call::Operation;
-use danube_wire::peer::{PublishChildren, PublishedChildren, WatchChildren};
+use danube_wire::peer::{KeepOutcomes, PublishChildren, PublishedChildren, WatchChildren};
 use danube_wire::proto::task::GetResultsResponse;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -43,6 +43,15 @@ impl Partitions {
         request: WatchChildren,
     ) -> Result<GetResultsResponse, Fault> {
         self.call(partition, Operation::WatchChildren(request)).await
+    }
+
+    /// Has the ends of tasks of one partition archived, whenever they come.
+    pub async fn keep_outcomes(
+        &self,
+        partition: &TopicName,
+        offsets: Vec<u64>,
+    ) -> Result<(), Fault> {
+        self.call(partition, Operation::KeepOutcomes(KeepOutcomes { offsets })).await
     }
 
     /// Waits briefly until deleting a topic, or one of its subscriptions, would drop no pending

@@ -65,6 +65,10 @@ impl Partitions {
             Operation::WatchChildren(request) => {
                 self.child_calls()?.watch(name, request).await?.encode_to_vec()
             }
+            Operation::KeepOutcomes(request) => {
+                topics.keep_outcomes(name, &request.offsets).await?;
+                Vec::new()
+            }
             Operation::DrainSpawns(subscription) => {
                 let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
                 let only = named.map(SubscriptionName::parse).transpose()?;

@@ -39,8 +39,8 @@ impl Topics {
         self.search_events(queue, Companion::History, search, budget).await
     }
 
-    /// Like [`search_history`](Self::search_history), and also finds the retries of children and
-    /// their results once the history has expired.
+    /// Like [`search_history`](Self::search_history), and also finds the archived retries and
+    /// ends of children once the history has expired.
     pub async fn search_history_and_retries(
         &self,
         queue: TopicId,
@@ -48,7 +48,7 @@ impl Topics {
         budget: &ReadBudget,
     ) -> Result<(), Fault> {
         self.search_history(queue, search, budget).await?;
-        let mut archived = HistorySearch::new(search.expired(), search.detail());
+        let mut archived = search.for_expired();
         self.search_events(queue, Companion::Retries, &mut archived, budget).await?;
         search.add_archived(archived);
         Ok(())

@@ -1,29 +1,29 @@
 //! Keeps what the retry of a dead task needs for longer than its queue keeps finished tasks: its
-//! step log in [`Companion::DeadSteps`], and the retries of its children, with their results, in
+//! step log in [`Companion::DeadSteps`], and the retries and ends of its children in
 //! [`Companion::Retries`].
 //!
-//! The link to a child's retry is archived with its publish. The sweep adds the retry's result from
-//! the history, and only then marks the link as finished, so a crash loses no result.
+//! The link to a child's retry is archived with its publish, and a dead parent has its open
+//! children marked as awaited. The sweep adds the end of each such task from the history, and only
+//! then finishes the link or the mark, so a crash loses no outcome.
 
-use super::Topics;
 use super::step_sweep::{DueQueue, record};
-use crate::history_search::{Detail, HistorySearch, TaskKey};
+use super::{ArchiveBacklog, Topics};
+use crate::history_search::{
+    AWAITED, DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory, TaskKey, UNRECORDED,
+};
 use crate::step_retry::dead_kept_ms;
 use crate::{scan, task_events};
 use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, Companion};
-use danube_core::delivery::{ProgressRecord, ProgressStep};
+use danube_catalog::{Catalog, Companion, Topic};
+use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::task::{TaskId, attribute};
-use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, WallMs};
-use danube_store::{ReadLimit, TopicLog};
+use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WallMs};
+use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::record::Record;
 use danube_wire::task_event::{self, StoredEvent};
-use std::ops::Range;
-
-const READ_LIMIT: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
 
 /// Returns whether a task has a parent that may join it.
 fn may_be_joined(view: &Catalog, task: &Record) -> bool {
@@ -32,24 +32,76 @@ fn may_be_joined(view: &Catalog, task: &Record) -> bool {
     queue.is_some_and(|queue| view.companion(queue.id, Companion::Steps).is_some())
 }
 
-/// Returns the retry to which a record of the archive leads, if it is a link.
-fn linked_retry(event: &TaskEvent) -> Option<TaskKey> {
-    Some((Offset(event.retry_offset?), SubscriptionId(event.subscription)))
+/// Returns the task whose end a record of the archive asks for, if it is a link or a mark.
+fn awaited_task(event: &TaskEvent) -> Option<TaskKey> {
+    let task = event.retry_offset.or((event.state == AWAITED).then_some(event.offset))?;
+    Some((Offset(task), SubscriptionId(event.subscription)))
 }
 
-fn has_finished(queue: &DueQueue<'_>, (task, subscription): TaskKey) -> bool {
-    let found = queue.topic.subscriptions.values().find(|record| record.id == subscription);
-    found.is_none_or(|record| {
-        queue.log.read_subscription(record.id, record.start, |progress| progress.is_finished(task))
-    })
+fn mark((task, subscription): TaskKey, state: &str) -> TaskEvent {
+    TaskEvent {
+        offset: task.0,
+        subscription: subscription.0,
+        state: state.to_owned(),
+        at: Clock::wall().0,
+        ..TaskEvent::default()
+    }
 }
 
-fn finished(records: Range<Offset>) -> ProgressRecord {
-    let step = ProgressStep::Finished { first: records.start, end: records.end };
-    ProgressRecord { subscription: SubscriptionId::STEP_HOLD, step }
+/// Returns the marks that await a task in each subscription. Without any, one mark stands for those
+/// to come.
+fn await_everywhere(queue: &Topic, task: Offset) -> impl Iterator<Item = TaskEvent> {
+    let subscriptions = queue.subscriptions.values().map(|record| record.id);
+    let unclaimed = queue.subscriptions.is_empty().then_some(DELETED_SUBSCRIPTION);
+    subscriptions.chain(unclaimed).map(move |subscription| mark((task, subscription), AWAITED))
+}
+
+/// Returns `None` if the subscription does not exist.
+fn read_progress<T>(
+    queue: &DueQueue<'_>,
+    subscription: SubscriptionId,
+    read: impl FnOnce(&Progress) -> T,
+) -> Option<T> {
+    let record = queue.topic.subscriptions.values().find(|record| record.id == subscription)?;
+    Some(queue.log.read_subscription(record.id, record.start, read))
+}
+
+/// Returns the events that say how a finished task has ended, oldest first.
+fn ending(
+    task: TaskKey,
+    TaskHistory { mut events, is_truncated, .. }: TaskHistory,
+) -> Vec<TaskEvent> {
+    if events.is_empty() && !is_truncated {
+        return vec![mark(task, UNRECORDED)];
+    }
+    // The last attempt has the result or the error.
+    let last_attempt = events.iter().position(|event| event.attempt.is_some());
+    events.truncate(last_attempt.unwrap_or(0) + 1);
+    events.reverse();
+    events
 }
 
 impl Topics {
+    /// Returns the records of a queue's dead step logs that have not been searched for
+    /// [open children](crate::open_children), if this broker has them.
+    pub fn dead_steps_backlog(&self, queue: TopicId) -> Option<ArchiveBacklog> {
+        let view = self.deps.catalog.view();
+        self.settled_companion(&view, queue, Companion::DeadSteps).map(ArchiveBacklog::new)
+    }
+
+    /// Has the ends of these tasks of a partition archived, whenever they come.
+    ///
+    /// # Errors
+    /// `NotFound` if the partition was deleted, or the error of the write.
+    pub async fn keep_outcomes(&self, name: &TopicName, tasks: &[u64]) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
+        let queue = view.topic(name).ok_or_else(deleted)?;
+        let marks: Vec<_> =
+            tasks.iter().flat_map(|task| await_everywhere(queue, Offset(*task))).collect();
+        self.archive(queue.id, marks).await
+    }
+
     /// Archives the link from a dead task to its `retry`, if it may be a child that is joined.
     pub(super) async fn archive_link(
         &self,
@@ -69,6 +121,9 @@ impl Topics {
     }
 
     async fn archive(&self, queue: TopicId, events: Vec<TaskEvent>) -> Result<(), Fault> {
+        if events.is_empty() {
+            return Ok(());
+        }
         // The events are not in the order of their queue, so none may end a search.
         let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
         let target = self.companion_handle(queue, Companion::Retries).await?;
@@ -85,7 +140,7 @@ impl Topics {
             self.trim_dead_logs(view, queue, &log).await?;
         }
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::Retries) {
-            self.archive_results(queue, &log).await?;
+            self.archive_ends(queue, log).await?;
         }
         Ok(())
     }
@@ -112,43 +167,37 @@ impl Topics {
         record(log, Vec::from_iter((log.bounds().start < cursor).then_some(purge))).await
     }
 
-    /// Archives the results of the retries that have finished since the last sweep.
-    async fn archive_results(&self, queue: &DueQueue<'_>, log: &TopicLog) -> Result<(), Fault> {
-        let done = log.subscription(SubscriptionId::STEP_HOLD, Offset(0));
-        let log_end = log.end();
-        let mut from = done.cursor();
-        while from < log_end {
-            let batch = scan::read(log, from, READ_LIMIT).await?;
-            let end = batch.next.max(from.next());
-            let mut retries = Vec::new();
-            let mut ranges = Vec::new();
-            for (offset, stored) in batch.records {
-                let event = StoredEvent::parse(stored).filter(|_| !done.is_finished(offset));
-                let Some(retry) = event.and_then(|event| linked_retry(&event.decode()?)) else {
+    /// Archives the ends of the awaited tasks that have finished since the last sweep.
+    async fn archive_ends(&self, queue: &DueQueue<'_>, log: TopicLog) -> Result<(), Fault> {
+        let mut backlog = ArchiveBacklog::new(log);
+        while let Some(records) = backlog.next_batch().await? {
+            let mut finished = Vec::new();
+            let mut pending = Vec::new();
+            let mut marks = Vec::new();
+            for (offset, stored) in records {
+                let event = StoredEvent::parse(stored).and_then(|event| event.decode());
+                let Some((task, subscription)) = event.as_ref().and_then(awaited_task) else {
                     continue;
                 };
-                if has_finished(queue, retry) {
-                    retries.push(retry);
-                } else {
-                    ranges.push(from..offset);
-                    from = offset.next();
+                match read_progress(queue, subscription, |progress| progress.is_finished(task)) {
+                    Some(true) => finished.push((task, subscription)),
+                    Some(false) => pending.push(offset),
+                    None if queue.topic.subscriptions.is_empty() => pending.push(offset),
+                    None => marks.extend(await_everywhere(queue.topic, task)),
                 }
             }
-            ranges.push(from..end);
-            ranges.retain(|range| done.first_unfinished(range.start) < range.end);
-            self.copy_results(queue, retries).await?;
-            record(log, ranges.into_iter().map(finished).collect()).await?;
-            from = done.first_unfinished(end);
+            self.archive(queue.topic.id, marks).await?;
+            self.copy_ends(queue, finished).await?;
+            backlog.finish_batch_except(pending).await?;
         }
         Ok(())
     }
 
-    /// Copies the last event of each of these finished tasks that is done.
-    async fn copy_results(
-        &self,
-        queue: &DueQueue<'_>,
-        mut tasks: Vec<TaskKey>,
-    ) -> Result<(), Fault> {
+    /// Copies the ends of these finished tasks, and awaits the originals of duplicates.
+    async fn copy_ends(&self, queue: &DueQueue<'_>, mut tasks: Vec<TaskKey>) -> Result<(), Fault> {
+        // A task can be awaited twice, and a search gives its history only once.
+        tasks.sort_unstable();
+        tasks.dedup();
         let id = queue.topic.id;
         // An ack can be seen before the event in its frame can be read.
         if let Some(loaded) = self.if_loaded(id).filter(|_| !tasks.is_empty()) {
@@ -162,14 +211,20 @@ impl Topics {
             let budget = self.deps.access.shares().read_budget(holder.clone());
             self.search_history(id, &mut search, &budget).await?;
             let mut ends = Vec::new();
-            tasks.retain(|task| {
-                let Some(history) = search.take(*task) else { return true };
-                ends.extend(history.events.into_iter().next().filter(|last| last.state == "done"));
+            tasks.retain(|&(task, subscription)| {
+                let Some(history) = search.take((task, subscription)) else { return true };
+                let remembered = || {
+                    let read = |progress: &Progress| progress.tasks().outcomes.original_of(task);
+                    read_progress(queue, subscription, read).flatten()
+                };
+                let recorded = history.events.first().and_then(|last| last.duplicate_of);
+                // Each chain ends, because it leads to ever lower offsets.
+                let original = recorded.map(Offset).or_else(remembered).filter(|one| *one < task);
+                ends.extend(original.map(|original| mark((original, subscription), AWAITED)));
+                ends.extend(ending((task, subscription), history));
                 false
             });
-            if !ends.is_empty() {
-                self.archive(id, ends).await?;
-            }
+            self.archive(id, ends).await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Makes a new step log from an old one: for a retry, for a dead letter, or to copy it forward.
 
 use super::Topics;
+use crate::open_children::OpenChildren;
 use crate::scan;
 use crate::step_retry::{DeadLog, inherited_log, keep_for_retry, retry_wait};
 use crate::task_logs::LogReader;
@@ -13,6 +14,7 @@ use danube_core::delivery::task_log::{LogHead, LogRewrite, LogTable, TaskLog};
 use danube_core::intent::PoisonPolicy;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
+use danube_wire::peer::Copies;
 use danube_wire::record::Record;
 use danube_wire::task_log::StoredStep;
 use std::collections::BTreeMap;
@@ -223,8 +225,8 @@ impl Topics {
         queue.replace_steps(subscription, task, Some(head), log).await
     }
 
-    /// Copies the log of a task that is about to become a dead letter. Returns the copy's last
-    /// record once it is durable.
+    /// Copies the log of a task that is about to become a dead letter, and lists its open
+    /// children. Returns the copy's last record once both are durable.
     pub(super) async fn copy_dead_log(
         &self,
         queue: &TopicIdentity,
@@ -234,8 +236,12 @@ impl Topics {
         let target = self.companion_handle(queue.id, Companion::DeadSteps).await?;
         let turn = self.rewrite_turns.take(queue.name.namespace()).await;
         let log = self.read_whole_log(queue.id, head).await?.unwrap_or_default();
+        let records = Vec::from_iter(OpenChildren::of(&log).iter().map(OpenChildren::encode));
         let last = target.write_steps(&mut LogRewrite::new(task, None), log).await?;
         drop(turn);
+        if !records.is_empty() {
+            target.append_copies(Copies { records, ..Copies::default() }).await?;
+        }
         // The dead letter may go to another broker, whose sync does not cover these records.
         target.barrier().await?;
         last.ok_or_else(|| Fault::internal("records of the step log are missing"))
