@@ -23,7 +23,8 @@ def save(tenant: Tenant, receipt: str) -> str:
 
 
 def publish(tenant: Tenant, count: int, **attributes: str) -> requests.Response:
-    return tenant.api.post(f"/topics/{tenant.name}/saved:batch", json={"messages": [{"text": "job", "attributes": attributes}] * count})
+    messages = [{"text": "job", "attributes": attributes}] * count
+    return tenant.api.post(f"/topics/{tenant.name}/saved:batch", json={"messages": messages})
 
 
 def take(tenant: Tenant) -> str:
