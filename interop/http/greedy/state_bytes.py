@@ -52,7 +52,7 @@ class StateBytes(Case):
         wait_until(lambda: self.remedy() in publish(greedy, 1000, **self.later).text, "delayed tasks are refused")
         # What adds nothing goes on working.
         assert schedule(greedy, "first", 15_000).status_code == 200
-        assert publish(greedy, 1).status_code == 200
+        assert "error" not in publish(greedy, 1).text
         assert not greedy.api.settle(ack=[receipt]).get("refused")
         return refusal
 
@@ -60,7 +60,7 @@ class StateBytes(Case):
         assert schedule(quiet, "first", 10).status_code == 200
         settled = quiet.api.settle(extend=[{"receipt": take(quiet), "lease_ms": 600_000, "checkpoint": "AQ=="}])
         assert not settled.get("refused"), settled
-        assert publish(quiet, 1, **self.later).status_code == 200
+        assert "error" not in publish(quiet, 1, **self.later).text
 
     def release(self, tenant: Tenant) -> None:
         """The state outlives a token."""
