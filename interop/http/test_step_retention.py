@@ -139,38 +139,43 @@ class Retention(BrokerCase):
     def test_children_that_end_after_their_parent_has_died_reach_its_retry_after_their_history_has_expired(self) -> None:
         self.create_topic()
         children = f"{self.topic}-children"
+        early = f"{self.topic}-early"
         unserved = f"{self.topic}-unserved"
-        for topic in (children, unserved):
+        for topic in (early, children, unserved):
             self.broker.ctl("topics", "create", topic, "--intent", "task_queue")
         parent = Parent(self.api, self.topic)
-        parent.spawn(children, "joined", "fails early", "late", "fails late", "silent", "retried")
-        parent.spawn(unserved, "first worker")
-        ids = parent.children()
-        joined, fails_early, late, fails_late, silent, retried = self.api.pull_all(children, 6)
+        parent.spawn(early, "joined", "fails early")
+        parent.spawn(children, "late", "fails late", "retried")
+        parent.spawn(unserved, "silent", "first result")
+        joined, fails_early = self.api.pull_all(early, 2)
+        late, fails_late, retried = running = self.api.pull_all(children, 3)
         echo(self.api, [joined])
         fail(self.api, fails_early)
         parent.outcomes(2)
         orphan(parent)
+        expire_history(self.api, early, fails_early["id"])
+        self.assertTrue(self.api.task(joined["id"])["is_expired"])
         self.broker.restart()
 
         echo(self.api, [late])
         fail(self.api, fails_late)
-        settle(self.api, ack=[silent["receipt"]])
         fail(self.api, retried)
         wait_until(lambda: self.api.task(retried["id"])["state"] == "dead_lettered")
         again = self.retry(retried["id"])
         echo(self.api, self.api.pull_all(children, 1))
-        expire_history(self.api, children, *ids[1:6], again)
-        echo(self.api, self.api.pull_all(unserved, 1))
-        expire_history(self.api, unserved, ids[6])
-        self.assertTrue(self.api.task(joined["id"])["is_expired"])
+        expire_history(self.api, children, *(child["id"] for child in running), again)
+        silent, first = self.api.pull_all(unserved, 2)
+        # Until a queue has had a result, a plain ack leaves no event.
+        settle(self.api, ack=[silent["receipt"]])
+        echo(self.api, [first])
+        expire_history(self.api, unserved, silent["id"], first["id"])
         self.broker.restart()
 
         # This shortens the wait for retries of the dead children.
         self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
         parent.id = self.retry(parent.id)
         failure = "dead_lettered NoPaper"
-        self.assertEqual(parent.results(7), ["joined", failure, "late", failure, "", "retried", "first worker"])
+        self.assertEqual(parent.results(7), ["joined", failure, "late", failure, "retried", "", "first result"])
 
     def test_a_retry_has_steps_only_in_the_subscription_and_the_queue_of_its_failure(self) -> None:
         self.create_topic()
