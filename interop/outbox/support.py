@@ -1,0 +1,32 @@
+"""The servers that the tests share. Each starts when a test first asks for it, and ends with the run."""
+
+import atexit
+import functools
+from contextlib import ExitStack
+
+from brokers import Broker
+from postgres import PgBouncer, Postgres
+
+_servers = ExitStack()
+atexit.register(_servers.close)
+
+
+@functools.cache
+def postgres() -> Postgres:
+    return _servers.enter_context(Postgres())
+
+
+@functools.cache
+def pgbouncer() -> PgBouncer:
+    return _servers.enter_context(PgBouncer(postgres()))
+
+
+@functools.cache
+def broker() -> Broker:
+    return _servers.enter_context(Broker())
+
+
+def database(*, pooled: bool = False) -> str:
+    """Returns the URL of a new, empty database, which leads through PgBouncer if `pooled`."""
+    name = postgres().create_database()
+    return (pgbouncer() if pooled else postgres()).url(name)
