@@ -1,0 +1,13 @@
+"""Submits tasks in the application's database transaction.
+
+`submit` inserts a row into the table `danube_outbox`, and a relay publishes it after the commit.
+"""
+
+from ._submit import asubmit, atask_id, submit, task_id
+
+__all__ = [
+    "asubmit",
+    "atask_id",
+    "submit",
+    "task_id",
+]

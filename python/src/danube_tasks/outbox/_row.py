@@ -1,0 +1,77 @@
+"""Turns a task into the values of a row, and writes the statements that applications run."""
+
+import json
+import uuid
+from functools import cache
+from typing import Any, NamedTuple
+
+from .._codec import encode_labelled
+from .._errors import Refused
+from .._message import Options, attributes_of
+from ._checks import check_task, check_topic, stored_len
+
+
+class NewRow(NamedTuple):
+    ticket: str
+    topic: str
+    attributes: str
+    """A JSON object."""
+    payload: bytes
+    schema_subject: str | None
+    track: bool
+
+
+class Statement(NamedTuple):
+    text: str
+    values: tuple[Any, ...]
+
+
+def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
+    """Encodes a task as `Client.submit` does. Raises whatever can be known without the database and the broker."""
+    check_topic(topic)
+    attributes = attributes_of(options)
+    payload = encode_labelled(data, attributes)
+    if options.get("attributes"):
+        attributes = {_text(name): _text(value) for name, value in attributes.items()}
+    check_task(topic, payload, attributes)
+    subject = options.get("schema") or None
+    if subject is not None:
+        if not isinstance(subject, str):
+            raise TypeError(f"`schema` is the name of a subject, not a {type(subject).__name__}")
+        stored_len("`schema`", subject)
+    return NewRow(str(uuid.uuid4()), topic, json.dumps(attributes), payload, subject, bool(track))
+
+
+def _text(given: str | bytes) -> str:
+    try:
+        return given.decode() if isinstance(given, bytes) else given
+    except UnicodeDecodeError:
+        raise Refused(f"the attribute text {given[:80]!r} is not UTF-8") from None
+
+
+def checked_ticket(ticket: object) -> str:
+    """Refuses what is no UUID, for which PostgreSQL would abort the transaction."""
+    try:
+        return str(uuid.UUID(str(ticket)))
+    except ValueError:
+        raise Refused(f"{ticket!r} is not a ticket; pass the UUID that `outbox.submit` has returned") from None
+
+
+def insertion(row: NewRow, is_numbered: bool = False) -> Statement:
+    """Returns the insert for PostgreSQL, with the placeholders `%s`, or `$1` if it `is_numbered`."""
+    values = row[:4] if row.schema_subject is None else row[:5]
+    return Statement(_insert_text(is_numbered, len(values), row.track), values)
+
+
+@cache
+def _insert_text(is_numbered: bool, count: int, track: bool) -> str:
+    # Each bound value costs the driver time, so the rare ones are part of the text.
+    # Without the cast, a JSON codec of asyncpg would encode the attributes a second time.
+    values = ["$1", "$2", "$3::text::jsonb", "$4", "$5"] if is_numbered else ["%s"] * 5
+    columns = ["ticket", "topic", "attributes", "payload", "schema_subject"]
+    return f"INSERT INTO danube_outbox ({', '.join(columns[:count])}, track) VALUES ({', '.join(values[:count])}, {track})"
+
+
+def lookup(ticket: str, is_numbered: bool = False) -> Statement:
+    """Returns the query for the task and the error of a tracked row."""
+    return Statement(f"SELECT task, error FROM danube_outbox WHERE ticket = {'$1' if is_numbered else '%s'} AND track", (ticket,))
