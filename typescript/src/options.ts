@@ -48,7 +48,7 @@ const CONVERSIONS: Record<string, [attribute: string, convert: (value: never) =>
   dedupWindow: ["dedup-window-ms", millis],
   root: ["root-msg-id", String],
 };
-const NAMES = [...Object.keys(CONVERSIONS), "attributes", "schema"];
+export const OPTION_NAMES = [...Object.keys(CONVERSIONS), "attributes", "schema"];
 
 export function choice(value: unknown): string {
   return String(value).trim().toLowerCase().replace(/[- ]/g, "_");
@@ -74,7 +74,7 @@ export function checkText(name: string, value: unknown): void {
 }
 
 export function attributesOf(options: Options): Attributes {
-  checkNames(options, NAMES);
+  checkNames(options, OPTION_NAMES);
   const attributes = { ...options.attributes };
   for (const [option, value] of Object.entries<unknown>(options)) {
     const [name, convert] = CONVERSIONS[option] ?? [];
