@@ -1,13 +1,17 @@
 """Runs PostgreSQL from the directory POSTGRES_BIN, and the PgBouncer in PGBOUNCER, on free loopback ports.
 
-The superuser `postgres` needs no password, and every other role needs one.
+The superuser `postgres` needs no password, and every other role needs one. Run as a program, it prints the URL, host, port, user and
+name of an empty database, which lasts until the standard input ends.
 """
 
 import itertools
 import os
 import pwd
+import shutil
 import signal
+import stat
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -66,7 +70,7 @@ class Postgres(Server):
 
     def __init__(self, **settings: str) -> None:
         super().__init__()
-        self.programs = Path(os.environ["POSTGRES_BIN"])
+        self.programs = Path(os.environ["POSTGRES_BIN"]).resolve()
         self.data = self.home / "data"
         self.settings = {"fsync": "off", "max_connections": "200", **settings}
         self.numbers = itertools.count()
@@ -80,6 +84,10 @@ class Postgres(Server):
 
     def launch(self) -> None:
         if not self.data.exists():
+            if ACCOUNT and not all(folder.stat().st_mode & stat.S_IXOTH for folder in self.programs.parents):
+                # The account cannot reach an installation in root's home directory.
+                copy = shutil.copytree(self.programs.parent, self.home / "installation", symlinks=True)
+                self.programs = copy / self.programs.name
             self.process = self.run_program("initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
             self.finish()
             (self.data / "pg_hba.conf").write_text(ACCESS)
@@ -139,3 +147,10 @@ class PgBouncer(Server):
 
     def launch(self) -> None:
         self.spawn([os.environ["PGBOUNCER"], "pgbouncer.ini"], {})
+
+
+if __name__ == "__main__":
+    with Postgres() as server:
+        name = server.create_database()
+        print(server.url(name), server.host, server.port, "postgres", name, sep="\n", flush=True)
+        sys.stdin.read()

@@ -2,9 +2,11 @@
 //! page with its own broker.
 //!
 //! Commands use the debug binary, and Python examples can import `danube_tasks` and the packages in
-//! `python/requirements.txt`. Default ports in the commands are replaced with free ones.
+//! `python/requirements.txt`. Default ports in the commands are replaced with free ones. A
+//! page whose code names `DATABASE_URL` gets an empty PostgreSQL database.
 
-use super::{build, interop};
+use super::outbox::Database;
+use super::{build, interop, tools};
 use crate::terminal::{PageRunner, free_addresses};
 use crate::tour::{self, Action, Block};
 use crate::workspace::Workspace;
@@ -23,6 +25,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     let python = interop::tasks_python(workspace)?;
     let python = python.parent().context("the Python interpreter has no parent directory")?;
+    let postgres = tools::postgres(workspace)?;
     let mut commands = 0;
     let readme = tour::parse_readme_example(&shell.read_file("README.md")?).context("README.md")?;
     let mut parsed = vec![("README.md".to_owned(), readme)];
@@ -40,7 +43,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         let folder = workspace.target.join("docs").join(name.replace('/', "-"));
         shell.remove_path(&folder)?;
         shell.create_dir(&folder)?;
-        run_page(workspace, &name, &folder, &[binaries, python], blocks)?;
+        run_page(workspace, &name, &folder, &[binaries, python, &postgres], blocks)?;
         // Each broker preallocates about 130 MB of log, so keep the directory only on failure.
         shell.remove_path(&folder)?;
     }
@@ -69,13 +72,14 @@ fn run_page(
         ("-p 1883", format!("-p {}", mqtt.port())),
     ]);
     // Environment variables would override a CLI context that the page saves.
-    let saves_context = |block: &Block| match &block.action {
-        Action::Run { script, .. } => script.contains("context set mine https://127.0.0.1:6650"),
-        Action::Expect(_) => false,
-    };
-    if blocks.iter().any(saves_context) {
+    if any_script_contains(&blocks, "context set mine https://127.0.0.1:6650") {
         environment
             .retain(|(name, _)| !["DANUBE_ADMIN_ENDPOINT", "DANUBE_SERVICE_ADDR"].contains(name));
+    }
+    let needs_database = any_script_contains(&blocks, "DATABASE_URL");
+    let database = needs_database.then(|| Database::start(workspace)).transpose()?;
+    if let Some(database) = &database {
+        environment.extend_from_slice(&database.environment);
     }
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let path =
@@ -89,6 +93,13 @@ fn run_page(
     environment.push(("XDG_CONFIG_HOME", folder.display().to_string()));
     let blocks = with_broker(blocks).into_iter().map(|block| replace_ports(block, &ports));
     PageRunner::new(name, folder, &workspace.target, environment).run(&blocks.collect::<Vec<_>>())
+}
+
+fn any_script_contains(blocks: &[Block], text: &str) -> bool {
+    blocks.iter().any(|block| match &block.action {
+        Action::Run { script, .. } => script.contains(text),
+        Action::Expect(_) => false,
+    })
 }
 
 /// Prepends a block that starts a broker, unless the page's first block already does.

@@ -220,6 +220,7 @@ fn edge_suite(workspace: &Workspace) -> Result<PythonSuite> {
 
 pub fn setup_docs(workspace: &Workspace) -> Result<()> {
     tools::mosquitto_clients(&workspace.shell()?)?;
+    tools::postgres(workspace)?;
     setup_python_tasks(workspace)
 }
 

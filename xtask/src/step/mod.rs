@@ -2,6 +2,7 @@
 
 mod build;
 mod clippy;
+mod debian;
 pub mod dist;
 mod docs;
 mod fmt;
@@ -9,6 +10,7 @@ mod fuzz;
 mod interop;
 mod lakehouse;
 mod newcomer;
+mod outbox;
 mod package;
 mod released;
 mod soak;
@@ -70,6 +72,9 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "workers", "the rules for workers, on both packages", workers::run)
             .setup(workers::setup)
+            .needs(BINARY),
+        Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
+            .setup(outbox::setup)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
@@ -163,6 +168,9 @@ pub const SOAK: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "steps", "agents whose workers and brokers are killed", soak::steps)
             .setup(workers::setup)
+            .needs(BINARY),
+        Step::new(Test, "outbox", "killed applications, relays and brokers", soak::outbox)
+            .setup(outbox::setup_kills)
             .needs(BINARY),
         Step::new(Test, "lakehouse", "killed and competing exporters", soak::lakehouse)
             .setup(interop::setup_lakehouse)

@@ -1,6 +1,6 @@
 //! The steps of `cargo xtask soak`: long randomised tests, and the optimised exporter.
 
-use super::{build, interop, newcomer, package, workers};
+use super::{build, interop, newcomer, outbox, package, workers};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
 use anyhow::Result;
@@ -16,6 +16,7 @@ const STORAGE_ROUNDS: u32 = 80;
 const EDGE_ROUNDS: u32 = 200;
 const WORKER_ROUNDS: u32 = 200;
 const AGENT_ROUNDS: u32 = 1_000;
+const OUTBOX_KILLS: u32 = 1_000;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
 const PROPERTY_PASSES: u64 = 5;
@@ -69,6 +70,10 @@ pub fn workers(workspace: &Workspace) -> Result<()> {
 
 pub fn steps(workspace: &Workspace) -> Result<()> {
     workers::run_agents(workspace, AGENT_ROUNDS)
+}
+
+pub fn outbox(workspace: &Workspace) -> Result<()> {
+    outbox::run_kills(workspace, OUTBOX_KILLS)
 }
 
 pub fn lakehouse(workspace: &Workspace) -> Result<()> {

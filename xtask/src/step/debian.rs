@@ -1,0 +1,95 @@
+//! Unpacks Debian's packages under the target directory. Unlike installing them, that needs no
+//! root and starts no service.
+
+use crate::workspace::Workspace;
+use anyhow::Result;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use xshell::{Shell, cmd};
+
+/// Where the packages keep programs, as shell patterns.
+const PROGRAM_DIRS: &str = "usr/bin usr/sbin usr/lib/postgresql/*/bin";
+
+/// Returns a directory that has these programs of `package`. Each is a script that runs the real
+/// one with the libraries that this machine lacks. The directory's parent can be moved.
+pub fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<PathBuf> {
+    let install_dir = workspace.target.join(package);
+    let scripts = install_dir.join("programs");
+    // The scripts are written last, so an interrupted installation is repeated.
+    if names.iter().all(|name| scripts.join(name).is_file()) {
+        return Ok(scripts);
+    }
+    let shell = workspace.shell()?;
+    shell.set_var("LC_ALL", "C");
+    shell.remove_path(&install_dir)?;
+    shell.change_dir(shell.create_dir(&install_dir)?);
+    if download(&shell, package).is_err() {
+        // A new machine has no package lists yet.
+        cmd!(shell, "apt-get update -qq").run()?;
+        download(&shell, package)?;
+    }
+    for archive in shell.read_dir(".")? {
+        cmd!(shell, "dpkg-deb --extract {archive} .").quiet().run()?;
+        shell.remove_path(archive)?;
+    }
+    for name in names {
+        let find = format!("find {PROGRAM_DIRS} -name {name} 2>/dev/null | grep .");
+        let program = cmd!(shell, "sh -c {find}").read()?;
+        write_script(&shell, &scripts.join(name), &program)?;
+    }
+    Ok(scripts)
+}
+
+fn download(shell: &Shell, package: &str) -> Result<()> {
+    let dependencies = cmd!(shell, "apt-cache depends --important {package}").read()?;
+    let plan =
+        cmd!(shell, "apt-get install --simulate --no-install-recommends {package}").read()?;
+    let packages = select_packages(package, &dependencies, &plan);
+    Ok(cmd!(shell, "apt-get download -qq {packages...}").run()?)
+}
+
+/// Returns `package`, the packages of PostgreSQL's current version if it stands for those, and
+/// the libraries that apt plans to install with it.
+fn select_packages(package: &str, dependencies: &str, plan: &str) -> Vec<String> {
+    let mut selected = vec![package.to_owned()];
+    let version = dependencies
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix("postgresql-"))
+        .find(|suffix| suffix.parse::<u32>().is_ok());
+    if let Some(version) = version {
+        selected.push(format!("postgresql-{version}"));
+        selected.push(format!("postgresql-client-{version}"));
+    }
+    let libraries = plan
+        .lines()
+        .filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next())
+        .filter(|name| name.starts_with("lib"));
+    selected.extend(libraries.map(str::to_owned));
+    selected
+}
+
+fn write_script(shell: &Shell, path: &Path, program: &str) -> Result<()> {
+    let libraries = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
+    let script = format!(
+        "#!/bin/sh\n\
+         root=\"${{0%/*}}/..\"\n\
+         export LD_LIBRARY_PATH=\"$root/usr/{libraries}:$root/{libraries}\"\n\
+         exec \"$root/{program}\" \"$@\"\n"
+    );
+    shell.write_file(path, script)?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_package_comes_with_its_missing_libraries_and_no_other_dependency() {
+        let plan = "Inst libc-ares2 (1.18 Debian)\nInst ssl-cert (1.1)\nConf libc-ares2 (1.18)\n";
+        let pooler = select_packages("pgbouncer", "  Depends: postgresql-common\n", plan);
+        assert_eq!(pooler, ["pgbouncer", "libc-ares2"]);
+        let server = select_packages("postgresql", "postgresql\n  Depends: postgresql-15\n", "");
+        assert_eq!(server, ["postgresql", "postgresql-15", "postgresql-client-15"]);
+    }
+}
