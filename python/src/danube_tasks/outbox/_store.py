@@ -1,0 +1,144 @@
+"""What the relay needs from a database.
+
+A row is waiting, stamped (`producer` is set), relayed (`task`) or refused (`error`). Only a stamped row has `producer`,
+`sequence`, `principal`, `claimed_until`, `taken_over`, `schema_id` and `schema_version`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+# How long a tracked row stays after its task is due, in seconds.
+KEPT_S = 24 * 3600
+
+
+@dataclass(frozen=True, slots=True)
+class Stamp:
+    """Names a batch: the rows with this producer and topic, and a sequence number from `first` to `last`."""
+
+    producer: str
+    topic: str
+    first: int
+    last: int
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    stamp: Stamp
+    principal: str
+    # The bytes of its payloads, attributes and keys.
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class Want:
+    """Asks for up to `rows` of a topic's oldest waiting rows, numbered from `first`."""
+
+    topic: str
+    first: int
+    rows: int
+
+
+@dataclass(slots=True)
+class Row:
+    sequence: int
+    ticket: str
+    key: str | None
+    # JSON text.
+    attributes: str
+    payload: bytes
+    # As in `Batch`. Above the limit of `Store.read`, the three fields before are empty.
+    size: int
+    schema_subject: str | None
+    schema_id: int | None
+    schema_version: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    task: str
+    # The Unix time at which a delayed task is due, or 0.
+    due_s: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Ending:
+    """What becomes of a batch's rows, by sequence number. All lose their stamp, so a row in neither map waits again."""
+
+    stamp: Stamp
+    # An untracked row is deleted. A tracked one gets `task`, an empty payload, and `kept_until`: `KEPT_S` after now or `due_s`.
+    stored: dict[int, Stored] = field(default_factory=dict)
+    refused: dict[int, str] = field(default_factory=dict)
+    # If true, a batch that has been taken over stays as it is.
+    needs_first_claim: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """The refused rows of a topic, and the error of the latest."""
+
+    topic: str
+    rows: int
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    waiting: int
+    claimed: int
+    refused: int
+    # The age of the oldest row that is waiting or claimed.
+    oldest_s: float | None
+    refusals: list[Refusal]
+
+
+class Store(Protocol):
+    """Each method is one short transaction, and may raise anything. The next call then connects again.
+
+    One thread makes all calls but `interrupt`. Times come from the database's clock.
+    """
+
+    def waiting_topics(self, start: str, limit: int) -> list[str]:
+        """Returns the topics that have waiting rows, in ascending order from `start` on, inclusive."""
+
+    def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
+        """Stamps a batch for each topic that has waiting rows, in the order of `id`. A batch ends once it has `size` bytes."""
+
+    def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
+        """Returns the batches whose claim has expired or whose producer is listed, oldest first."""
+
+    def take_over(self, stamps: Sequence[Stamp], producers: Sequence[str], claim_s: float) -> list[Stamp]:
+        """Claims those of the batches that `expired` would still return, sets their `taken_over`, and returns them."""
+
+    def renew(self, stamps: Sequence[Stamp], claim_s: float) -> list[Stamp]:
+        """Lets the claims end `claim_s` from now. Returns the batches that still have rows."""
+
+    def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
+        """Returns the rows of each batch, in the order of `sequence`."""
+
+    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
+        """Sets the schema of the batch's rows that have this `schema_subject` and no `schema_id`."""
+
+    def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
+        """Ends batches. Returns those that it has left because of `needs_first_claim`."""
+
+    def purge(self, limit: int) -> int:
+        """Deletes rows whose `kept_until` has passed, and returns their number."""
+
+    def interrupt(self) -> None:
+        """Makes a call that hangs on another thread fail, if it can."""
+
+    def close(self) -> None:
+        """Closes the connection."""
+
+
+class Connection(Protocol):
+    """A connection to PostgreSQL in autocommit mode that prepares no statements. `PostgresStore` sends BEGIN and COMMIT."""
+
+    def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
+        """Returns the rows, if there are any. Placeholders are `%s`. Without parameters, `sql` may have several statements."""
+
+    def fileno(self) -> int:
+        """Returns the descriptor of the socket."""
+
+    def close(self) -> None: ...
