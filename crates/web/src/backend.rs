@@ -2,8 +2,8 @@
 //! credentials and body.
 
 use crate::body::RequestBody;
+use crate::digest::RecentDigests;
 use crate::options::WebOptions;
-use crate::sqs::RecentDigests;
 use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;

@@ -11,12 +11,13 @@ mod backend;
 mod body;
 mod cloud_events;
 mod cors;
+mod digest;
 mod options;
 mod server;
 mod sqs;
 pub mod webhooks;
 
 pub use backend::{Backend, CatalogReader};
+pub use digest::RecentDigests;
 pub use options::{ApiMode, WebOptions, parse_origin};
 pub use server::WebServer;
-pub use sqs::RecentDigests;

@@ -1,9 +1,9 @@
 //! Converts between the typed attributes of SQS messages and the text attributes of stored
 //! messages.
 
-use super::digest::Md5Digest;
 use super::error::{SqsError, invalid};
 use super::params::{Params, TextMap};
+use crate::digest::Md5Digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use danube_core::task::attribute::{ANCESTORS, DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};

@@ -6,7 +6,6 @@ mod adoption;
 mod batch;
 mod call;
 mod codec;
-mod digest;
 mod error;
 mod inspect;
 mod json;
@@ -26,7 +25,6 @@ mod settle;
 mod tests;
 
 pub(crate) use codec::Codec;
-pub use digest::RecentDigests;
 
 use crate::backend::Backend;
 use address::UrlCredentials;

@@ -2,8 +2,8 @@
 //! derives the SQS ids of its messages.
 
 use super::address::is_queue_name;
-use super::digest::Md5Digest;
 use super::params::TextMap;
+use crate::digest::Md5Digest;
 use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::{FailurePolicy, PoisonPolicy, SubscriptionName, TopicName};

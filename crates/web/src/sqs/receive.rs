@@ -4,7 +4,6 @@ use super::address::{ACCOUNT, arn, is_fifo};
 use super::batch::SQS_BATCH_LEN_MAX;
 use super::call::{Call, queue_error};
 use super::codec::Codec;
-use super::digest::RecentDigests;
 use super::error::SqsError;
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char, is_selected};
 use super::params::{Params, TextMap};
@@ -14,6 +13,7 @@ use super::queue_attributes::{
 };
 use super::received::{ReceiveResponse, ReceivedMessage};
 use super::settle::visibility;
+use crate::digest::RecentDigests;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use danube_broker_api::queues::{

@@ -1,9 +1,9 @@
 //! The response to SQS `ReceiveMessage`.
 
-use super::digest::Md5Digest;
 use super::json::write_string;
 use super::params::TextMap;
 use super::queue::SqsMessageId;
+use crate::digest::Md5Digest;
 use bytes::Bytes;
 use danube_core::delivery::LeaseReceipt;
 use serde::ser::Error;

@@ -3,7 +3,6 @@
 use super::address::is_fifo;
 use super::batch::{self, BatchResponse, Outcome};
 use super::call::{Call, queue_error};
-use super::digest::{BodyDigest, Md5Digest};
 use super::error::{ErrorCode, SqsError, invalid, missing};
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char};
 use super::params::{Params, TextMap};
@@ -11,6 +10,7 @@ use super::queue::{Queue, SqsMessageId, sequence_number};
 use super::queue_attributes::{
     CONTENT_DEDUP, DEDUP_SCOPE, DELAY, DELAY_SECONDS_MAX, MESSAGE_SIZE, SQS_MESSAGE_LEN_MAX,
 };
+use crate::digest::{BodyDigest, Md5Digest};
 use danube_broker_api::queues::{Message, MissingTopic, Publish};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::{Access, of_method};

@@ -1,7 +1,6 @@
 //! Property tests of the parsers. `interop/sqs` tests the actions with real clients.
 
 use super::address::{CredentialScope, arn, topic_of_arn, topic_of_name, topic_of_url};
-use super::digest::Md5Digest;
 use super::error::ErrorCode;
 use super::labels::{self, LabelChange};
 use super::message_attributes::{MessageAttributes, forbidden_char};
@@ -9,6 +8,7 @@ use super::params::{Params, TextMap};
 use super::queue::SqsMessageId;
 use super::queue_attributes::{AttributeChange, default_policy};
 use super::send::SendRules;
+use crate::digest::Md5Digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use danube_catalog::TopicOverrides;

@@ -10,14 +10,14 @@ const SLOTS: usize = 8_192;
 
 /// An MD5 digest. It serializes in hexadecimal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Md5Digest([u8; 16]);
+pub(crate) struct Md5Digest([u8; 16]);
 
 impl Md5Digest {
-    pub(super) fn of(bytes: &[u8]) -> Md5Digest {
+    pub(crate) fn of(bytes: &[u8]) -> Md5Digest {
         Md5Digest(Md5::digest(bytes).into())
     }
 
-    pub(super) fn hex(self) -> [u8; 32] {
+    pub(crate) fn hex(self) -> [u8; 32] {
         let mut hex = [0; 32];
         for (digits, byte) in hex.as_chunks_mut().0.iter_mut().zip(self.0) {
             *digits = hex_digits(byte);
@@ -32,20 +32,20 @@ impl Serialize for Md5Digest {
     }
 }
 
-pub(super) fn hex_digits(byte: u8) -> [u8; 2] {
+pub(crate) fn hex_digits(byte: u8) -> [u8; 2] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
 }
 
 /// The MD5 digest of a message's body, with a much cheaper checksum that recognizes the body.
 #[derive(Clone, Copy)]
-pub(super) struct BodyDigest {
+pub(crate) struct BodyDigest {
     pub md5: Md5Digest,
     crc: u32,
 }
 
 impl BodyDigest {
-    pub(super) fn of(body: &[u8]) -> BodyDigest {
+    pub(crate) fn of(body: &[u8]) -> BodyDigest {
         BodyDigest { md5: Md5Digest::of(body), crc: crc32c::crc32c(body) }
     }
 }
@@ -66,12 +66,12 @@ pub struct RecentDigests {
 }
 
 impl RecentDigests {
-    pub(super) fn insert(&self, topic: TopicId, offset: Offset, digest: BodyDigest) {
+    pub(crate) fn insert(&self, topic: TopicId, offset: Offset, digest: BodyDigest) {
         *self.slot(topic, offset) = Some(Entry { topic, offset, digest });
     }
 
     /// Returns the digest of `body`, which is that of the message at `offset`.
-    pub(super) fn md5_of(&self, topic: TopicId, offset: Offset, body: &[u8]) -> Md5Digest {
+    pub(crate) fn md5_of(&self, topic: TopicId, offset: Offset, body: &[u8]) -> Md5Digest {
         let entry = *self.slot(topic, offset);
         let entry = entry.filter(|entry| entry.topic == topic && entry.offset == offset);
         // After a failover that has lost messages, their offsets belong to other messages.
