@@ -33,6 +33,7 @@ const LISTED: &[(&str, Scope)] = &[
     ("access/src/shares/reads.rs", Own),
     ("access/src/shares/turns.rs", TURNS),
     ("access/src/slots/mod.rs", GREEDY),
+    ("access/src/slots/mod.rs", Fair("outgoing_connections_leave_most_slots_to_clients")),
     ("admin/src/deps.rs", Internal),
     ("api/src/stream/adapter/consume.rs", Own),
     ("broker/src/in_process.rs", Internal),

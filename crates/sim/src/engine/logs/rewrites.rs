@@ -25,7 +25,7 @@ impl History {
         Some(Offset(found as u64))
     }
 
-    /// Stages an inheritance, which may come late or twice, or else a copy or a cut of a task's log.
+    /// Stages an inheritance, which may come late or twice, or else a copy or a cut of a log.
     pub(super) fn stage_rewrite(&mut self, offset: Offset) {
         let task = &self.tasks[offset.0 as usize];
         let inherits = task.logs[0].is_empty() || self.rng.one_in(4);
