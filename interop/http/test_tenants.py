@@ -59,8 +59,7 @@ class Tenants(unittest.TestCase):
             (self.globex, self.child(self.globex, foreign, task)),
         ]
         self.assertEqual(self.globex.post(f"/topics{own}:cancel", json={"root": task}).status_code, 403)
-        gaps = self.guest.call(f"/topics{own}:cancel", root=task)["gaps"]
-        self.assertIn("descendants go on in queues from which the caller may not consume", gaps)
+        self.assertTrue(self.guest.call(f"/topics{own}:cancel", root=task)["is_incomplete"])
         self.assertEqual([api.task(child)["state"] for api, child in children], ["cancelled", "waiting", "waiting"])
         self.shop.call(f"/topics{own}:cancel", root=task)
         self.assertEqual([api.task(child)["state"] for api, child in children], ["cancelled", "cancelled", "waiting"])

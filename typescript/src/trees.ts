@@ -39,9 +39,12 @@ export async function cancelTree(
       if (cancelled.has(topic)) continue;
       cancelled.add(topic);
       const path = topicPath(topic, "cancel");
-      const answer = await transport.call<{ interrupted: number; gaps?: string[] }>(path, { root, reason });
+      const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, { root, reason });
       interrupted += answer.interrupted;
-      for (const gap of answer.gaps ?? []) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
+      if (answer.is_incomplete) {
+        const cause = "not all could be found, or this client may not cancel them";
+        transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);
+      }
     }
   }
   if (cancelled.size) return interrupted;

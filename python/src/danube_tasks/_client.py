@@ -222,8 +222,8 @@ class Client:
             for topic in sorted(new):
                 cancelled = await self._call("CancelTasks", topic=topic, root=root, reason=reason)
                 interrupted[topic] = cancelled.interrupted
-                for gap in cancelled.gaps:
-                    log.warning("%r may go on elsewhere: %s", root, gap)
+                if cancelled.is_incomplete:
+                    log.warning("descendants of %r may go on: not all could be found, or this client may not cancel them", root)
         if not interrupted:
             raise Refused(f"no task of {root!r} was found where this client may read; name its topics")
         return sum(interrupted.values())

@@ -23,12 +23,6 @@ const PRECAUTIONS_MAX: usize = 100;
 /// Number of tombstones that one cancellation commits at a time.
 const CONCURRENT_COMMITS: usize = 16;
 
-const NOT_FINALIZED: &str = "descendants on other queues are not cancelled until the cluster's \
-                             upgrade is finalized; cancel the task on their queues";
-const PARTIAL: &str = "a queue is too long to be searched whole, so descendants that name only \
-                       their parent may go on; cancel the tree by its root";
-const DENIED: &str = "descendants go on in queues from which the caller may not consume";
-
 /// A name to cancel on a queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Target {
@@ -66,13 +60,13 @@ impl Plan {
         if self.precautions > 0 {
             return Err(gap);
         }
-        add_gap(response, &gap.message);
+        response.is_incomplete = true;
         Ok(())
     }
 }
 
 /// Cancels the descendants of `task`, which has its tombstone. Adds the deliveries that were
-/// interrupted to `response`, and the reasons why descendants may go on.
+/// interrupted to `response`, and notes there whether descendants may go on.
 ///
 /// # Errors
 /// `Retry` or `Exhausted` if the search is incomplete, and has found descendants whose children
@@ -85,15 +79,13 @@ pub(super) async fn cancel(
     response: &mut CancelTasksResponse,
 ) -> Result<(), Fault> {
     if !deps.catalog.view().accepts_level(OUTCOMES_LEVEL) {
-        add_gap(response, NOT_FINALIZED);
+        response.is_incomplete = true;
         return Ok(());
     }
     let mut plan = Plan::default();
     for _ in 0..SEARCHES_MAX {
         let found = deps.partitions.find_descendants(task, &plan.known).await;
-        if found.is_partial {
-            add_gap(response, PARTIAL);
-        }
+        response.is_incomplete |= found.is_partial;
         if found.tasks.is_empty() {
             return found.gap.map_or(Ok(()), |gap| plan.give_up(gap, response));
         }
@@ -101,9 +93,7 @@ pub(super) async fn cancel(
         let wanted = targets.len();
         targets
             .retain(|target| caller.may_consume(&deps.access, &deps.catalog.view(), &target.queue));
-        if targets.len() < wanted {
-            add_gap(response, DENIED);
-        }
+        response.is_incomplete |= targets.len() < wanted;
         let commits = stream::iter(targets).map(|Target { queue, name }| async move {
             match cancellation.apply(deps, &queue, name).await {
                 // The queue was deleted meanwhile.
@@ -119,10 +109,4 @@ pub(super) async fn cancel(
          descendants; cancel its tree by the root"
     ));
     plan.give_up(gap, response)
-}
-
-fn add_gap(response: &mut CancelTasksResponse, gap: &str) {
-    if !response.gaps.iter().any(|known| known == gap) {
-        response.gaps.push(gap.to_owned());
-    }
 }

@@ -14,6 +14,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
+const INCOMPLETE: &str = "not all descendants could be found, or the caller may not consume from \
+                          their queues; cancel the tree by its root, or the task on those queues";
+
 /// Cancel a task with its descendants, or a whole tree: running tasks are interrupted and the rest
 /// never start
 #[derive(Debug, clap::Args)]
@@ -106,7 +109,9 @@ impl Cancel {
                 call(session.tasks().await?.cancel_tasks(session.request(request))).await;
             let response = response.map_err(|status| channel::error(&context, &status))?;
             done.interrupted += response.interrupted;
-            done.add_gaps(response.gaps);
+            if response.is_incomplete {
+                done.add_gaps(vec![INCOMPLETE.to_owned()]);
+            }
         }
         Ok(())
     }

@@ -134,9 +134,9 @@ async fn cancel_tree(
     reason: Option<String>,
 ) -> Result<Response, Fault> {
     let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
-    let proto::CancelTasksResponse { interrupted, gaps } =
+    let proto::CancelTasksResponse { interrupted, is_incomplete } =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
-    Ok(json_response(&json::CancelResponse { interrupted, gaps }))
+    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {

@@ -248,9 +248,9 @@ pub(crate) struct CancelTaskRequest {
 pub(crate) struct CancelResponse {
     /// The number of in-flight deliveries that the cancellation revoked from consumers.
     pub interrupted: u32,
-    /// Why descendants of the task may go on in its namespace. Other namespaces are not searched.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gaps: Vec<String>,
+    /// Whether descendants of the task may go on in its namespace. Others are not searched.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
