@@ -14,7 +14,7 @@ class Contract(unittest.TestCase):
     def test_the_descriptors_are_those_of_the_broker(self):
         shipped = HOME / "src/danube_tasks/contract.binpb"
         made = shipped if os.environ.get("UPDATE_EXPECT") else Path(self.enterContext(tempfile.TemporaryDirectory())) / "made"
-        protoc(f"--descriptor_set_out={made}", "danube/api.proto", "danube/schema.proto", "danube/stream.proto", "danube/task.proto")
+        protoc(f"--descriptor_set_out={made}", "danube/api.proto", "danube/queue.proto", "danube/schema.proto", "danube/stream.proto", "danube/task.proto")
         self.assertTrue(made.read_bytes() == shipped.read_bytes(), "run this once with UPDATE_EXPECT=1")
 
 

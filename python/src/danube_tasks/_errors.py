@@ -4,6 +4,9 @@
 class DanubeError(Exception):
     """Any of these."""
 
+    # The gRPC status code of the call that has failed, or 0 if it got none.
+    _code = 0
+
 
 class Refused(DanubeError):
     """The broker said no, and why; the same call would be refused again."""
@@ -49,6 +52,11 @@ class TaskFailed(DanubeError):
 
 class ResultExpired(DanubeError):
     """The task has finished, and its result is no longer kept."""
+
+
+def with_code(error: DanubeError, code: int) -> DanubeError:
+    error._code = code
+    return error
 
 
 class Away(DanubeError):

@@ -18,7 +18,7 @@ from h2.exceptions import H2Error
 from h2.settings import SettingCodes
 
 from ._dial import CONNECT_S, dial, proxy_for, tls_context
-from ._errors import Away, DanubeError, Refused
+from ._errors import Away, DanubeError, Refused, with_code
 from ._fork import private_files
 from ._headers import CachingDecoder, LiteralEncoder
 from ._io import in_thread, spawn
@@ -45,6 +45,7 @@ _CANCEL = 8
 # UNAUTHENTICATED. A retry would fail in the same way.
 _FINAL = {b"3", b"5", b"6", b"7", b"9", b"11", b"12", b"16"}
 _FINAL_HTTP = ("401", "403", "404")
+_OUT_OF_RANGE = 11
 _UNIMPLEMENTED = b"12"
 # No proxy means its status 413 for a request that is smaller than this.
 _SMALL_REQUEST_LEN = 1 << 10
@@ -247,10 +248,11 @@ class Connection(asyncio.BufferedProtocol):
         status, content_type = (printable(stream.headers.get(name, b"")) for name in (b":status", b"content-type"))
         server = self.proxy or "another server"
         if status == "413" and stream.sent_len > _SMALL_REQUEST_LEN and stream.is_unary:
-            return Refused(
+            refusal = Refused(
                 f"{stream.sent_len} bytes are too large for the proxy {server} at {self._url}; "
                 "send a reference to the data, or raise the proxy's limit (client_max_body_size in nginx)"
             )
+            return with_code(refusal, _OUT_OF_RANGE)
         return (Foreign if status in _FINAL_HTTP else Away)(
             f"broker at {self._url}: {server} answered in its place with HTTP status {status} "
             f"({content_type or 'no content type'}), which is not gRPC; if that lasts, check the address"
@@ -263,10 +265,11 @@ class Connection(asyncio.BufferedProtocol):
         if status is None:
             return self._away(f"the response of {self.proxy or 'the server'} has no gRPC status")
         message = unquote(headers.get(b"grpc-message", b"")) or f"gRPC status {printable(status)}"
+        code = int(status) if status.isdigit() and len(status) <= 2 else 0
         if status not in _FINAL:
-            return self._away(f"{message} (through {self.proxy})" if self.proxy else message)
+            return with_code(self._away(f"{message} (through {self.proxy})" if self.proxy else message), code)
         is_doubtful = (self.proxy or status == _UNIMPLEMENTED) and SESSION_BROKER not in headers
-        return Doubtful(message) if is_doubtful else Refused(message)
+        return with_code(Doubtful(message) if is_doubtful else Refused(message), code)
 
     def _away(self, reason: str) -> Away:
         return Away(f"broker at {self._url}: {reason}")

@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
 
-from ._errors import DanubeError, Refused
+from ._errors import DanubeError, Refused, with_code
 from ._io import log
 
 # Bytes of payloads after which another frame begins.
@@ -23,7 +23,7 @@ class Doubtful(Refused):
 
 
 def believed(error: DanubeError) -> DanubeError:
-    return Refused(str(error)) if isinstance(error, Doubtful) else error
+    return with_code(Refused(str(error)), error._code) if isinstance(error, Doubtful) else error
 
 
 def printable(value: bytes, limit: int = 60) -> str:

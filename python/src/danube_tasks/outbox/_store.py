@@ -102,7 +102,7 @@ class Store(Protocol):
         """Returns the topics that have waiting rows, in ascending order from `start` on, inclusive."""
 
     def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
-        """Stamps a batch for each topic that has waiting rows, in the order of `id`. A batch ends once it has `size` bytes."""
+        """Stamps a batch for each topic that has waiting rows, in the order of `id`. Only a single row exceeds `size`."""
 
     def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
         """Returns the batches whose claim has expired or whose producer is listed, oldest first."""

@@ -1,0 +1,428 @@
+"""The relay, with a real database and a real broker."""
+
+import asyncio
+import json
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+from unittest import mock
+
+import support
+from brokers import TIMEOUT_S, Broker, wait_until
+from relay_case import LONG, RelayCase, Watched
+
+from danube_tasks import Client, SyncClient, outbox, worker
+from danube_tasks.outbox import _store_thread
+from danube_tasks.outbox._principal import principal_of
+from danube_tasks.outbox._store import Want
+
+
+def lose_connection() -> None:
+    raise ConnectionError("the connection was lost")
+
+
+class Case(RelayCase):
+    def stall(self, hooks: dict[str, Callable[[], object]], name: str) -> tuple[threading.Event, threading.Event]:
+        """Makes a relay stall at a call of its store. Returns the event that it has, and the one that lets it continue."""
+        reached, resume = threading.Event(), threading.Event()
+        hooks[name] = lambda: (reached.set(), resume.wait(TIMEOUT_S))
+        return reached, resume
+
+    def stalled_relay(self, name: str, **options: Any) -> None:
+        """Starts a relay that stalls before it calls `name`, for the rest of the test."""
+        store = Watched(self.store())
+        reached, resume = self.stall(store.before, name)
+        self.relay(store, **options)
+        self.addCleanup(resume.set)
+        self.assertTrue(reached.wait(TIMEOUT_S))
+
+
+class Rows(Case):
+    def test_committed_rows_are_published_in_order_with_their_tickets_and_no_others(self) -> None:
+        with self.connect() as connection:
+            outbox.submit(connection, self.topic, "rolled back")
+            connection.rollback()
+            ticket = outbox.submit(connection, self.topic, "first", key="ann")
+        self.insert(range(2_100))
+        self.insert(["last"], key="own")
+        self.relay(poll=LONG)
+        self.drained()
+        messages = self.broker.messages(self.topic)
+        self.assertEqual([json.loads(message.payload) for message in messages], ["first", *range(2_100), "last"])
+        self.assertEqual((messages[0].key, messages[0].attributes["outbox-id"], messages[-1].key), ("ann", ticket, "own"))
+        self.assertEqual(self.count(), 0)
+
+    def test_a_transaction_that_commits_late_is_not_skipped(self) -> None:
+        self.relay()
+        with self.connect() as late:
+            outbox.submit(late, self.topic, "late")
+            self.insert(["early"])
+            self.drained()
+            self.assertEqual(self.values(), ["early"])
+        self.drained()
+        self.assertEqual(self.values(), ["early", "late"])
+
+    def test_a_recreated_table_reuses_ids_and_loses_nothing(self) -> None:
+        for value in ("old", "new"):
+            self.sql(f"DROP TABLE danube_outbox; {outbox.SCHEMA}")
+            self.insert([value])
+            relay = self.relay()
+            self.drained()
+            relay.stop()
+        self.assertEqual(self.values(), ["old", "new"])
+
+    def test_a_restored_row_is_published_again_with_the_same_ticket(self) -> None:
+        self.insert([1])
+        [(ticket,)] = self.sql("SELECT ticket::text FROM danube_outbox")
+        self.relay()
+        self.drained()
+        self.insert([1], id=1, ticket=ticket)
+        self.drained()
+        self.assertEqual([message.attributes["outbox-id"] for message in self.broker.messages(self.topic)], [ticket, ticket])
+
+    def test_a_tracked_row_stays_for_a_day_after_its_task_is_due(self) -> None:
+        with self.connect(autocommit=True) as connection:
+            tickets = [outbox.submit(connection, self.topic, 1, track=True, delay=delay) for delay in (None, "7 d")]
+            relay = self.relay()
+            self.drained()
+            relay.stop()
+            self.assertEqual([outbox.task_id(connection, ticket) for ticket in tickets], [f"{self.topic}@0", f"{self.topic}@1"])
+        kept = "SELECT payload, round(extract(epoch FROM kept_until - now()) / 86400) FROM danube_outbox ORDER BY id"
+        self.assertEqual(self.sql(kept), [(b"", 1), (b"", 8)])
+        self.sql("UPDATE danube_outbox SET kept_until = kept_until - interval '25 hours'")
+        self.relay()
+        wait_until(lambda: self.count() == 1)
+        self.assertEqual(self.sql("SELECT ticket::text FROM danube_outbox"), [(tickets[1],)])
+
+    def test_each_bad_row_keeps_its_reason_and_blocks_no_other(self) -> None:
+        volatile = f"{self.topic}-volatile"
+        self.broker.ctl("topics", "create", volatile, "--intent", "realtime")
+        bad: list[tuple[dict[str, Any], str]] = [
+            ({"topic": "short"}, "write '/default/short'"),
+            ({"topic": ""}, "not a full name"),
+            ({"topic": "/default/no spaces\n"}, "topic"),
+            ({"topic": "/nowhere/jobs"}, "nowhere"),
+            ({"topic": volatile}, "stores no messages"),
+            ({"attributes": "[]"}, "not a JSON object"),
+            ({"attributes": "null"}, "not a JSON object"),
+            ({"attributes": '{"n": 1}'}, "'n' is not a string"),
+            ({"attributes": json.dumps({"n" * 20_000: ""})}, "attribute"),
+            ({"key": "k" * 20_000}, "key"),
+            ({"schema_subject": "unknown"}, "cannot use the schema subject 'unknown'"),
+        ]
+        for number, (columns, _) in enumerate(bad):
+            self.insert([number])
+            self.insert(["bad"], **columns)
+        self.sql("INSERT INTO danube_outbox (topic, payload) VALUES (%s, repeat('x', 20000000)::bytea)", self.topic)
+        self.insert(["last"])
+        self.relay()
+        self.drained()
+        self.assertEqual(self.values(), [*range(len(bad)), "last"])
+        for error, expected in zip(self.errors(), [*(reason for _, reason in bad), "20000002 bytes"], strict=True):
+            self.assertIn(expected, error)
+        self.logged("refused rows")
+
+    def test_a_batch_is_bounded_in_bytes(self) -> None:
+        self.insert(["x" * 300_000] * 3 + ["x" * 1_000_000, 1])
+        store, first, counts = self.store(), 1, []
+        while batches := store.claim("bounded", "", [Want(self.topic, first, 1_000)], 700_000, LONG):
+            counts.append(batches[0].stamp.last - first + 1)
+            first += counts[-1]
+        self.assertEqual(counts, [2, 1, 1, 1])
+
+    def test_many_topics_share_transactions(self) -> None:
+        # These names are refused without a call, so the test creates no topics.
+        self.sql("INSERT INTO danube_outbox (topic) SELECT 'short' || n FROM generate_series(1, 1000) AS n")
+        store = Watched(self.store())
+        self.relay(store, poll=LONG)
+        self.drained()
+        self.assertEqual((store.calls.count("claim"), len(self.errors())), (10, 1_000))
+
+    def test_a_backlog_does_not_delay_another_topic(self) -> None:
+        self.insert(range(1_500))
+        self.insert([0], f"{self.topic}-other")
+        self.stalled_relay("read")
+        self.assertEqual(self.count("producer IS NOT NULL AND topic LIKE '%other'"), 1)
+
+
+class Waking(Case):
+    def test_a_submit_wakes_a_relay_in_its_process(self) -> None:
+        store = Watched(self.store())
+        self.relay(store, poll=LONG)
+        wait_until(lambda: "waiting_topics" in store.calls)
+        with self.connect(autocommit=True) as connection:
+            outbox.submit(connection, self.topic, 1)
+            self.drained()
+            with connection.transaction():
+                polls = store.calls.count("waiting_topics")
+                outbox.submit(connection, self.topic, 2)
+                wait_until(lambda: store.calls.count("waiting_topics") > polls)
+            self.drained()
+        self.assertEqual(self.values(), [1, 2])
+
+    def test_an_application_runs_a_relay_beside_its_workers(self) -> None:
+        async def main() -> None:
+            handled = asyncio.Queue[int]()
+
+            @worker(self.topic)
+            async def handle(ctx: Any) -> None:
+                handled.put_nowait(ctx.data)
+
+            async with Client(self.broker.url) as client, outbox.Relay(self.url, client), client.working(handle):
+                self.insert([7])
+                self.assertEqual(await asyncio.wait_for(handled.get(), TIMEOUT_S), 7)
+
+        asyncio.run(main())
+
+
+class Takeovers(Case):
+    def test_a_dead_relays_batch_is_repeated_before_later_rows_and_keeps_its_ids(self) -> None:
+        self.create_queue()
+        self.insert(range(5), track=True)
+        self.stalled_relay("finish")
+        self.insert([5], track=True)
+        self.expire_claims()
+        self.relay()
+        self.drained()
+        self.assertEqual(self.values(), list(range(6)))
+        self.assertEqual(self.sql("SELECT task FROM danube_outbox ORDER BY id"), [(f"{self.topic}@{n}",) for n in range(6)])
+
+    def test_a_batch_waits_for_its_claim_to_expire(self) -> None:
+        self.insert([0])
+        self.store().claim("dead", "", [Want(self.topic, 1, 1)], 1_000, LONG)
+        self.insert([1])
+        self.relay(claim=0.5)
+        wait_until(lambda: self.count() == 1)
+        self.assertEqual(self.values(), [1])
+        self.expire_claims()
+        self.drained()
+        self.assertEqual(self.values(), [1, 0])
+
+    def test_a_slow_relay_and_its_replacement_both_send_a_batch_to_a_partitioned_topic(self) -> None:
+        self.create_queue("--partitions", 3)
+        self.insert(range(10))
+        self.insert(["bad"], attributes="[]")
+        self.insert(range(10, 20), key="ann")
+        store = Watched(self.store())
+        reached, resume = self.stall(store.after, "read")
+        slow = self.relay(store)
+        self.addCleanup(resume.set)
+        self.assertTrue(reached.wait(TIMEOUT_S))
+        self.expire_claims()
+        replacement = self.relay()
+        self.drained()
+        replacement.stop()
+        resume.set()
+        self.insert([20])
+        self.drained()
+        slow.stop()
+        parts = [self.values(f"{self.topic}-part-{n}") for n in range(3)]
+        self.assertEqual(sorted(sum(parts, [])), list(range(21)))
+        self.assertTrue(all(parts) and any(set(range(10, 20)) <= set(part) for part in parts), parts)
+
+    def test_a_row_that_is_deleted_from_a_batch_shifts_no_other(self) -> None:
+        self.create_queue()
+        self.insert(range(5), track=True)
+        self.stalled_relay("finish")
+        self.sql("DELETE FROM danube_outbox WHERE id IN (1, 3)")
+        self.expire_claims()
+        self.relay()
+        self.drained()
+        self.assertEqual(self.values(), list(range(5)))
+        self.assertEqual(self.sql("SELECT task FROM danube_outbox ORDER BY id"), [(f"{self.topic}@{n}",) for n in (1, 3, 4)])
+
+    def test_an_overtaken_batch_gets_new_numbers(self) -> None:
+        for value, first in (("later", 10), ("overtaken", 1)):
+            self.insert([value])
+            self.store().claim("restored", "", [Want(self.topic, first, 1)], 1_000, 0)
+            relay = self.relay()
+            self.drained()
+            relay.stop()
+        self.assertEqual((self.values(), self.errors()), (["later", "overtaken"], []))
+
+    def test_a_claim_whose_commit_is_not_confirmed_keeps_its_place(self) -> None:
+        self.insert(range(1_010))
+        store = Watched(self.store())
+        store.after.update(claim=lose_connection, finish=lose_connection)
+        self.relay(store)
+        self.drained()
+        self.assertEqual(self.values(), list(range(1_010)))
+
+
+class ThroughPgBouncer(Case):
+    pooled = True
+
+    def test_several_relays_that_take_each_others_batches_store_each_row_once(self) -> None:
+        topics = [self.topic, f"{self.topic}-other"]
+        for topic in topics:
+            self.broker.ctl("topics", "create", topic, "--intent", "task_queue")
+        relays = [self.relay(claim=claim, poll=0.005) for claim in (0.01, 0.02, 1)]
+        for start in range(0, 400, 20):
+            for topic in topics:
+                self.insert(range(start, start + 20), topic)
+        self.drained()
+        for relay in relays:
+            relay.stop()
+        self.assertEqual([sorted(self.values(topic)) for topic in topics], [list(range(400))] * 2)
+        self.assertEqual([line for line in self.log if "deadlock" in line], [])
+        self.assertEqual(self.sql("SELECT current_setting('enable_seqscan'), count(*) FROM pg_prepared_statements"), [("on", 0)])
+
+
+class Schemas(Case):
+    def register(self, *fields: dict[str, Any]) -> None:
+        schema = json.dumps({"type": "record", "name": "Job", "fields": [{"name": "n", "type": "int"}, *fields]})
+        self.broker.ctl("schemas", "register", self.topic.rpartition("/")[2], "--schema-type", "avro", "--schema", schema)
+
+    def enforce(self) -> None:
+        self.broker.ctl("topics", "set-validation-policy", self.topic, "--policy", "enforce", "--enable-payload-validation")
+
+    def test_json_is_encoded_by_the_stamped_version_also_in_a_repeat(self) -> None:
+        self.register()
+        self.create_queue("--schema-subject", self.topic.rpartition("/")[2], "--partitions", 1)
+        self.enforce()
+        self.insert([{"n": 1}, {"n": "text"}, {"n": 2}])
+        store = Watched(self.store())
+        reached, resume = self.stall(store.after, "pin_schema")
+        self.relay(store)
+        self.addCleanup(resume.set)
+        self.assertTrue(reached.wait(TIMEOUT_S))
+        self.register({"name": "extra", "type": "int", "default": 3})
+        self.expire_claims()
+        self.relay()
+        self.drained()
+        self.assertEqual(self.broker.payloads(f"{self.topic}-part-0"), [b"\x02", b"\x04"])
+        self.assertRegex("".join(self.errors()), "^the data does not match version 1")
+
+    def test_a_row_that_needs_a_newer_version_than_the_cached_one_is_not_refused(self) -> None:
+        subject = self.topic.rpartition("/")[2]
+        self.register()
+        self.relay()
+        self.insert([{"n": 1}], schema_subject=subject)
+        self.drained()
+        self.register({"name": "extra", "type": "int", "default": 3})
+        self.insert([{"n": 1, "extra": 4}], schema_subject=subject)
+        self.drained()
+        self.assertEqual((self.broker.payloads(self.topic), self.errors()), ([b"\x02", b"\x02\x08"], []))
+
+
+class RateLimits(Case):
+    def limit(self, rate: int) -> None:
+        self.broker.ctl("topics", "configure", self.topic, "--max-publish-rate", rate)
+
+    def test_a_limited_row_waits_for_a_new_number_and_holds_up_no_other_topic(self) -> None:
+        self.create_queue()
+        self.limit(1)
+        self.relay()
+        # The first batch passes, and leaves a debt of minutes.
+        self.insert(range(500))
+        self.drained()
+        self.insert([500])
+        self.logged("max_publish_rate")
+        self.insert([0], f"{self.topic}-other")
+        wait_until(lambda: self.count("producer IS NULL") == self.count() == 1)
+        self.limit(0)
+        self.drained()
+        self.assertEqual(self.values(), list(range(501)))
+
+    def test_a_limited_repeat_keeps_its_numbers(self) -> None:
+        self.create_queue()
+        self.limit(1)
+        self.insert(range(500))
+        self.stalled_relay("finish")
+        self.expire_claims()
+        self.relay()
+        self.logged("max_publish_rate")
+        self.assertEqual(self.count("taken_over"), 500)
+        self.limit(0)
+        self.drained()
+        self.assertEqual(self.values(), list(range(500)))
+
+
+class Outages(Case):
+    def test_rows_wait_for_the_broker_while_their_claims_are_renewed(self) -> None:
+        broker = self.enterContext(closing(Broker()))
+        store = Watched(self.store())
+        relay = self.relay(store, broker, claim=0.3)
+        self.insert([0])
+        wait_until(lambda: "renew" in store.calls)
+        broker.start()
+        self.drained()
+        broker.kill()
+        self.log.clear()
+        self.insert([1])
+        self.logged("broker at")
+        # A stop hands over the batch at once, with its numbers if a try may have stored it.
+        relay.stop()
+        self.assertEqual((self.count(), self.count("claimed_until > now()")), (1, 0))
+        self.insert([2])
+        broker.start()
+        self.relay(broker=broker)
+        self.drained()
+        self.assertEqual(self.values(broker=broker), [0, 1, 2])
+
+    def test_the_relay_waits_for_its_table_and_outlasts_a_crash_of_the_database(self) -> None:
+        self.sql("DROP TABLE danube_outbox")
+        store = Watched(self.store())
+        reached, resume = self.stall(store.before, "finish")
+        self.relay(store)
+        self.addCleanup(resume.set)
+        self.logged("danube-tasks outbox schema")
+        self.sql(outbox.SCHEMA)
+        self.insert(range(3))
+        self.assertTrue(reached.wait(TIMEOUT_S))
+        support.postgres().restart()
+        resume.set()
+        self.insert([3])
+        self.drained()
+        self.assertEqual(self.values(), [0, 1, 2, 3])
+
+    def test_a_database_that_hangs_is_disconnected(self) -> None:
+        store = Watched(self.store())
+        reached, resume = self.stall(store.after, "purge")
+        self.relay(store)
+        self.addCleanup(resume.set)
+        self.assertTrue(reached.wait(TIMEOUT_S))
+        with support.postgres().paused(), mock.patch.object(_store_thread, "HANG_S", 0.05):
+            resume.set()
+            self.logged("cannot relay the outbox")
+        self.insert([1])
+        self.drained()
+        self.assertEqual(self.values(), [1])
+
+
+class Principals(Case):
+    def test_another_principal_needs_force_and_a_denied_row_can_be_retried(self) -> None:
+        broker = self.enterContext(Broker(secured=True))
+        ann, bob = (broker.grant(name, "Produce") for name in ("ann", "bob"))
+        compact = broker.ctl("security", "tokens", "issue", "--subject", "ann", "--compact")
+        self.assertEqual([principal_of(token) for token in (ann, compact, "junk", None)], ["service_account:ann"] * 2 + [""] * 2)
+        self.insert([0])
+        self.stalled_relay("finish", broker=broker, token=ann)
+        self.expire_claims()
+        other = self.relay(broker=broker, token=bob)
+        self.logged("claimed as 'service_account:ann', and this relay is 'service_account:bob'")
+        self.insert([1])
+        wait_until(lambda: self.count() == 1)
+        other.stop()
+        forced = self.relay(broker=broker, token=bob, force=True)
+        self.drained()
+        forced.stop()
+        self.assertEqual(self.values(broker=broker), [0, 1, 0])
+
+        # A token that the broker does not accept is the relay's fault, so rows wait.
+        token = ["junk"]
+        client = SyncClient(broker.url, token=lambda: token[0], ca=broker.ca)
+        self.enterContext(outbox.Relay(self.url, client, poll=0.02))
+        broker.ctl("namespaces", "create", "private")
+        self.log.clear()
+        self.insert([2], "/private/jobs")
+        self.logged("rows for '/private/jobs' wait")
+        self.assertEqual(self.errors(), [])
+        token[0] = compact
+        self.drained()
+        self.assertIn("Produce", "".join(self.errors()))
+        token[0] = broker.admin_token()
+        self.assertEqual(self.store().retry(), 1)
+        self.drained()
+        self.assertEqual(self.values("/private/jobs", broker), [2])

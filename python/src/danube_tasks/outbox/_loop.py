@@ -1,0 +1,378 @@
+"""The relay's loop, on the I/O thread. Each turn makes at most one transaction of each kind, for all topics together.
+
+Invariant: a relay holds one batch of a topic, and claims the next only when that one has left the table.
+"""
+
+import asyncio
+import math
+import time
+from collections import deque
+from dataclasses import dataclass, field
+
+from .._backend import Backend
+from .._cluster import cancel
+from .._errors import DanubeError
+from .._io import log, spawn
+from .._publisher import MESSAGE_LEN_MAX
+from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, Numbering, Polls, backoff_s, is_full
+from ._progress import Progress, printable
+from ._sender import Choice, Sender
+from ._store import Batch, Ending, Row, Store
+from ._store_thread import StoreThread
+
+# The batches that a relay holds. One that waits for its next try has no payloads in memory.
+HELD_MAX = 4_096
+# The batches that are being published, and their bytes.
+SENDING_MAX = 512
+SENDING_LEN_MAX = 32 << 20
+_LISTED_TOPICS = 256
+_PURGE_S = 10.0
+# How long the last writes of a stopping relay may take, in seconds.
+_RELEASE_S = 2.0
+# The interval between warnings of one kind, in seconds.
+_WARNING_S = 30.0
+# How long the failures of a topic without a batch are remembered, in seconds.
+_FORGET_S = 10.0
+
+
+@dataclass(frozen=True)
+class Settings:
+    claim_s: float
+    poll_s: float
+    grace_s: float
+    force: bool
+
+
+@dataclass(slots=True)
+class _Held:
+    """A batch waits for `ready_at`, is `sending`, or has an `ending` to write."""
+
+    batch: Batch
+    progress: Progress
+    # Whether to poll as soon as it has ended.
+    has_successor: bool
+    ready_at: float = 0.0
+    failures: int = 0
+    sending: asyncio.Task[None] | None = None
+    ending: Ending | None = None
+    choices: dict[str | None, Choice] = field(default_factory=dict)
+
+    @property
+    def is_waiting(self) -> bool:
+        return not (self.sending or self.ending)
+
+    @property
+    def size(self) -> int:
+        return min(self.batch.size, MESSAGE_LEN_MAX)
+
+
+@dataclass(frozen=True, slots=True)
+class _Pause:
+    """Keeps a topic whose rows the broker has deferred from being claimed at once."""
+
+    until: float
+    failures: int
+
+
+class RelayLoop:
+    def __init__(self, store: Store, backend: Backend, settings: Settings) -> None:
+        self._store, self._backend, self._settings = store, backend, settings
+        self._thread = StoreThread(store)
+        self._sender = Sender(backend, self._thread)
+        self._numbering = Numbering()
+        self._polls = Polls(settings.poll_s)
+        self._held: dict[str, _Held] = {}
+        self._paused: dict[str, _Pause] = {}
+        # Topics with an expired batch, which goes before their waiting rows.
+        self._orphaned: set[str] = set()
+        # Where the listing of topics continues. It is empty between polls.
+        self._next_topic = ""
+        self._renew_at = self._take_over_at = self._purge_at = 0.0
+        self._warned_at: dict[str, float] = {}
+        self._has_work = asyncio.Event()
+        self._is_stopping = False
+        self._reports: deque[bool] = deque(maxlen=CLAIM_ROWS)
+        self._is_report_posted = False
+
+    def report(self, is_committed: bool) -> None:
+        """Receives a submit's wake-up, on any thread."""
+        self._reports.append(is_committed)
+        if not self._is_report_posted:
+            self._is_report_posted = True
+            self._backend.io.post(self._has_work.set)
+
+    def start(self) -> None:
+        self._running = spawn(self._run())
+
+    async def stop(self) -> None:
+        """Lets publishes end, and then finishes or releases every batch."""
+        self._is_stopping = True
+        self._has_work.set()
+        try:
+            await asyncio.wait([self._running], timeout=self._settings.grace_s)
+            await cancel(self._running, *(held.sending for held in self._held.values() if held.sending))
+            async with asyncio.timeout(_RELEASE_S):
+                await self._release()
+        except Exception as error:
+            self._store.interrupt()
+            log.warning("cannot release the outbox's claims, so they have to expire: %s", _describe(error))
+        finally:
+            self._thread.close()
+            await self._backend.close()
+
+    async def _release(self) -> None:
+        for held in self._held.values():
+            held.ending = held.progress.ending()
+        while any(held.ending for held in self._held.values()):
+            await self._finish()
+        if self._held:
+            await self._thread.call(self._store.renew, [held.batch.stamp for held in self._held.values()], 0.0)
+        await self._thread.call(self._store.close)
+
+    async def _run(self) -> None:
+        failures, is_announced = 0, False
+        while not (self._is_stopping and all(held.is_waiting for held in self._held.values())):
+            self._has_work.clear()
+            try:
+                await self._turn()
+            except Exception as error:
+                if self._is_stopping:
+                    return
+                failures += 1
+                self._warn("database", "cannot relay the outbox: %s; trying again", _describe(error))
+                # A failure must not look like an idle turn.
+                self._take_over_at, is_announced = 0.0, False
+                resume_at = time.monotonic() + backoff_s(failures)
+                while not self._is_stopping and time.monotonic() < resume_at:
+                    self._has_work.clear()
+                    await self._sleep_until(resume_at)
+                continue
+            if not is_announced:
+                log.info("relaying the outbox")
+            failures, is_announced = 0, True
+            if not self._is_stopping or any(held.sending for held in self._held.values()):
+                await self._sleep_until(self._next_turn())
+
+    async def _sleep_until(self, moment: float) -> None:
+        timer = asyncio.get_running_loop().call_later(moment - time.monotonic(), self._has_work.set)
+        try:
+            await self._has_work.wait()
+        finally:
+            timer.cancel()
+
+    def _next_turn(self) -> float:
+        if any(held.ending for held in self._held.values()):
+            return 0.0
+        renew_at = self._renew_at if self._held else math.inf
+        if self._is_stopping:
+            return renew_at
+        moments = [renew_at, self._take_over_at, self._purge_at]
+        if self._may_claim():
+            moments.append(0.0 if self._next_topic else self._polls.due)
+        if self._has_capacity():
+            moments += (held.ready_at for held in self._held.values() if held.is_waiting)
+        return min(moments)
+
+    async def _turn(self) -> None:
+        await self._finish()
+        if not self._held or time.monotonic() >= self._renew_at:
+            await self._renew()
+        if self._is_stopping:
+            return
+        if time.monotonic() >= self._take_over_at:
+            await self._take_over()
+        self._take_reports()
+        if (self._next_topic or time.monotonic() >= self._polls.due) and self._may_claim():
+            await self._claim()
+        await self._start_sending()
+        if time.monotonic() >= self._purge_at:
+            self._purge_at = time.monotonic() + _PURGE_S
+            self._paused = {topic: pause for topic, pause in self._paused.items() if time.monotonic() < pause.until + _FORGET_S}
+            if await self._thread.call(self._store.purge, CLAIM_ROWS) == CLAIM_ROWS:
+                self._purge_at = 0.0
+
+    def _take_reports(self) -> None:
+        self._is_report_posted = False
+        reports = [self._reports.popleft() for _ in range(len(self._reports))]
+        if any(reports):
+            self._polls.hurry(time.monotonic())
+        if not all(reports):
+            self._polls.inserted(time.monotonic(), reports.count(False))
+
+    def _may_claim(self) -> bool:
+        now = time.monotonic()
+        unsent = sum(held.is_waiting and not held.failures and held.ready_at <= now for held in self._held.values())
+        return len(self._held) + CLAIM_TOPICS <= HELD_MAX and unsent < CLAIM_TOPICS
+
+    def _has_capacity(self) -> bool:
+        sizes = [held.size for held in self._held.values() if held.sending]
+        return len(sizes) < SENDING_MAX and sum(sizes) < SENDING_LEN_MAX
+
+    async def _claim(self) -> None:
+        if not self._next_topic:
+            self._polls.begin(time.monotonic())
+        listed = await self._thread.call(self._store.waiting_topics, self._next_topic, _LISTED_TOPICS)
+        topics = self._choose_topics(listed)
+        if not topics:
+            return
+        principal = await self._sender.principal()
+        wants = {want.topic: want for want in self._numbering.wants(topics)}
+        producer, claim_s = self._numbering.producer, self._settings.claim_s
+        try:
+            batches = await self._thread.call(self._store.claim, producer, principal, list(wants.values()), BATCH_LEN, claim_s)
+        except Exception:
+            # The transaction may have committed.
+            self._numbering.rename()
+            raise
+        for batch in batches:
+            stamp = batch.stamp
+            self._numbering.use(batch)
+            self._polls.found(stamp.last - stamp.first + 1)
+            held = _Held(batch, Progress(stamp, is_taken_over=False), is_full(batch, wants[stamp.topic]), time.monotonic())
+            self._held[stamp.topic] = held
+
+    def _choose_topics(self, listed: list[str]) -> list[str]:
+        """Returns the topics to claim, and notes where the listing continues."""
+        topics: list[str] = []
+        for topic in listed:
+            if len(topics) == CLAIM_TOPICS:
+                self._next_topic = topic
+                return topics
+            if held := self._held.get(topic):
+                held.has_successor = True
+            elif (pause := self._paused.get(topic)) and time.monotonic() < pause.until:
+                self._polls.hurry(pause.until)
+            elif topic not in self._orphaned:
+                topics.append(topic)
+        self._next_topic = listed[-1] + "\x01" if len(listed) == _LISTED_TOPICS else ""
+        return topics
+
+    async def _take_over(self) -> None:
+        former = list(self._numbering.former)
+        expired = await self._thread.call(self._store.expired, former, HELD_MAX)
+        self._take_over_at = time.monotonic() + self._settings.claim_s / 10
+        principal = await self._sender.principal() if expired else ""
+        chosen: dict[str, Batch] = {}
+        self._orphaned = set()
+        for batch in expired:
+            topic = batch.stamp.topic
+            held = self._held.get(topic)
+            if batch.principal != principal and not self._settings.force:
+                self._warn(
+                    "principal",
+                    "a batch for %r was claimed as %r, and this relay is %r; run a relay with that principal, "
+                    "or `danube-tasks outbox relay --force`, which may store its tasks twice",
+                    *(topic, batch.principal or "anonymous", principal or "anonymous"),
+                )
+            elif not held and topic not in chosen and len(chosen) < min(CLAIM_TOPICS, HELD_MAX - len(self._held)):
+                chosen[topic] = batch
+            elif not held or held.batch.stamp != batch.stamp:
+                self._orphaned.add(topic)
+        if chosen:
+            stamps = [batch.stamp for batch in chosen.values()]
+            for stamp in await self._thread.call(self._store.take_over, stamps, former, self._settings.claim_s):
+                log.debug("taking over a batch of the outbox for %r", stamp.topic)
+                self._held[stamp.topic] = _Held(chosen[stamp.topic], Progress(stamp, is_taken_over=True), True, time.monotonic())
+            if self._orphaned:
+                self._take_over_at = 0.0
+
+    async def _renew(self) -> None:
+        began = time.monotonic()
+        if stamps := [held.batch.stamp for held in self._held.values()]:
+            remaining = set(await self._thread.call(self._store.renew, stamps, self._settings.claim_s))
+            for stamp in stamps:
+                # Another relay has finished it.
+                if stamp not in remaining and self._held[stamp.topic].is_waiting:
+                    del self._held[stamp.topic]
+        # A slow renewal must leave time for the other work.
+        self._renew_at = max(began + self._settings.claim_s / 3, 2 * time.monotonic() - began)
+
+    async def _start_sending(self) -> None:
+        now = time.monotonic()
+        ready = [held for held in self._held.values() if held.is_waiting and held.ready_at <= now]
+        sizes = [held.size for held in self._held.values() if held.sending]
+        chosen: list[_Held] = []
+        total = sum(sizes)
+        for held in sorted(ready, key=lambda held: held.ready_at)[: min(CLAIM_TOPICS, SENDING_MAX - len(sizes))]:
+            if total < SENDING_LEN_MAX:
+                chosen.append(held)
+                total += held.size
+        if chosen:
+            found = await self._thread.call(self._store.read, [held.batch.stamp for held in chosen], MESSAGE_LEN_MAX)
+            principal = await self._sender.principal()
+            for held, rows in zip(chosen, found, strict=True):
+                if held.batch.principal == principal or self._settings.force:
+                    held.sending = spawn(self._send(held, rows))
+                else:
+                    # The token has been replaced. The batch expires, and waits for a relay with its principal.
+                    del self._held[held.batch.stamp.topic]
+                    self._numbering.rename()
+
+    async def _send(self, held: _Held, rows: list[Row]) -> None:
+        progress = held.progress
+        try:
+            await self._sender.send(progress, rows, held.choices)
+            held.ending = progress.ending()
+        except Exception as error:
+            progress.obstacle = _describe(error)
+        held.sending = None
+        if held.ending is None:
+            self._repeat_later(held)
+        self._has_work.set()
+
+    def _repeat_later(self, held: _Held) -> None:
+        held.failures += 1
+        held.ready_at = time.monotonic() + backoff_s(held.failures)
+        self._log_obstacle(held, held.failures)
+
+    def _log_obstacle(self, held: _Held, failures: int) -> None:
+        arguments = held.batch.stamp.topic, printable(held.progress.obstacle or "another relay has taken its batch over")
+        if failures >= 5:
+            self._warn("publish", "the outbox's rows for %r wait: %s", *arguments)
+        else:
+            log.debug("the outbox's rows for %r wait: %s", *arguments)
+
+    async def _finish(self) -> None:
+        endings = [held.ending for held in self._held.values() if held.ending][:CLAIM_TOPICS]
+        if not endings:
+            return
+        left = set(await self._thread.call(self._store.finish, endings))
+        for ending in endings:
+            topic = ending.stamp.topic
+            held = self._held[topic]
+            if ending.stamp in left:
+                held.ending = None
+                held.progress.lose_first_claim()
+                self._repeat_later(held)
+                continue
+            del self._held[topic]
+            self._after_finish(held, ending)
+
+    def _after_finish(self, held: _Held, ending: Ending) -> None:
+        stamp, now = ending.stamp, time.monotonic()
+        if ending.refused:
+            text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"
+            self._warn("refused", text, len(ending.refused), stamp.topic, next(iter(ending.refused.values())))
+        earlier = self._paused.pop(stamp.topic, None)
+        if held.progress.defers_rows and len(self._paused) < HELD_MAX:
+            failures = 1 + (earlier.failures if earlier and not ending.stored else 0)
+            self._paused[stamp.topic] = _Pause(now + backoff_s(failures), failures)
+            self._polls.hurry(now + backoff_s(failures))
+            self._log_obstacle(held, failures)
+        elif not held.progress.defers_rows and (
+            held.has_successor or len(ending.stored) + len(ending.refused) <= stamp.last - stamp.first
+        ):
+            self._polls.hurry(now)
+        if stamp.topic in self._orphaned:
+            self._take_over_at = 0.0
+
+    def _warn(self, kind: str, text: str, *arguments: object) -> None:
+        if time.monotonic() < self._warned_at.get(kind, -math.inf) + _WARNING_S:
+            return log.debug(text, *arguments)
+        self._warned_at[kind] = time.monotonic()
+        log.warning(text, *arguments)
+
+
+def _describe(error: Exception) -> str:
+    text = printable(" ".join(str(error).split()))
+    return text if isinstance(error, DanubeError) else f"{type(error).__name__}: {text}".removesuffix(": ")

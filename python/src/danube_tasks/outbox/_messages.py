@@ -1,0 +1,59 @@
+"""Turns rows into messages. Plain SQL may have put anything into a row."""
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from .._codec import JSON, content_type_of
+from .._json import loads
+from .._message import PREFIX, topic_name
+from .._publisher import MESSAGE_LEN_MAX, set_encoded
+from .._schema import Schema
+from .._wire import Message
+from ._store import Row
+from ._table import TICKET_ATTRIBUTE
+
+# The start of the year 9000 in Unix time. Later times do not fit every database's and driver's types.
+_LAST_DUE_S = 221_845_392_000
+
+
+def message_of(topic: str, row: Row, schema: Schema | None) -> Any:
+    """Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
+    if not topic.startswith("/"):
+        # Two spellings of a topic would share its sequence numbers.
+        raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {topic_name(topic[:300])!r}")
+    if row.size > MESSAGE_LEN_MAX:
+        raise ValueError(f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead")
+    attributes = _attributes_of(row)
+    message = Message(payload=row.payload, attributes=attributes, routing_key=row.key or attributes.get(PREFIX + "fairness-key"))
+    if schema:
+        is_json = content_type_of(attributes).partition(";")[0].strip().lower() == JSON
+        set_encoded(message, schema.encode(_value_of(row)) if is_json else row.payload, schema)
+    return message
+
+
+def _attributes_of(row: Row) -> dict[str, str]:
+    try:
+        attributes = json.loads(row.attributes)
+    except (ValueError, RecursionError):
+        attributes = None
+    if not isinstance(attributes, dict):
+        raise ValueError("`attributes` is not a JSON object of strings")
+    for name, value in attributes.items():
+        if not isinstance(value, str):
+            raise ValueError(f"the attribute {name[:100]!r} is not a string; put its value in quotes")
+    attributes[TICKET_ATTRIBUTE] = row.ticket
+    return attributes
+
+
+def _value_of(row: Row) -> Any:
+    try:
+        return loads(row.payload)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"the payload is not valid JSON: {error}") from None
+
+
+def due_s(attributes: Mapping[str, str]) -> int:
+    """Returns the Unix time at which a delayed task is due, or 0."""
+    text = attributes.get(PREFIX + "deliver-at-ms", "")
+    return min(int(text) // 1000, _LAST_DUE_S) if text.isascii() and text.isdigit() and len(text) <= 20 else 0

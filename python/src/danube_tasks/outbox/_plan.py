@@ -1,0 +1,86 @@
+"""Decides what a relay claims, under which numbers, and when it polls. It does no I/O, and takes the time as an argument."""
+
+import math
+import secrets
+from collections import deque
+from collections.abc import Sequence
+
+from ._store import Batch, Want
+
+# The rows of one claim, which is also the most that one publish takes.
+CLAIM_ROWS = 1_000
+CLAIM_TOPICS = 100
+# The bytes of a batch of several rows. With its framing, it stays below nginx's default limit of 1 MiB.
+BATCH_LEN = 768 << 10
+# The topics that one producer name numbers.
+_NUMBERED_TOPICS = 10_000
+_FORMER_NAMES = 8
+_FIRST_BACKOFF_S = 0.05
+_LAST_BACKOFF_S = 5.0
+# The shortest time between an insert or a poll and the next poll.
+_EAGER_S = 0.002
+
+
+def backoff_s(failures: int) -> float:
+    return min(_LAST_BACKOFF_S, math.ldexp(_FIRST_BACKOFF_S, min(failures, 16) - 1))
+
+
+def is_full(batch: Batch, want: Want) -> bool:
+    """Returns whether the topic is likely to have more rows."""
+    return batch.stamp.last - batch.stamp.first + 1 == want.rows or 2 * batch.size > BATCH_LEN
+
+
+class Numbering:
+    """A random producer name and the next sequence number of each topic. No number is used twice under one name."""
+
+    def __init__(self) -> None:
+        self.producer = _random_name()
+        # The relay takes over batches with these names without waiting for their claims to expire.
+        self.former: deque[str] = deque(maxlen=_FORMER_NAMES)
+        self._next: dict[str, int] = {}
+
+    def rename(self) -> None:
+        """Must be called when a batch may exist that the relay does not hold. A later one must not overtake it."""
+        self.former.append(self.producer)
+        self.producer, self._next = _random_name(), {}
+
+    def wants(self, topics: Sequence[str]) -> list[Want]:
+        """Shares one claim among topics."""
+        if len(self._next) >= _NUMBERED_TOPICS:
+            self.rename()
+        return [Want(topic, self._next.get(topic, 1), CLAIM_ROWS // len(topics)) for topic in topics]
+
+    def use(self, batch: Batch) -> None:
+        self._next[batch.stamp.topic] = batch.stamp.last + 1
+
+
+def _random_name() -> str:
+    return f"outbox-{secrets.token_hex(12)}"
+
+
+class Polls:
+    """When to look for waiting rows. After an insert whose commit will not be reported, the intervals start short and grow."""
+
+    def __init__(self, interval_s: float) -> None:
+        self.due = -math.inf
+        self._interval_s = interval_s
+        self._inserted_at = -math.inf
+        # The reported inserts that no claim has found yet.
+        self._awaited = 0
+
+    def hurry(self, now: float) -> None:
+        self.due = min(self.due, now)
+
+    def inserted(self, now: float, rows: int) -> None:
+        self._inserted_at = now
+        self._awaited += rows
+        self.hurry(now + _EAGER_S)
+
+    def begin(self, now: float) -> None:
+        eager_s = max(_EAGER_S, (now - self._inserted_at) / 2)
+        if eager_s >= self._interval_s:
+            self._awaited = 0
+        self.due = now + (eager_s if self._awaited else self._interval_s)
+
+    def found(self, rows: int) -> None:
+        self._awaited = max(0, self._awaited - rows)

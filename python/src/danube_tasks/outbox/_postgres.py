@@ -1,0 +1,285 @@
+"""The relay's store in PostgreSQL. It keeps no state in the session, so it works through transaction pooling.
+
+A queue's statistics are usually stale: a table that was analyzed while empty may have a million rows. No statement therefore
+leaves the planner a join to order. A lateral lookup finds and locks rows, and a second statement changes them by id.
+"""
+
+import json
+import socket
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from .._errors import DanubeError
+from .._fork import private_files
+from ._store import KEPT_S, Batch, Connection, Ending, Refusal, Row, Stamp, Status, Want
+from ._table import WAITING
+
+# The timeouts keep a frozen relay from holding locks, and a locked row from freezing a relay.
+_BEGIN = """BEGIN ISOLATION LEVEL READ COMMITTED;
+SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off;
+SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'"""
+# A stamp that a crash undoes would store its rows twice.
+_BEGIN_DURABLE = f"""{_BEGIN};
+SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"""
+_SIZE = "(octet_length(payload)::bigint + octet_length(attributes::text) + coalesce(octet_length(key), 0))"
+_UNTIL = "clock_timestamp() + make_interval(secs => %s::float8)"
+_BY_ID = "id = ANY (%s::bigint[])"
+_UNDEFINED_TABLE = "42P01"
+# The topics whose refused rows `status` describes.
+_REFUSALS_SHOWN = 20
+
+_WAITING_TOPICS = f"""
+WITH RECURSIVE found (topic) AS (
+    (SELECT topic FROM danube_outbox WHERE {WAITING} AND topic >= %s ORDER BY topic LIMIT 1)
+    UNION ALL
+    SELECT (SELECT topic FROM danube_outbox WHERE {WAITING} AND topic > found.topic ORDER BY topic LIMIT 1)
+    FROM found WHERE found.topic IS NOT NULL
+) SELECT topic FROM found WHERE topic IS NOT NULL LIMIT %s"""
+
+# With `topic = want.topic`, the primary key would have the right order too, and the planner might scan it.
+_LOCK_WAITING = f"""
+SELECT want.n, found.* FROM jsonb_to_recordset(%s::jsonb) AS want (n int, topic text, rows int), LATERAL (
+    SELECT id, {_SIZE} FROM danube_outbox WHERE {WAITING} AND topic >= want.topic AND topic <= want.topic
+    ORDER BY topic, id LIMIT want.rows FOR UPDATE SKIP LOCKED
+) AS found"""
+
+_STAMP = f"""
+UPDATE danube_outbox SET producer = %s, principal = %s, sequence = (%s::jsonb ->> id::text)::bigint, claimed_until = {_UNTIL}
+WHERE {_BY_ID}"""
+
+# Sizes are computed only for the batches that are returned.
+_EXPIRED = f"""
+SELECT producer, topic, first, last, principal, (
+    SELECT coalesce(sum({_SIZE}), 0) FROM danube_outbox
+    WHERE producer = batch.producer AND topic = batch.topic AND sequence BETWEEN first AND last
+) FROM (
+    SELECT producer, topic, min(sequence) AS first, max(sequence) AS last, coalesce(min(principal), '') AS principal
+    FROM danube_outbox WHERE producer IS NOT NULL AND sequence IS NOT NULL GROUP BY producer, topic
+    HAVING max(claimed_until) <= clock_timestamp() OR %s::jsonb ? producer ORDER BY min(id) LIMIT %s
+) AS batch"""
+
+_OF_STAMPS = """
+SELECT stamp.n, found.* FROM jsonb_to_recordset(%s::jsonb) AS stamp (n int, producer text, topic text, first bigint, last bigint),
+LATERAL (
+    SELECT {columns} FROM danube_outbox
+    WHERE producer = stamp.producer AND topic = stamp.topic AND sequence BETWEEN stamp.first AND stamp.last
+    ORDER BY sequence {lock}
+) AS found"""
+
+# Django's `get_result` returns a task's arguments, so its rows keep their payloads.
+_UNSTAMP = f"""
+UPDATE danube_outbox SET
+    producer = NULL, sequence = NULL, principal = NULL, claimed_until = NULL, taken_over = NULL,
+    schema_id = NULL, schema_version = NULL,
+    (task, error, kept_until, payload) = (
+        SELECT ending ->> 'task', ending ->> 'error',
+            CASE WHEN ending ? 'task' THEN greatest(now(), to_timestamp((ending ->> 'due')::float8)) + interval '{KEPT_S} s' END,
+            CASE WHEN ending ? 'task' AND NOT attributes ? 'django-task' THEN '' ELSE payload END
+        FROM (SELECT %s::jsonb -> id::text AS ending) AS given
+    )
+WHERE {_BY_ID}"""
+
+_PURGE = """
+DELETE FROM danube_outbox WHERE id = ANY (ARRAY (
+    SELECT id FROM danube_outbox WHERE kept_until <= now() ORDER BY kept_until LIMIT %s FOR UPDATE SKIP LOCKED
+)) RETURNING 1"""
+
+_STATUS = f"""
+SELECT waiting.rows, claimed.rows, (SELECT count(*) FROM danube_outbox WHERE error IS NOT NULL),
+    extract(epoch FROM clock_timestamp()) - extract(epoch FROM least(waiting.oldest, claimed.oldest))
+FROM (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE {WAITING}) AS waiting,
+    (SELECT count(*) AS rows, min(created_at) AS oldest FROM danube_outbox WHERE producer IS NOT NULL) AS claimed"""
+
+_REFUSALS = f"""
+SELECT topic, rows, (SELECT error FROM danube_outbox WHERE id = latest) FROM (
+    SELECT topic, count(*) AS rows, max(id) AS latest FROM danube_outbox WHERE error IS NOT NULL
+    GROUP BY topic ORDER BY count(*) DESC, topic LIMIT {_REFUSALS_SHOWN}
+) AS refused"""
+
+_RETRY = """
+WITH given AS (SELECT %s::jsonb AS topics, %s::jsonb AS tickets), retried AS (
+    UPDATE danube_outbox SET error = NULL, created_at = statement_timestamp() FROM given
+    WHERE error IS NOT NULL AND (topics = '[]' OR topics ? topic) AND (tickets = '[]' OR tickets ? ticket::text) RETURNING 1
+) SELECT count(*) FROM retried"""
+
+
+class PostgresStore:
+    """Implements `Store`. It calls `connect` at first, and after each failure."""
+
+    def __init__(self, connect: Callable[[], Connection]) -> None:
+        self._connect = connect
+        self._connection: Connection | None = None
+        # A duplicate of the connection's socket, which stays valid for `interrupt` after the driver has closed its own.
+        self._socket: socket.socket | None = None
+        self._socket_lock = threading.Lock()
+
+    def waiting_topics(self, start: str, limit: int) -> list[str]:
+        return [topic for (topic,) in self._execute(_WAITING_TOPICS, start, limit)]
+
+    def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
+        asked = [{"n": n, "topic": want.topic, "rows": want.rows} for n, want in enumerate(wants)]
+        batches = []
+        sequences: dict[int, int] = {}
+        with self._transaction(_BEGIN_DURABLE):
+            for n, rows in _grouped(self._execute(_LOCK_WAITING, json.dumps(asked))).items():
+                want, count, total = wants[n], 0, 0
+                for row_id, row_size in rows:
+                    if count and total + row_size > size:
+                        break
+                    sequences[row_id] = want.first + count
+                    count += 1
+                    total += row_size
+                batches.append(Batch(Stamp(producer, want.topic, want.first, want.first + count - 1), principal, total))
+            if sequences:
+                self._execute(_STAMP, producer, principal, json.dumps(sequences), claim_s, _array(sequences))
+        return batches
+
+    def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
+        with self._transaction():
+            found = self._execute(_EXPIRED, json.dumps(list(producers)), limit)
+        return [Batch(Stamp(*stamp), principal, int(size)) for *stamp, principal, size in found]
+
+    def take_over(self, stamps: Sequence[Stamp], producers: Sequence[str], claim_s: float) -> list[Stamp]:
+        with self._transaction(_BEGIN_DURABLE):
+            found = self._rows_of(stamps, "id, claimed_until <= clock_timestamp()")
+            taken = [n for n, rows in found.items() if stamps[n].producer in producers or all(ended for _, ended in rows)]
+            ids = _array(row[0] for n in taken for row in found[n])
+            self._execute(f"UPDATE danube_outbox SET taken_over = true, claimed_until = {_UNTIL} WHERE {_BY_ID}", claim_s, ids)
+        return [stamps[n] for n in taken]
+
+    def renew(self, stamps: Sequence[Stamp], claim_s: float) -> list[Stamp]:
+        with self._transaction():
+            found = self._rows_of(stamps, "id")
+            ids = _array(row[0] for rows in found.values() for row in rows)
+            self._execute(f"UPDATE danube_outbox SET claimed_until = {_UNTIL} WHERE {_BY_ID}", claim_s, ids)
+        return [stamps[n] for n in found]
+
+    def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
+        fitting = (f"CASE WHEN {_SIZE} <= {row_size_max:d} THEN {name} END" for name in ("key", "attributes::text", "payload"))
+        columns = f"sequence, ticket::text, {', '.join(fitting)}, {_SIZE}, left(schema_subject, 1024), schema_id, schema_version"
+        with self._transaction():
+            found = self._rows_of(stamps, columns, lock="OFFSET 0")
+        return [
+            [
+                Row(sequence, ticket, key, attributes or "", bytes(payload or b""), *rest)
+                for sequence, ticket, key, attributes, payload, *rest in found.get(n, ())
+            ]
+            for n in range(len(stamps))
+        ]
+
+    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
+        with self._transaction(_BEGIN_DURABLE):
+            rows = self._rows_of([stamp], "id, schema_subject, schema_id").get(0, ())
+            ids = _array(row_id for row_id, own, pinned in rows if own == subject and pinned is None)
+            self._execute(f"UPDATE danube_outbox SET schema_id = %s, schema_version = %s WHERE {_BY_ID}", schema_id, version, ids)
+
+    def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
+        left, deleted = [], []
+        changes: dict[int, dict[str, object]] = {}
+        with self._transaction():
+            for n, rows in self._rows_of([ending.stamp for ending in endings], "id, sequence, track, taken_over").items():
+                ending = endings[n]
+                if ending.needs_first_claim and any(row[-1] for row in rows):
+                    left.append(ending.stamp)
+                    continue
+                for row_id, sequence, is_tracked, _ in rows:
+                    if (stored := ending.stored.get(sequence)) is None:
+                        changes[row_id] = {"error": ending.refused.get(sequence)}
+                    elif is_tracked:
+                        changes[row_id] = {"task": stored.task, "due": stored.due_s}
+                    else:
+                        deleted.append(row_id)
+            if deleted:
+                self._execute(f"DELETE FROM danube_outbox WHERE {_BY_ID}", _array(deleted))
+            if changes:
+                self._execute(_UNSTAMP, json.dumps(changes), _array(changes))
+        return left
+
+    def purge(self, limit: int) -> int:
+        with self._transaction():
+            return len(self._execute(_PURGE, limit))
+
+    def status(self) -> Status:
+        with self._transaction():
+            [(waiting, claimed, refused, oldest_s)] = self._execute(_STATUS)
+            refusals = [Refusal(*row) for row in self._execute(_REFUSALS)]
+        return Status(waiting, claimed, refused, None if oldest_s is None else max(0.0, float(oldest_s)), refusals)
+
+    def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
+        """Lets refused rows wait again, and returns their number. An empty filter selects all."""
+        with self._transaction():
+            [(count,)] = self._execute(_RETRY, json.dumps(list(topics)), json.dumps(list(tickets)))
+        return int(count)
+
+    def interrupt(self) -> None:
+        with self._socket_lock, suppress(OSError):
+            if self._socket:
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        if connection := self._connection:
+            self._connection = None
+            private_files.discard(connection)
+            with suppress(Exception):
+                connection.close()
+        with self._socket_lock:
+            if self._socket:
+                private_files.discard(self._socket)
+                self._socket.close()
+                self._socket = None
+
+    def _rows_of(self, stamps: Sequence[Stamp], columns: str, lock: str = "FOR UPDATE") -> dict[int, list[Any]]:
+        """Returns rows by the index of their stamp. All relays lock in the same order, so they cannot deadlock."""
+        ordered = sorted(enumerate(stamps), key=lambda pair: (pair[1].producer, pair[1].topic))
+        asked = [
+            {"n": n, "producer": stamp.producer, "topic": stamp.topic, "first": stamp.first, "last": stamp.last}
+            for n, stamp in ordered
+        ]
+        return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock=lock), json.dumps(asked)))
+
+    @contextmanager
+    def _transaction(self, begin: str = _BEGIN) -> Iterator[None]:
+        try:
+            self._execute(begin)
+            yield
+            self._execute("COMMIT")
+        except BaseException:
+            self.close()
+            raise
+
+    def _execute(self, sql: str, *parameters: object) -> list[Any]:
+        try:
+            return (self._connection or self._open()).execute(sql, parameters or None)
+        except Exception as error:
+            self.close()
+            if _is_missing_table(error):
+                remedy = "create it with the SQL that `danube-tasks outbox schema` prints"
+                raise DanubeError(f"there is no table danube_outbox in the search path; {remedy}") from None
+            raise
+
+    def _open(self) -> Connection:
+        connection = self._connection = self._connect()
+        with self._socket_lock:
+            self._socket = socket.socket(fileno=socket.dup(connection.fileno()), family=socket.AF_INET, type=socket.SOCK_STREAM)
+        private_files.update((connection, self._socket))
+        return connection
+
+
+def _is_missing_table(error: BaseException) -> bool:
+    # psycopg and psycopg2 name the code differently, and Django wraps their errors.
+    codes = [getattr(cause, name, None) for cause in (error, error.__cause__) for name in ("sqlstate", "pgcode")]
+    return _UNDEFINED_TABLE in codes
+
+
+def _grouped(rows: Iterable[Any]) -> dict[int, list[Any]]:
+    groups = defaultdict(list)
+    for row in rows:
+        groups[row[0]].append(row[1:])
+    return groups
+
+
+def _array(ids: Iterable[int]) -> str:
+    return "{" + ",".join(map(str, ids)) + "}"

@@ -1,0 +1,53 @@
+"""Opens the relay's connections from a URL. No error repeats the URL, which may hold a password."""
+
+import os
+import re
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from .._errors import DanubeError
+from ._postgres import PostgresStore
+
+_DEFAULTS = {"fallback_application_name": "danube-outbox", "connect_timeout": "10"}
+_MALFORMED = "the database URL is malformed; write postgresql://USER:PASSWORD@HOST:PORT/NAME, and percent-encode the password"
+
+
+def store_at(url: str) -> PostgresStore:
+    """Checks a URL or a libpq connection string, and does not connect yet. Raises `ValueError`."""
+    try:
+        import psycopg
+    except ImportError as error:
+        raise DanubeError(f"the outbox relay needs psycopg 3; install `danube-tasks[postgres]` ({error})") from None
+    # SQLAlchemy's URLs name a driver.
+    url = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", url.strip())
+    try:
+        given = psycopg.conninfo.conninfo_to_dict(url)
+    except (psycopg.Error, UnicodeError):
+        raise ValueError(_MALFORMED) from None
+    # An unescaped `@` or `/` moves a part of the password to the host, the port or the name, which errors do repeat.
+    is_misread = re.match(r"\w+://[^/@]*[/@][^?]*@", url) or not re.fullmatch(r"[0-9,]*", str(given.get("port", "")))
+    if not url or is_misread:
+        raise ValueError(_MALFORMED)
+    settings: dict[str, Any] = dict(_DEFAULTS)
+    if "PGCONNECT_TIMEOUT" in os.environ:
+        del settings["connect_timeout"]
+    return PostgresStore(partial(_Connection, {**settings, **given, "client_encoding": "UTF8"}))
+
+
+class _Connection:
+    def __init__(self, settings: dict[str, Any]) -> None:
+        import psycopg
+
+        self._connection = psycopg.connect(autocommit=True, prepare_threshold=None, **settings)
+        self._descriptor = self._connection.fileno()
+
+    def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
+        with self._connection.execute(sql, parameters) as cursor:
+            return [] if cursor.rownumber is None else cursor.fetchall()
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def close(self) -> None:
+        self._connection.close()

@@ -1,0 +1,80 @@
+"""The relay as an application runs it."""
+
+import os
+from typing import Self
+
+from .._backend import Backend
+from .._client import Client
+from .._duration import Duration, seconds
+from .._io import block, on_io
+from .._sync import SyncClient
+from . import _wake
+from ._loop import RelayLoop, Settings
+from ._psycopg import store_at
+from ._store import Store
+
+
+class Relay:
+    """Publishes the outbox's committed rows in the background, for as long as a `with` or `async with` block lasts.
+
+    `database` is a PostgreSQL URL. `client` gives the broker's address and credentials; the relay has its own connections.
+    It logs outages of either server and waits them out. With `force`, it also takes over the batches of another principal,
+    which may store their tasks twice. `claim` is how long a dead relay's batches wait, `poll` is the interval between looks
+    at the table, and `grace` is how long a stop waits for the broker's answers.
+    """
+
+    def __init__(
+        self,
+        database: str | Store,
+        client: Client | SyncClient | None = None,
+        *,
+        force: bool = False,
+        claim: Duration = 10,
+        poll: Duration = 0.1,
+        grace: Duration = 5,
+    ) -> None:
+        if not (isinstance(database, str) or hasattr(database, "waiting_topics")):
+            raise TypeError(f"a relay opens its own connection; pass the database's URL, not a {type(database).__name__}")
+        self._settings = Settings(seconds(claim), seconds(poll), seconds(grace), force)
+        if not (self._settings.claim_s > 0 and self._settings.poll_s > 0):
+            raise ValueError("`claim` and `poll` must be longer than 0")
+        self._store = store_at(database) if isinstance(database, str) else database
+        self._client = client._inner if isinstance(client, SyncClient) else client or Client()
+        self._loop: RelayLoop | None = None
+        self._process = 0
+
+    def start(self) -> None:
+        """Returns at once. A forked child does not inherit the running relay, and must create its own."""
+        if self._process:
+            raise RuntimeError("this relay has been started before; create another")
+        self._process = os.getpid()
+        client = self._client
+        backend = Backend(client._url, client._token, client._ca, client._timeout_s)
+        backend.cluster.token.use_current_loop()
+        self._loop = RelayLoop(self._store, backend, self._settings)
+        backend.io.post(self._loop.start)
+        _wake.listeners.add(self._loop.report)
+
+    def stop(self) -> None:
+        """Blocks until the relay has finished or released its batches. Rows that it has not claimed wait for the next one."""
+        block(self._stop())
+
+    async def _stop(self) -> None:
+        loop, self._loop = self._loop, None
+        if loop and self._process == os.getpid():
+            _wake.listeners.discard(loop.report)
+            await on_io(loop.stop())
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    async def __aenter__(self) -> Self:
+        self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._stop()

@@ -1,0 +1,162 @@
+"""Makes one try to publish a batch, and records the answers in its `Progress`."""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from .._backend import TASKS, Backend
+from .._errors import Away, DanubeError, Refused
+from .._io import in_thread
+from .._message import PREFIX
+from .._publisher import MESSAGE_LEN_MAX
+from .._schema import Schema
+from .._wire import Message
+from ._messages import due_s, message_of
+from ._principal import principal_of
+from ._progress import REFUSING, Answer, Failure, Progress, requests_of
+from ._store import Row, Stored
+from ._store_thread import StoreThread
+
+_PUBLISH = "/danube.queue.v1.Queues/Publish"
+_CALL_S = 20.0
+# How long a topic's schema is used without a lookup, in seconds, and for how many topics.
+_SCHEMA_S = 10.0
+_SCHEMAS_CACHED = 4_096
+_EXPIRES = PREFIX + "expires-at-ms"
+
+# A schema, no schema, or the reason why a subject cannot be used.
+Choice = Schema | str | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Cached:
+    choice: Choice
+    until: float
+
+
+class Sender:
+    def __init__(self, backend: Backend, thread: StoreThread) -> None:
+        self._backend, self._thread = backend, thread
+        self._schemas: dict[tuple[str, str | None], _Cached] = {}
+        self._enforces_expires = False
+
+    async def principal(self) -> str:
+        return principal_of(await self._backend.cluster.token.get())
+
+    async def send(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> None:
+        """`choices` holds the batch's schemas by subject, which its first try fills in and its repeats reuse."""
+        topic = progress.stamp.topic
+        subjects = {row.schema_subject for row in rows if row.schema_id is None} - choices.keys()
+        found = {subject: await self._choose(topic, subject) for subject in subjects}
+        if pins := {subject: choice for subject, choice in found.items() if isinstance(choice, Schema)}:
+            store = self._thread.store
+            for subject, schema in pins.items():
+                await self._thread.call(store.pin_schema, progress.stamp, subject, schema.id, schema.version)
+            # Another relay may have pinned its version first.
+            [rows] = await self._thread.call(store.read, [progress.stamp], MESSAGE_LEN_MAX)
+        choices.update(found)
+        progress.keep_only(row.sequence for row in rows)
+        messages = await self._messages(progress, rows, choices)
+        for request in requests_of(messages):
+            if progress.needs(request):
+                await self._publish(progress, request, [messages[sequence] for sequence in request])
+                if progress.needs(request):
+                    break
+        if progress.refused:
+            await self._recheck_schemas(progress, choices)
+
+    async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Any]:
+        """Returns the messages by sequence number, and refuses the rows that have none."""
+        topic = progress.stamp.topic
+        pinned: dict[tuple[int | None, int | None], Schema] = {}
+        for schema_id, version in {(row.schema_id, row.schema_version) for row in rows if row.schema_id is not None}:
+            async with asyncio.timeout(_CALL_S):
+                named = Message(schema_id=schema_id, schema_version=version)
+                pinned[schema_id, version] = await self._backend.registry.of_message(named)
+        messages: dict[int, Any] = {}
+        errors: dict[int, str] = {}
+
+        def encode() -> None:
+            for row in rows:
+                try:
+                    if isinstance(reason := choices.get(row.schema_subject), str):
+                        raise ValueError(reason)
+                    messages[row.sequence] = message_of(topic, row, pinned.get((row.schema_id, row.schema_version)))
+                except (ValueError, DanubeError) as error:
+                    errors[row.sequence] = str(error)
+
+        if pinned:
+            # Validation can take long enough to delay the leases of a worker in this process.
+            await in_thread(encode)
+        else:
+            encode()
+        expiring = [] if self._enforces_expires else [key for key, message in messages.items() if _EXPIRES in message.attributes]
+        if expiring and await self._ignores_expires(topic):
+            for sequence in expiring:
+                del messages[sequence]
+                errors[sequence] = "the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade"
+        for sequence, error in errors.items():
+            progress.refuse(sequence, error)
+        return messages
+
+    async def _publish(self, progress: Progress, request: Sequence[int], messages: list[Any]) -> None:
+        stamp = progress.stamp
+        fields = {"topic": stamp.topic, "messages": messages, "producer": stamp.producer, "sequence": request[0]}
+        answers: list[Answer] = [Failure(0, "the broker has not answered")] * len(request)
+        try:
+            results = (await self._backend.cluster.call_once(_PUBLISH, _CALL_S, {**fields, "must_store": True})).results
+            answers = [_answer_of(result, message) for result, message in zip(results, messages, strict=True)]
+        except DanubeError as error:
+            answers = [Failure(error._code, str(error))] * len(request)
+        finally:
+            # A cancelled request may be stored too.
+            progress.record(request, answers)
+
+    async def _choose(self, topic: str, subject: str | None) -> Choice:
+        cached = self._schemas.get((topic, subject))
+        if cached and time.monotonic() < cached.until:
+            return cached.choice
+        cluster = self._backend.cluster
+        try:
+            async with asyncio.timeout(_CALL_S):
+                setting = await self._backend.registry.of_topic(topic, subject)
+        except TimeoutError:
+            raise cluster.trouble or Away("the lookup of the schema has no answer") from None
+        except Refused as error:
+            if error._code not in REFUSING:
+                raise
+            return f"cannot use the schema subject {subject!r}: {error}"
+        # As with `Client.submit`, a queue that does not enforce its schema gets JSON.
+        choice = setting.schema if setting and setting.is_enforced else None
+        if len(self._schemas) >= _SCHEMAS_CACHED:
+            del self._schemas[next(iter(self._schemas))]
+        self._schemas[topic, subject] = _Cached(choice, time.monotonic() + _SCHEMA_S)
+        return choice
+
+    async def _recheck_schemas(self, progress: Progress, choices: dict[str | None, Choice]) -> None:
+        """Gives refused rows another chance if a cached schema was outdated."""
+        topic = progress.stamp.topic
+        for subject, used in choices.items():
+            if self._schemas.pop((topic, subject), None) and _version_of(await self._choose(topic, subject)) != _version_of(used):
+                progress.reconsider()
+
+    async def _ignores_expires(self, topic: str) -> bool:
+        try:
+            probed = await self._backend.cluster.call_once(TASKS + "ProbeTask", _CALL_S, {"topic": topic})
+        except Refused:
+            # The publish gives the reason.
+            return False
+        self._enforces_expires = probed.enforces_expires
+        return not self._enforces_expires
+
+
+def _version_of(choice: Choice) -> tuple[int, int] | None:
+    return (choice.id, choice.version) if isinstance(choice, Schema) else None
+
+
+def _answer_of(result: Any, message: Any) -> Answer:
+    if result.HasField("id"):
+        return Stored(f"{result.id.topic}@{result.id.offset}", due_s(message.attributes))
+    return Failure(result.code, result.error)
