@@ -32,11 +32,14 @@ function isNumber(low: number, high: number): Check {
 const isCount = isNumber(1, 2 ** 32 - 1);
 
 function isRate(value: string): boolean {
-  return isCount(/^([^/]*)\/(?:0*[1-9]\d*)?(?:ms|[smhd])$/.exec(value)?.[1] ?? "");
+  return isCount(/^([^/]*)\/(?:0*[1-9]\d*)?\s*(?:ms|[smhd])\s*$/.exec(value)?.[1] ?? "");
 }
 
 const RULES = new Map<string, [option: string, isValid: Check, required: string]>([
-  [`${PREFIX}priority`, ["priority", (value) => /^(urgent|high|normal|bulk)$/.test(value), "urgent, high, normal or bulk"]],
+  [
+    `${PREFIX}priority`,
+    ["priority", (value) => /^(urgent|high|normal|bulk)$/.test(value), "urgent, high, normal or bulk"],
+  ],
   [`${PREFIX}fairness-key`, ["key", (value) => byteLength(value) <= KEY_LEN_MAX, `at most ${KEY_LEN_MAX} bytes`]],
   [`${PREFIX}fairness-weight`, ["weight", isCount, "a positive whole number"]],
   [`${PREFIX}concurrency`, ["concurrency", isCount, "a positive whole number"]],
@@ -51,7 +54,9 @@ const RULES = new Map<string, [option: string, isValid: Check, required: string]
 /** Returns the length in bytes of well-formed text that PostgreSQL can store. */
 export function storedLength(what: string, text: string): number {
   if (text.includes("\0"))
-    throw new Refused(`${what} contains a NUL character, which PostgreSQL cannot store; remove it, or move it into the data`);
+    throw new Refused(
+      `${what} contains a NUL character, which PostgreSQL cannot store; remove it, or move it into the data`,
+    );
   return byteLength(text);
 }
 
@@ -72,7 +77,9 @@ export function checkTopic(topic: string): void {
 export function checkTask(topic: string, payloadLength: number, attributes: Attributes): void {
   const entries = Object.entries(attributes);
   if (entries.length >= ATTRIBUTES_MAX)
-    throw new Refused(`a task for ${topic} has ${entries.length} attributes; at most ${ATTRIBUTES_MAX - 1} are allowed`);
+    throw new Refused(
+      `a task for ${topic} has ${entries.length} attributes; at most ${ATTRIBUTES_MAX - 1} are allowed`,
+    );
   // The fairness key is also the routing key.
   let size = payloadLength + RELAY_OVERHEAD + byteLength(attributes[`${PREFIX}fairness-key`] ?? "");
   for (const [name, value] of entries) size += checkedLength(name, value) + ATTRIBUTE_OVERHEAD;
@@ -95,6 +102,8 @@ function checkedLength(name: string, value: string): number {
     throw new Refused(`attribute \`${name}\` has ${valueLength} bytes; at most ${VALUE_LEN_MAX} are allowed`);
   const [option, isValid, required] = RULES.get(name) ?? [];
   if (isValid && !isValid(value))
-    throw new Refused(`\`${option}\` (attribute \`${name}\`) is ${JSON.stringify(value.slice(0, 80))}; it must be ${required}`);
+    throw new Refused(
+      `\`${option}\` (attribute \`${name}\`) is ${JSON.stringify(value.slice(0, 80))}; it must be ${required}`,
+    );
   return nameLength + valueLength;
 }

@@ -73,7 +73,9 @@ export async function taskId(db: Database, ticket: string): Promise<string | nul
   if (!Array.isArray(rows)) throw new TypeError("`db.query` must resolve to `{ rows }`, or to an array of rows");
   const { task = null, error = null } = (rows[0] ?? {}) as { task?: string | null; error?: string | null };
   if (error !== null)
-    throw new Refused(`the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`);
+    throw new Refused(
+      `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
+    );
   return task;
 }
 

@@ -41,7 +41,7 @@ _is_count = _is_number(1, 2**32 - 1)
 
 def _is_rate(value: str) -> bool:
     count, _, period = value.partition("/")
-    return _is_count(count) and bool(re.fullmatch(r"(0*[1-9][0-9]*)?(ms|[smhd])", period))
+    return _is_count(count) and bool(re.fullmatch(r"(0*[1-9][0-9]*)?\s*(ms|[smhd])\s*", period))
 
 
 # For an attribute: the option that sets it, its check, and what the check requires.

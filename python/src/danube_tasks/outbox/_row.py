@@ -1,14 +1,19 @@
 """Turns a task into the values of a row, and writes the statements that applications run."""
 
 import json
+import os
 import uuid
 from functools import cache
 from typing import Any, NamedTuple
 
-from .._codec import encode_labelled
+from .._codec import CONTENT_TYPE, JSON, encode_labelled
 from .._errors import Refused
 from .._message import Options, attributes_of
 from ._checks import check_task, check_topic, stored_len
+
+# The attributes of most tasks.
+_PLAIN = {CONTENT_TYPE: JSON}
+_PLAIN_JSON = json.dumps(_PLAIN)
 
 
 class NewRow(NamedTuple):
@@ -39,7 +44,17 @@ def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
         if not isinstance(subject, str):
             raise TypeError(f"`schema` is the name of a subject, not a {type(subject).__name__}")
         stored_len("`schema`", subject)
-    return NewRow(str(uuid.uuid4()), topic, json.dumps(attributes), payload, subject, bool(track))
+    return NewRow(_new_ticket(), topic, _to_json(attributes), payload, subject, bool(track))
+
+
+def _new_ticket() -> str:
+    """Returns a random UUID, in a third of the time that `uuid4` and its `str` take."""
+    digits = os.urandom(16).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{'89ab'[int(digits[16], 16) & 3]}{digits[17:20]}-{digits[20:]}"
+
+
+def _to_json(attributes: dict[str, str]) -> str:
+    return _PLAIN_JSON if attributes == _PLAIN else json.dumps(attributes)
 
 
 def _text(given: str | bytes) -> str:
