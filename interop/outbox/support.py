@@ -4,7 +4,9 @@ import atexit
 import functools
 from contextlib import ExitStack
 
+import psycopg
 from brokers import Broker
+from danube_tasks.outbox import SCHEMA
 from postgres import PgBouncer, Postgres
 
 _servers = ExitStack()
@@ -30,3 +32,11 @@ def database(*, pooled: bool = False) -> str:
     """Returns the URL of a new, empty database, which leads through PgBouncer if `pooled`."""
     name = postgres().create_database()
     return (pgbouncer() if pooled else postgres()).url(name)
+
+
+def outbox_database() -> str:
+    """Returns the URL of a new database with an empty outbox."""
+    url = database()
+    with psycopg.connect(url) as connection:
+        connection.execute(SCHEMA)
+    return url

@@ -16,6 +16,7 @@ from danube_tasks import (
     SyncContext,
     TaskId,
     Worker,
+    outbox,
     run,
     worker,
 )
@@ -187,3 +188,11 @@ async def steps(ctx: Context[str], blocking: SyncContext[str]) -> None:
     assert_type(blocking.join(blocking.spawn_many("many", send, [Email("a")])), list[Receipt])
     blocking.step("wrong", receipt_of)  # type: ignore[call-arg]
     blocking.spawn("wrong", send, 1)  # type: ignore[arg-type]
+
+
+async def through_the_outbox(connection: object) -> None:
+    assert_type(outbox.submit(connection, send, Email("a"), delay="10 min", track=True), str)
+    assert_type(await outbox.asubmit(connection, emails, Email("a")), str)
+    assert_type(outbox.task_id(connection, outbox.submit(connection, "emails", 1)), str | None)
+    outbox.submit(connection, send, 1)  # type: ignore[arg-type]
+    await outbox.asubmit(connection, emails, 1)  # type: ignore[arg-type]

@@ -54,17 +54,21 @@ test("a CommonJS project compiles with `module: node16`, and shares its classes 
   writeFileSync(
     "common.cts",
     `import { Client } from "danube-tasks";
+    import { submit } from "danube-tasks/outbox";
     import { TestContext } from "danube-tasks/testing";
     const client = new Client("${broker.url}");
     // @ts-expect-error The declarations were found.
     client.missing;
     Promise.all([client.submit("common"), import("danube-tasks")]).then(([task, imported]) =>
-      console.log(task, client instanceof imported.Client, TestContext.name));`,
+      console.log(task, client instanceof imported.Client, TestContext.name, submit.name));`,
   );
   const flags = "--strict --module node16 --target es2022 --skipDefaultLibCheck".split(" ");
   const tsc = launch(t, [source("node_modules/typescript/bin/tsc"), ...flags, "common.cts"]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
-  assert.deepEqual(await launch(t, ["common.cjs"]).ended, { code: 0, output: "/default/common@0 true TestContext\n" });
+  assert.deepEqual(await launch(t, ["common.cjs"]).ended, {
+    code: 0,
+    output: "/default/common@0 true TestContext submit\n",
+  });
 });
 
 test("a second signal ends the grace period, and the task returns to its queue", async (t) => {

@@ -2,6 +2,7 @@
 
 import type { Child, ChildFailed, Signal } from "danube-tasks";
 import { Client, type Context, Queue, Retry, run, type TaskId, type Worker, worker } from "danube-tasks";
+import * as outbox from "danube-tasks/outbox";
 import { TestContext } from "danube-tasks/testing";
 
 interface Email {
@@ -98,6 +99,12 @@ const agent = worker("agents", async (ctx: Context<Email>) => {
 const tested = await new TestContext({ to: "a" }, { workers: [send, tick] }).run(agent, { replay: true });
 is<Receipt>()(tested);
 for await (const { data } of client.output<string>(task, { signal: AbortSignal.timeout(1) })) is<string[]>()(data);
+
+declare const db: outbox.Database;
+is<string>()(await outbox.submit(db, send, { to: "a" }, { delay: "10 min", track: true }));
+is<string | null>()(await outbox.taskId(db, await outbox.submit(db, tick)));
+// @ts-expect-error
+await outbox.submit(db, emails, 1);
 
 // As in earlier releases.
 const plain = await client.submit("emails", 1);
