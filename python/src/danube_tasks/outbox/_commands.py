@@ -1,19 +1,39 @@
-"""What the `outbox` commands do, once their arguments are parsed."""
+"""What the `outbox` commands do, and the arguments of those that Django has too."""
 
+import argparse
 import dataclasses
 import json
 import signal
 import sys
+import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from time import sleep
+from typing import Any
 
 from .._errors import DanubeError
 from .._message import topic_name
-from ._postgres import PostgresStore
 from ._progress import printable
 from ._relay import Relay
-from ._store import Status
+from ._store import Status, Store
+
+
+def _ticket(text: str) -> str:
+    try:
+        return str(uuid.UUID(text))
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a ticket, which is a UUID") from None
+
+
+def add_inspection_commands(commands: Any) -> list[argparse.ArgumentParser]:
+    """Adds `status` and `retry` to a parser's subcommands, and returns their parsers."""
+    status = commands.add_parser("status", help="show the backlog, its age and the refused rows")
+    status.add_argument("--max-age", metavar="DURATION", help="exit with 1 if a row has waited for longer")
+    status.add_argument("--json", action="store_true", help="print JSON")
+    retry = commands.add_parser("retry", help="queue refused rows again")
+    retry.add_argument("tickets", nargs="*", type=_ticket, metavar="TICKET", help="only these rows")
+    retry.add_argument("--topic", help="only the rows of this topic")
+    return [status, retry]
 
 
 def run_relay(relay: Relay) -> None:
@@ -25,7 +45,7 @@ def run_relay(relay: Relay) -> None:
             sleep(0.2)
 
 
-def show_status(store: PostgresStore, max_age_s: float | None, as_json: bool) -> int:
+def show_status(store: Store, max_age_s: float | None, as_json: bool) -> int:
     """Returns the exit code."""
     with _using(store):
         status = store.status()
@@ -43,14 +63,14 @@ def _text_of(status: Status) -> str:
     return "\n".join(lines)
 
 
-def retry(store: PostgresStore, topic: str | None, tickets: Sequence[str]) -> None:
+def retry(store: Store, topic: str | None, tickets: Sequence[str]) -> None:
     with _using(store):
         count = store.retry([] if topic is None else [topic, topic_name(topic)], tickets)
     print(f"queued {count} refused {'row' if count == 1 else 'rows'} again")
 
 
 @contextmanager
-def _using(store: PostgresStore) -> Iterator[None]:
+def _using(store: Store) -> Iterator[None]:
     try:
         yield
     except Exception as error:

@@ -125,6 +125,11 @@ class Store(Protocol):
     def purge(self, limit: int) -> int:
         """Deletes rows whose `kept_until` has passed, and returns their number."""
 
+    def status(self) -> Status: ...
+
+    def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
+        """Lets refused rows wait again, as if they were new, and returns their number. An empty filter selects all."""
+
     def interrupt(self) -> None:
         """Makes a call that hangs on another thread fail, if it can."""
 
