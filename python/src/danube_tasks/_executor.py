@@ -15,7 +15,7 @@ from ._context import Context
 from ._current import CurrentTask
 from ._fork import exit_fork
 from ._io import io_thread, log, own_mailbox, wake_thread
-from ._outcome import Failure, Outcome, Success, of_exception, of_return
+from ._outcome import Failure, Outcome, Review, Success, of_exception, of_return
 from ._worker import Worker
 
 CONTENT_TYPE_LEN_MAX = 256
@@ -32,6 +32,7 @@ class Job:
     store_result: bool
     # The type that the result is checked against.
     result_type: Any = Any
+    review: Review | None = None
     task: asyncio.Task[Any] | None = None
     timer: asyncio.TimerHandle | None = None
     # The failure to settle once the process of a handler that has timed out is gone.
@@ -132,6 +133,7 @@ def begin(worker: Worker, job: Job) -> bool:
     # A handler that asks for bytes sends bytes. The broker would refuse a result with a longer content type.
     is_kept = worker.data_type() is not bytes and len(content_type.encode()) <= CONTENT_TYPE_LEN_MAX
     job.result_type = worker._queue._result_type() if worker._queue else Any
+    job.review = worker._review
     received.set((ctx.payload if is_kept else None, content_type))
     return not ctx.cancelled
 
@@ -154,6 +156,8 @@ def raised(job: Job, error: BaseException) -> Outcome:
     if os.getpid() != job.process:
         exit_fork(error)
     outcome = of_exception(error)
+    if job.review and isinstance(outcome, Failure):
+        outcome = job.review(job.ctx.attempt, outcome, error)
     if isinstance(outcome, Failure) and not job.ctx.cancelled:
         report_failure(job.ctx, outcome, error)
     return outcome

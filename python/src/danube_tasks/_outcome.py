@@ -1,7 +1,7 @@
 """Turns whatever leaves a handler into the outcome of its attempt."""
 
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -61,6 +61,8 @@ class Failure:
 
 
 Outcome = Success | Failure | Parked
+Review = Callable[[int, Failure, BaseException | None], Failure]
+"""Amends the failure of a numbered attempt that has raised an error, or has exceeded its time limit without one."""
 
 
 def encodable(text: str) -> str:

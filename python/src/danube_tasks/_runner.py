@@ -184,6 +184,8 @@ class Runner:
     def _time_out(self, job: Job, limit_s: float) -> None:
         if not job.ctx.cancelled:
             failure = Failure("TimeoutError", f"the handler exceeded its time limit of {limit_s:g} s")
+            if self._worker._review:
+                failure = self._worker._review(job.ctx.attempt, failure, None)
             report_failure(job.ctx, failure)
             job.ctx._has_timed_out = True
             job.ctx._lease.on_lost = None

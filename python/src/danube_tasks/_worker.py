@@ -22,6 +22,7 @@ from ._context import Context, SyncContext
 from ._duration import Duration, millis
 from ._hints import resolve
 from ._message import topic_name, whole
+from ._outcome import Review
 from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue, T_co
 from ._step_types import Returned
 from ._task_id import Expected, R_co
@@ -47,6 +48,7 @@ class Worker(Declaration[T_co, R_co]):
     # False if `concurrency` is only the default.
     _declares_concurrency: bool = field(default=True, repr=False, compare=False)
     _queue: Queue[Any, Any] | None = field(default=None, repr=False, compare=False)
+    _review: Review | None = field(default=None, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
