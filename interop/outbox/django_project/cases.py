@@ -1,0 +1,385 @@
+"""What ../test_django_backend.py runs in a process of its own, once for each database."""
+
+import asyncio
+import io
+import json
+import os
+import sqlite3
+import sys
+import time
+import unittest
+import uuid
+from contextlib import closing, redirect_stdout
+from datetime import UTC, datetime, timedelta
+from importlib import import_module
+from typing import Any
+
+import django
+from brokers import Process, free_address, wait_until
+from danube_tasks import Refused, SyncClient, TaskFailed, outbox
+from danube_tasks.django import UnknownTask, WorkerLost
+from danube_tasks.outbox._store import Ending, Stored, Want
+from danube_tasks.outbox._table import SCHEMA
+from django.conf import settings
+from django.core import checks
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.test import override_settings
+from django.utils import timezone
+
+django.setup()
+
+tasks = import_module("shop.tasks")
+api = tasks.api
+exceptions = import_module(f"{api.__name__}.exceptions")
+InvalidTask = import_module("danube_tasks.django._api").InvalidTask
+store_of = import_module("danube_tasks.django._stores").store_of
+rows = import_module("danube_tasks.django.models").OutboxRow.objects
+client = SyncClient()
+
+
+def setUpModule() -> None:
+    for database in settings.DATABASES:
+        call_command("migrate", database=database, verbosity=0)
+
+
+class Worker(Process):
+    def __init__(self, *flags: str, deployed: str = "") -> None:
+        super().__init__(own_group=True)
+        (self.home / "deployed.py").write_text(deployed)
+        self.spawn([sys.executable, "-m", "django", "danube_worker", *flags], os.environ)
+
+    def until(self, result: Any, condition: Any = lambda result: result.is_finished) -> Any:
+        self.wait_until(lambda: result.refresh() or condition(result))
+        return result
+
+
+def signals_of(result: Any) -> list[list[Any]]:
+    # Another process may be in the middle of the last line.
+    events = map(json.loads, (settings.HOME / "signals").read_text().split("\n")[:-1])
+    # A worker may be faster than the receivers of `task_enqueued`.
+    return sorted((event[1:] for event in events if event[0] == result.id), key=lambda event: event[0] != "enqueued")
+
+
+def classes_of(result: Any) -> list[type]:
+    return [error.exception_class for error in result.errors]
+
+
+def backend(**options: Any) -> dict[str, Any]:
+    return {"BACKEND": settings.BACKEND, "OPTIONS": options}
+
+
+def printed(*arguments: str) -> str:
+    with redirect_stdout(io.StringIO()) as output:
+        call_command(*arguments)
+    return output.getvalue()
+
+
+class ToOther:
+    def db_for_write(self, model: type, **_: Any) -> str:
+        return "other"
+
+    def allow_migrate(self, database: str, app_label: str, **_: Any) -> bool:
+        return database == "other"
+
+
+class WithoutWorker(unittest.TestCase):
+    def tearDown(self) -> None:
+        for database in settings.DATABASES:
+            call_command("flush", database=database, interactive=False, verbosity=0)
+            self.assertEqual(rows.using(database).count(), 0)
+
+    def test_enqueue_is_part_of_the_transaction_and_needs_no_broker(self) -> None:
+        with override_settings(TASKS={"default": backend(url=free_address())}):
+            with transaction.atomic():
+                undone = tasks.echo.enqueue()
+                transaction.set_rollback(True)
+            later = timezone.now() + timedelta(days=2)
+            enqueued = tasks.echo.using(priority=7, run_after=later).enqueue((1, b"two"), three=None)
+            found = tasks.echo.get_result(enqueued.id)
+            self.assertEqual(found, enqueued)
+            self.assertEqual(asyncio.run(tasks.echo.aget_result(enqueued.id)), enqueued)
+        self.assertEqual((found.status, found.args, found.kwargs, found.attempts), ("READY", [[1, "two"]], {"three": None}, 0))
+        self.assertEqual((found.task.priority, found.task.run_after), (7, later))
+        self.assertEqual(signals_of(enqueued), [["enqueued", "Backend", "READY", 0, None]])
+        self.assertAlmostEqual(int(rows.get().attributes["x-danube-deliver-at-ms"]), 1000 * later.timestamp(), delta=1)
+        foreign = outbox.submit(connection, "jobs", [1], track=True)
+        for result_id in (undone.id, foreign, str(uuid.uuid4()), "123", ""):
+            with self.assertRaises(exceptions.TaskResultDoesNotExist):
+                api.default_task_backend.get_result(result_id)
+        with self.assertRaises(exceptions.TaskResultDoesNotExist):
+            api.task_backends["limited"].get_result(enqueued.id)
+        with self.assertRaises(exceptions.TaskResultMismatch):
+            tasks.nothing.get_result(enqueued.id)
+
+    def test_priorities_and_queues(self) -> None:
+        for priority in (-100, -1, 0, 1, 50, 51, 100):
+            tasks.echo.using(priority=priority, queue_name="idle").enqueue()
+        found = [row.attributes.get("x-danube-priority") for row in rows.order_by("id")]
+        self.assertEqual(found, ["bulk", "bulk", None, "high", "high", "urgent", "urgent"])
+        self.assertEqual({row.topic for row in rows.all()}, {f"/default/{settings.PREFIX}idle"})
+
+    def test_a_bad_task_inserts_nothing(self) -> None:
+        with transaction.atomic():
+            self.assertRaises(TypeError, tasks.echo.enqueue, object())
+            self.assertRaises(Refused, tasks.echo.enqueue, "x" * (4 << 20))
+            self.assertRaises(InvalidTask, tasks.echo.using, queue_name="unlisted")
+            with override_settings(TASKS={"default": {**backend(), "QUEUES": []}}):
+                self.assertRaises(InvalidTask, tasks.echo.using(queue_name="no spaces").enqueue)
+            self.assertEqual(rows.count(), 0)
+
+    @override_settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo")
+    def test_times_are_naive_without_time_zones(self) -> None:
+        later = datetime(2100, 1, 1, 9)
+        found = tasks.echo.get_result(tasks.echo.using(run_after=later).enqueue().id)
+        self.assertEqual(found.task.run_after, later)
+        self.assertLess(abs(timezone.now() - found.enqueued_at), timedelta(hours=1))
+        due_ms = int(rows.get().attributes["x-danube-deliver-at-ms"])
+        self.assertEqual(due_ms, 1000 * datetime(2100, 1, 1, tzinfo=UTC).timestamp())
+
+    def test_a_router_chooses_the_database(self) -> None:
+        with override_settings(DATABASE_ROUTERS=[ToOther()]):
+            self.assertEqual(tasks.echo.get_result(tasks.echo.enqueue().id).status, "READY")
+            self.assertEqual((rows.using("default").count(), rows.using("other").count()), (0, 1))
+            self.assertNotIn("CREATE", printed("sqlmigrate", "danube", "0001"))
+
+    def test_system_checks(self) -> None:
+        self.assertEqual(checks.run_checks(), [])
+        cases: list[tuple[str, dict[str, Any]]] = [
+            ("E001", {"TASKS": {"default": backend()}, "INSTALLED_APPS": []}),
+            *(
+                ("E002", {"TASKS": {"default": backend(**options)}})
+                for options in ({"RETRIES": 1}, {"retries": -1}, {"timeout": "soon"}, {"imports": "shop"}, {"url": 1})
+            ),
+            ("E003", {"TASKS": {"default": backend(database="missing")}}),
+            ("E003", {"TASKS": {"default": backend(database="default")}, "DATABASE_ROUTERS": [ToOther()]}),
+            ("E004", {"TASKS": {"default": backend(prefix="a b")}}),
+            ("E005", {"TASKS": {"default": backend(), "second": backend(url=free_address())}}),
+            ("E006", {"TASKS": {"default": backend(), "second": backend(database="other")}}),
+        ]
+        for code, changed in cases:
+            with self.subTest(changed), override_settings(**changed):
+                self.assertEqual([error.id for error in checks.run_checks()], [f"danube.{code}"])
+
+    def test_bad_arguments_of_the_worker(self) -> None:
+        for flags, text in (
+            (["--backend", "missing"], "missing"),
+            (["--queue", "unlisted"], "unlisted"),
+            (["--max-tasks-per-child", "1"], "--processes"),
+        ):
+            with self.subTest(flags), self.assertRaisesRegex(CommandError, text):
+                call_command("danube_worker", *flags)
+
+    def test_the_migration_matches_the_model_and_can_be_undone(self) -> None:
+        call_command("makemigrations", "danube", check=True, dry_run=True, verbosity=0)
+        call_command("migrate", "danube", "zero", verbosity=0)
+        self.assertNotIn("danube_outbox", connection.introspection.table_names())
+        call_command("migrate", verbosity=0)
+        with connection.cursor() as cursor:
+            columns = [column.name for column in connection.introspection.get_table_description(cursor, "danube_outbox")]
+        self.assertEqual(columns, [field.column for field in rows.model._meta.fields])
+        if connection.vendor == "postgresql":
+            lines = printed("sqlmigrate", "danube", "0001").splitlines(keepends=True)
+            self.assertEqual("".join(line for line in lines if not line.startswith(("--", "BEGIN", "COMMIT"))), SCHEMA)
+
+    def test_the_store_takes_over_and_ends_a_batch(self) -> None:
+        topic = f"/default/{settings.PREFIX}default"
+        call = tasks.echo.enqueue("kept")
+        tracked, _, refused, _ = (outbox.submit(connection, topic, "data", track=track) for track in (True, False, True, False))
+        with closing(store_of("default")) as store:
+            self.assertEqual((store.waiting_topics(topic, 5), store.waiting_topics(topic + "x", 5)), ([topic], []))
+            (batch,) = store.claim("first", "ann", [Want(topic, 10, 100)], 1 << 20, 600)
+            stamp = batch.stamp
+            self.assertEqual((stamp.first, stamp.last, store.waiting_topics("", 5)), (10, 14, []))
+            self.assertEqual((store.expired([], 5), store.take_over([stamp], [], 600)), ([], []))
+            self.assertEqual(store.renew([stamp], -1), [stamp])
+            self.assertEqual(store.expired([], 5), [batch])
+            self.assertEqual(store.take_over([stamp], [], 600), [stamp])
+            self.assertEqual((store.expired([], 5), store.expired(["first"], 5)), ([], [batch]))
+            store.pin_schema(stamp, None, 3, 4)
+            store.pin_schema(stamp, None, 5, 6)
+            too_large, small, *_ = store.read([stamp], 100)[0]
+            self.assertEqual((too_large.payload, bytes(small.payload), small.ticket), (b"", b'"data"', tracked))
+            self.assertEqual((small.sequence, small.schema_id, small.schema_version), (11, 3, 4))
+            self.assertEqual(store.finish([Ending(stamp, needs_first_claim=True)]), [stamp])
+            in_a_week = int(time.time()) + 7 * 86_400
+            stored = {10: Stored(f"{topic}@0", in_a_week), 11: Stored(f"{topic}@1"), 12: Stored(f"{topic}@2")}
+            self.assertEqual(store.finish([Ending(stamp, stored, {13: "denied"})]), [])
+            self.assertEqual((store.renew([stamp], 600), store.purge(10)), ([], 0))
+            status = store.status()
+            self.assertEqual((status.waiting, status.claimed, status.refused, status.refusals[0].error), (1, 0, 1, "denied"))
+            self.assertLess(status.oldest_s, 3000)
+            self.assertIn(b"kept", bytes(rows.get(ticket=call.id).payload))
+            self.assertEqual(rows.get(ticket=call.id).kept_until.timestamp(), in_a_week + 86_400)
+            self.assertEqual((bytes(rows.get(ticket=tracked).payload), rows.count()), (b"", 4))
+            rows.filter(ticket=tracked).update(kept_until=timezone.now() - timedelta(seconds=1))
+            self.assertEqual(store.purge(10), 1)
+            self.assertEqual((store.retry(["/default/another"]), store.retry([], [tracked])), (0, 0))
+            self.assertEqual(store.retry([topic], [refused]), 1)
+            (batch,) = store.claim("second", "ann", [Want(topic, 1, 100)], 1, 600)
+            self.assertEqual((batch.stamp.first, batch.stamp.last), (1, 1))
+
+    def test_a_test_database_has_the_table(self) -> None:
+        with Process() as tests:
+            (tests.home / "test_shop.py").write_text(
+                "from django.test import TransactionTestCase\n"
+                "from shop.tasks import echo\n"
+                "class Shop(TransactionTestCase):\n"
+                "    serialized_rollback = True\n"
+                "    def test(self):\n"
+                "        self.assertEqual(echo.get_result(echo.enqueue(1).id).args, [1])\n"
+            )
+            tests.spawn([sys.executable, "-m", "django", "test", "--no-input"], os.environ)
+            self.assertIn("Ran 1 test", tests.finish())
+        self.assertEqual(rows.count(), 0)
+
+    @unittest.skipUnless(connection.vendor == "sqlite", "it concerns SQLite's one writer")
+    def test_an_idle_relay_takes_no_write_lock(self) -> None:
+        calls: list[str] = []
+        errors: list[Exception] = []
+        store = store_of("default")
+
+        class Recorded:
+            def __getattr__(self, name: str) -> Any:
+                def call(*arguments: Any, **named: Any) -> Any:
+                    try:
+                        return getattr(store, name)(*arguments, **named)
+                    except Exception as error:
+                        errors.append(error)
+                        raise
+                    finally:
+                        calls.append(name)
+
+                return call
+
+        # While the application has the write lock, any write of the relay would fail.
+        with closing(sqlite3.connect(settings.DATABASES["default"]["NAME"], isolation_level=None)) as application:
+            application.execute("BEGIN IMMEDIATE")
+            with outbox.Relay(Recorded(), client, poll=0.005):
+                wait_until(lambda: errors or (calls.count("waiting_topics") > 5 and {"expired", "purge"} <= set(calls)))
+        self.assertEqual(errors, [])
+
+
+class WithThreads(unittest.TestCase):
+    """One worker of the default backend, which leaves out the queue `idle`."""
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.worker = cls.enterClassContext(Worker("--queue", "default"))
+
+    @classmethod
+    def tearDownClass(cls) -> None:
+        cls.worker.stop()
+
+    def test_a_result_has_its_call_value_and_times(self) -> None:
+        result = self.worker.until(tasks.echo.using(priority=60).enqueue(1, to="ann"))
+        self.assertEqual((result.status, result.return_value, result.errors), ("SUCCESSFUL", [[1], {"to": "ann"}], []))
+        self.assertEqual(result, tasks.echo.get_result(result.id))
+        self.assertEqual(result, asyncio.run(tasks.echo.aget_result(result.id)))
+        self.assertEqual(
+            signals_of(result)[-2:], [["started", "Backend", "RUNNING", 1, None], ["finished", "Backend", "SUCCESSFUL", 1, None]]
+        )
+        empty = self.worker.until(tasks.nothing.enqueue())
+        self.assertIsNone(empty.return_value)
+        for each in (result, empty):
+            self.assertLessEqual(each.started_at, each.finished_at)
+            self.assertEqual(each.started_at, each.last_attempted_at)
+            self.assertEqual([name.rpartition("-")[2] for name in each.worker_ids], [str(self.worker.process.pid)])
+
+    def test_a_failure_is_final_by_default(self) -> None:
+        expected = {"raise": tasks.OutOfStock, "exit": SystemExit, "object": TypeError, "large": ValueError}
+        for how, result in [(how, tasks.fail.enqueue(how)) for how in expected]:
+            self.worker.until(result)
+            self.assertEqual((result.status, result.attempts, classes_of(result)), ("FAILED", 1, [expected[how]]))
+            self.assertIn("Traceback", result.errors[0].traceback)
+            self.assertLessEqual(result.started_at, result.finished_at)
+            self.assertEqual(signals_of(result)[-1], ["finished", "Backend", "FAILED", 1, expected[how].__name__])
+
+    def test_a_receiver_cannot_fail_a_task(self) -> None:
+        self.assertEqual(self.worker.until(tasks.echo.enqueue("break the receiver")).status, "SUCCESSFUL")
+
+    def test_a_running_task(self) -> None:
+        result = self.worker.until(tasks.wait_for.enqueue("go"), lambda result: result.status == "RUNNING")
+        self.assertEqual((result.attempts, result.finished_at), (1, None))
+        self.assertIsNotNone(result.started_at)
+        (settings.HOME / "go").touch()
+        self.assertEqual(self.worker.until(result).attempts, 1)
+
+    def test_an_async_task_has_its_context_and_connections_are_closed(self) -> None:
+        first, chained, last = tasks.query.enqueue(), asyncio.run(tasks.chain.aenqueue()), tasks.query.enqueue()
+        self.assertEqual([self.worker.until(result).return_value for result in (first, last)], [True, True])
+        value = self.worker.until(chained).return_value
+        self.assertEqual(value["id"], chained.id)
+        self.assertEqual(self.worker.until(tasks.echo.get_result(value["child"])).return_value, [["from a task"], {}])
+
+    def test_tasks_wait_for_their_time_and_their_queue(self) -> None:
+        delayed = tasks.echo.using(run_after=timezone.now() + timedelta(days=3)).enqueue()
+        idle = tasks.echo.using(queue_name="idle").enqueue()
+        self.worker.until(tasks.echo.using(run_after=timezone.now() - timedelta(days=3)).enqueue())
+        for result, state in ((delayed, "delayed"), (idle, "waiting")):
+            self.worker.until(result, lambda result: outbox.task_id(connection, result.id))
+            self.assertEqual((result.status, client.get(outbox.task_id(connection, result.id)).state), ("READY", state))
+        client.cancel(outbox.task_id(connection, delayed.id), f"{settings.PREFIX}default")
+        self.assertEqual((self.worker.until(delayed).status, classes_of(delayed)), ("FAILED", [TaskFailed]))
+
+    def test_only_declared_tasks_run(self) -> None:
+        topic = f"{settings.PREFIX}default"
+        self.assertEqual(client.result(client.submit(topic, {"task": "shop.extra.listed"}), timeout=90), "listed")
+        for name in ("shop.tasks.undeclared", "shop.trap.anything", "shop.trap", "os.abort", "shop.tasks.settings", ""):
+            task = client.submit(topic, {"task": name})
+            self.worker.wait_until(lambda task=task: client.get(task).history)
+            self.assertEqual(client.get(task).history[0].error.type, "danube_tasks.django.UnknownTask")
+            client.cancel(task, topic)
+        for data in (None, {"task": 1}, {"task": "shop.tasks.echo", "args": "text"}):
+            with self.assertRaisesRegex(TaskFailed, "InvalidPayload"):
+                client.result(client.submit(topic, data), timeout=90)
+        self.assertFalse((settings.HOME / "trapped").exists())
+
+    def test_a_refused_row_is_shown_and_can_be_retried(self) -> None:
+        with transaction.atomic():
+            result = tasks.echo.enqueue()
+            row = rows.filter(ticket=result.id)
+            attributes = row.get().attributes
+            row.update(attributes={**attributes, "x-danube-priority": "asap"})
+        self.assertEqual((self.worker.until(result).status, classes_of(result)), ("FAILED", [Refused]))
+        self.assertIn("asap", printed("danube_outbox", "status"))
+        row.update(attributes=attributes)
+        self.assertIn("1", printed("danube_outbox", "retry", result.id))
+        self.assertEqual(self.worker.until(result).status, "SUCCESSFUL")
+
+
+DEPLOYED = "from shop.tasks import api\n@api.task\ndef fresh():\n    return 'deployed'\n"
+
+
+class WithProcesses(unittest.TestCase):
+    def test_retries_and_a_deploy(self) -> None:
+        with Worker("--backend", "other", "--reload", "--processes", "1") as worker:
+            try:
+                flaky = tasks.flaky.using(backend="other")
+                recovered, failed = flaky.enqueue(2), flaky.enqueue(3)
+                for result in (recovered, failed):
+                    worker.until(result)
+                self.assertEqual((recovered.attempts, classes_of(recovered)), (3, [tasks.OutOfStock] * 2))
+                self.assertEqual(recovered.return_value["errors"], ["shop.tasks.OutOfStock"] * 2)
+                self.assertEqual(recovered.return_value["workers"], recovered.worker_ids)
+                self.assertLess(recovered.started_at, recovered.last_attempted_at)
+                self.assertEqual((failed.status, failed.attempts, len(failed.errors)), ("FAILED", 3, 3))
+                self.assertEqual([event[0] for event in signals_of(failed)], ["enqueued", *["started"] * 3, "finished"])
+
+                names: dict[str, Any] = {"__name__": "deployed"}
+                exec(DEPLOYED, names)
+                early = worker.until(names["fresh"].using(backend="other").enqueue(), lambda result: result.errors)
+                self.assertEqual(classes_of(early)[0], UnknownTask)
+                (worker.home / "deployed.py").write_text(DEPLOYED)
+                self.assertEqual(worker.until(early).return_value, "deployed")
+            finally:
+                # Its subprocess is in another process group.
+                worker.stop()
+
+    def test_without_retries_a_timeout_is_final_and_a_crash_is_not(self) -> None:
+        with Worker("--backend", "limited") as worker:
+            result = worker.until(tasks.wait_for.using(backend="limited").enqueue("never"))
+        self.assertEqual((result.status, result.attempts, classes_of(result)), ("FAILED", 1, [TimeoutError]))
+        with Worker("--queue", "default", "--processes", "1") as worker:
+            result = worker.until(tasks.flaky.enqueue(1, "die"))
+        self.assertEqual((result.status, result.attempts, classes_of(result)), ("SUCCESSFUL", 2, [WorkerLost]))

@@ -1,0 +1,5 @@
+"""No worker may import this."""
+
+from django.conf import settings
+
+(settings.HOME / "trapped").touch()

@@ -1,0 +1,40 @@
+"""Finds a task by its name. A name comes from a message, so it never causes an import or any other call."""
+
+import sys
+from collections.abc import Iterable
+from importlib import import_module
+
+from django.conf import settings
+from django.urls import get_resolver
+from django.utils.module_loading import autodiscover_modules
+
+from ._api import Task
+
+# One entry for each function that this process has declared as a task of a Danube backend.
+_tasks: dict[str, Task] = {}
+
+
+def remember(task: Task) -> None:
+    _tasks[task.module_path] = task
+
+
+def find_task(name: str) -> Task | None:
+    if task := _tasks.get(name):
+        return task
+    # A task of another backend gets here by `using(backend=...)`.
+    module_name, _, attribute = name.rpartition(".")
+    found = getattr(sys.modules.get(module_name), "__dict__", {}).get(attribute)
+    # `isinstance` would evaluate a lazy object.
+    if issubclass(type(found), Task):
+        declared: Task = found  # type: ignore[assignment]
+        return declared if declared.module_path == name else None
+    return None
+
+
+def import_tasks(modules: Iterable[str]) -> None:
+    """Imports `modules`, the module `tasks` of each installed app, and whatever the views import."""
+    autodiscover_modules("tasks")
+    if getattr(settings, "ROOT_URLCONF", None):
+        _ = get_resolver().url_patterns
+    for module in modules:
+        import_module(module)

@@ -1,0 +1,21 @@
+"""The errors of attempts that the task's function did not end."""
+
+from .._errors import DanubeError
+from .._retry import Retry
+
+
+class UnknownTask(Retry):
+    """The worker has no task of this name. The message is delivered again, because a newer worker may have it."""
+
+    # The broker stores the path of the class, so it must be the public one.
+    __module__ = "danube_tasks.django"
+
+
+class WorkerLost(DanubeError):
+    """The worker or its child process died, or stopped responding."""
+
+    __module__ = "danube_tasks.django"
+
+
+def class_path(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"

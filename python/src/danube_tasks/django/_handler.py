@@ -1,0 +1,150 @@
+"""Runs the tasks of one queue.
+
+An attempt that the function fails, or that exceeds its time limit, is repeated only within the option `retries`. The broker
+allows further attempts, for those that fail because a worker dies or does not know the task yet.
+"""
+
+import os
+from dataclasses import replace
+from datetime import UTC, datetime
+from enum import Enum
+from functools import partial
+from typing import Any
+
+from django.db import close_old_connections, reset_queries
+from django.dispatch import Signal
+
+from .._consumer import unique_name
+from .._context import SyncContext
+from .._errors import DanubeError
+from .._io import block, log
+from .._outcome import RESULT_LEN_MAX, Failure, of_exception
+from .._remote_lease import RemoteLease
+from .._task import info_of
+from .._values import to_json
+from .._worker import Worker, worker
+from ._api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, normalize_json, signals
+from ._backend import Backend
+from ._call import Call
+from ._declared import find_task
+from ._errors import UnknownTask, class_path
+from ._results import Progress, fetch_task, progress_of_attempts, task_result
+
+SPARE_ATTEMPTS = 10
+# The delay of an unknown task doubles from 2 s up to this, so that the spare attempts last for about 27 minutes.
+_UNKNOWN_DELAY_S = 600
+
+
+class _Json(Enum):
+    # A handler's None is not stored, and without a result the broker does not record an attempt's worker and times.
+    NULL = None
+
+
+def queue_worker(backend: Backend, queue_name: str) -> Worker:
+    options = backend._options
+    retries = min(options.retries + SPARE_ATTEMPTS, (1 << 32) - 1)
+    declare = worker(options.topic(queue_name), retries=retries, backoff=options.backoff, timeout=options.timeout)
+    return replace(declare(_Handler(backend, queue_name)), _review=partial(_review, options.retries))
+
+
+def _review(retries: int, attempt: int, failure: Failure, error: BaseException | None) -> Failure:
+    is_final = failure.is_permanent or (attempt > retries and not isinstance(error, UnknownTask))
+    return replace(failure, type=failure.type if error is None else class_path(type(error)), is_permanent=is_final)
+
+
+class _Handler:
+    """Runs on a thread or in a child process. An `async def` task gets its own event loop there."""
+
+    def __init__(self, backend: Backend, queue_name: str) -> None:
+        self.__name__ = f"{backend.alias}/{queue_name}"
+        self._backend = backend
+        self._queue_name = queue_name
+
+    def __call__(self, ctx: SyncContext[Any]) -> Any:
+        call = replace(Call.parse(ctx.data), backend=self._backend.alias, queue_name=self._queue_name)
+        declared = find_task(call.task)
+        if declared is None:
+            raise UnknownTask(
+                f"this worker has no task {call.task!r:.300}; deploy it, or add its module to the option `imports`",
+                delay=min(2 ** min(ctx.attempt, SPARE_ATTEMPTS), _UNKNOWN_DELAY_S),
+            )
+        # As around a request.
+        reset_queries()
+        close_old_connections()
+        try:
+            value = _Attempt(self._backend, ctx, call.applied_to(declared), call).run()
+        finally:
+            close_old_connections()
+        return _Json.NULL if value is None else value
+
+
+class _Attempt:
+    def __init__(self, backend: Backend, ctx: SyncContext[Any], task: Task, call: Call) -> None:
+        self._backend = backend
+        self._ctx = ctx
+        self._task = task
+        self._call = call
+        self._progress = _earlier_attempts(ctx)
+
+    def run(self) -> Any:
+        self._progress.status = TaskResultStatus.RUNNING
+        self._progress.add_attempt(_own_worker_id(self._ctx), datetime.now(UTC))
+        self._progress.count_attempts(self._ctx.attempt)
+        result = self._send(signals.task_started)
+        context: list[TaskContext] = [TaskContext(task_result=result)] if self._task.takes_context else []
+        try:
+            value = _storable(self._task.call(*context, *result.args, **result.kwargs))
+        except BaseException as error:
+            # Receivers log `sys.exc_info()`.
+            self._failed(error)
+            raise
+        self._progress.return_value = value
+        self._finish(TaskResultStatus.SUCCESSFUL)
+        return value
+
+    def _failed(self, error: BaseException) -> None:
+        outcome = of_exception(error)
+        if not isinstance(outcome, Failure):
+            return
+        failure = _review(self._backend._options.retries, self._ctx.attempt, outcome, error)
+        if failure.is_permanent or self._ctx.is_last_attempt:
+            self._progress.errors.append(TaskError(exception_class_path=failure.type, traceback=failure.traceback))
+            # The error may have broken the connection that a receiver is about to use.
+            close_old_connections()
+            self._finish(TaskResultStatus.FAILED)
+
+    def _finish(self, status: TaskResultStatus) -> None:
+        # The outcome of an interrupted attempt does not count.
+        if not self._ctx.cancelled:
+            self._progress.status = status
+            self._progress.finished_at = datetime.now(UTC)
+            self._send(signals.task_finished)
+
+    def _send(self, signal: Signal) -> TaskResult:
+        """The error of a receiver is logged, and does not change the task's outcome."""
+        result_id = self._ctx.attributes.get("outbox-id", self._ctx.id)
+        result = task_result(result_id, self._task, self._call, self._progress)
+        signal.send_robust(type(self._backend), task_result=result)
+        return result
+
+
+def _earlier_attempts(ctx: SyncContext[Any]) -> Progress:
+    try:
+        task = block(fetch_task(ctx._inner.client, ctx.id)) if ctx.attempt > 1 else None
+    except (DanubeError, TimeoutError) as error:
+        log.warning("cannot read the earlier attempts of task %s, so its context lacks their errors: %s", ctx.id, error)
+        task = None
+    return progress_of_attempts(info_of(task).history if task else ())
+
+
+def _own_worker_id(ctx: SyncContext[Any]) -> str:
+    """Returns what `worker_id` makes of the consumer's name. A child's consumer is in its parent."""
+    host = unique_name().rsplit("-", 2)[0]
+    return f"{host}-{os.getppid() if isinstance(ctx._lease, RemoteLease) else os.getpid()}"
+
+
+def _storable(returned: Any) -> Any:
+    value = normalize_json(returned)
+    if (size := len(to_json(value))) > RESULT_LEN_MAX:
+        raise ValueError(f"the return value has {size} bytes, and at most {RESULT_LEN_MAX} are stored; return a reference")
+    return value

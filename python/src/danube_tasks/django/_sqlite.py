@@ -1,0 +1,223 @@
+"""The relay's storage on SQLite. `Store` describes the methods.
+
+SQLite has one writer, and a transaction of the application that has read fails at once if it then finds the write lock taken.
+The store therefore writes only when it has a row to change.
+"""
+
+import sqlite3
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.conf import settings
+from django.utils import timezone
+
+from ..outbox._store import KEPT_S, Batch, Ending, Refusal, Row, Stamp, Status, Want
+from ..outbox._table import WAITING
+from ._call import TASK_ATTRIBUTE
+
+_BATCH = "producer = ? AND topic = ? AND sequence BETWEEN ? AND ?"
+_ROW = "producer = ? AND topic = ? AND sequence = ?"
+_SIZE = "length(CAST(payload AS blob)) + length(CAST(attributes AS blob)) + coalesce(length(CAST(key AS blob)), 0)"
+_UNSTAMPED = (
+    "producer = NULL, sequence = NULL, principal = NULL, claimed_until = NULL, taken_over = NULL, "
+    "schema_id = NULL, schema_version = NULL"
+)
+
+
+def _time(after_s: float = 0, not_before: float = 0) -> str:
+    """Returns a time in UTC, as text that sorts and that Django's field can read."""
+    start = max(datetime.now(UTC), datetime.fromtimestamp(not_before, UTC))
+    return f"{start + timedelta(seconds=after_s):%Y-%m-%d %H:%M:%S.%f}"
+
+
+def _values(stamp: Stamp) -> tuple[str, str, int, int]:
+    return stamp.producer, stamp.topic, stamp.first, stamp.last
+
+
+def _marks(values: Sequence[object]) -> str:
+    return ", ".join("?" * len(values))
+
+
+class SqliteStore:
+    """`connect` returns a Django connection in autocommit mode. Statements bypass it, since with `DEBUG` it logs each poll."""
+
+    def __init__(self, connect: Callable[[], Any]) -> None:
+        self._connect = connect
+        self._wrapper: Any = None
+
+    def waiting_topics(self, start: str, limit: int) -> list[str]:
+        # One search of the index for each topic, however long its backlog is.
+        topics: list[str] = []
+        while len(topics) < limit:
+            condition, bound = ("topic > ?", topics[-1]) if topics else ("topic >= ?", start)
+            found = self._query(f"SELECT topic FROM danube_outbox WHERE {WAITING} AND {condition} ORDER BY topic LIMIT 1", bound)
+            if not found:
+                break
+            topics.append(found[0][0])
+        return topics
+
+    def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
+        if not wants:
+            return []
+        batches = []
+        with self._writing() as database:
+            until = _time(claim_s)
+            for want in wants:
+                query = f"SELECT id, {_SIZE} FROM danube_outbox WHERE {WAITING} AND topic = ? ORDER BY id LIMIT ?"
+                ids: list[int] = []
+                claimed_size = 0
+                for row_id, row_size in self._query(query, want.topic, want.rows):
+                    if ids and claimed_size + row_size > size:
+                        break
+                    ids.append(row_id)
+                    claimed_size += row_size
+                database.executemany(
+                    "UPDATE danube_outbox SET producer = ?, sequence = ?, principal = ?, claimed_until = ?, taken_over = 0 "
+                    "WHERE id = ?",
+                    [(producer, sequence, principal, until, row_id) for sequence, row_id in enumerate(ids, want.first)],
+                )
+                if ids:
+                    stamp = Stamp(producer, want.topic, want.first, want.first + len(ids) - 1)
+                    batches.append(Batch(stamp, principal, claimed_size))
+        return batches
+
+    def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
+        found = self._query(
+            f"SELECT producer, topic, min(sequence), max(sequence), min(principal), sum({_SIZE}) FROM danube_outbox "
+            f"WHERE producer IS NOT NULL AND (claimed_until < ? OR producer IN ({_marks(producers)})) "
+            "GROUP BY producer, topic ORDER BY min(id) LIMIT ?",
+            *(_time(), *producers, limit),
+        )
+        return [Batch(Stamp(*stamp), principal, size) for *stamp, principal, size in found]
+
+    def take_over(self, stamps: Sequence[Stamp], producers: Sequence[str], claim_s: float) -> list[Stamp]:
+        is_free = f"(claimed_until < ? OR producer IN ({_marks(producers)}))"
+        change = f"SET claimed_until = ?, taken_over = 1 WHERE {is_free} AND"
+        return self._update_batches(stamps, change, _time(claim_s), _time(), *producers)
+
+    def renew(self, stamps: Sequence[Stamp], claim_s: float) -> list[Stamp]:
+        return self._update_batches(stamps, "SET claimed_until = ? WHERE", _time(claim_s))
+
+    def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
+        fits = f"{_SIZE} <= {int(row_size_max)}"
+        query = (
+            f"SELECT sequence, ticket, iif({fits}, key, NULL), iif({fits}, attributes, ''), "
+            f"iif({fits}, CAST(payload AS blob), x''), {_SIZE}, schema_subject, schema_id, schema_version "
+            f"FROM danube_outbox WHERE {_BATCH} ORDER BY sequence"
+        )
+        return [
+            [Row(sequence, _ticket(ticket), *others) for sequence, ticket, *others in self._query(query, *_values(stamp))]
+            for stamp in stamps
+        ]
+
+    def pin_schema(self, stamp: Stamp, subject: str | None, schema_id: int, version: int) -> None:
+        change = "SET schema_id = ?, schema_version = ? WHERE schema_subject IS ? AND schema_id IS NULL AND"
+        self._update_batches([stamp], change, schema_id, version, subject)
+
+    def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
+        if not endings:
+            return []
+        left = []
+        with self._writing() as database:
+            for ending in endings:
+                taken = f"SELECT 1 FROM danube_outbox WHERE {_BATCH} AND taken_over LIMIT 1"
+                if ending.needs_first_claim and self._query(taken, *_values(ending.stamp)):
+                    left.append(ending.stamp)
+                else:
+                    _end(database, ending)
+        return left
+
+    def purge(self, limit: int) -> int:
+        old = "SELECT id FROM danube_outbox WHERE kept_until < ? LIMIT ?"
+        if not self._query(old, _time(), 1):
+            return 0
+        with self._writing() as database:
+            return database.execute(f"DELETE FROM danube_outbox WHERE id IN ({old})", (_time(), limit)).rowcount
+
+    def status(self) -> Status:
+        ((waiting, claimed, oldest),) = self._query(
+            "SELECT count(*) - count(producer), count(producer), min(created_at) FROM danube_outbox "
+            "WHERE task IS NULL AND error IS NULL"
+        )
+        # With `max`, SQLite takes `error` from the row that has the maximum.
+        found = self._query("SELECT topic, count(*), error, max(id) FROM danube_outbox WHERE error IS NOT NULL GROUP BY topic")
+        refusals = [Refusal(topic, rows, error) for topic, rows, error, _ in found]
+        return Status(waiting, claimed, sum(refusal.rows for refusal in refusals), self._age_s(oldest), refusals)
+
+    def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
+        statement = "UPDATE danube_outbox SET error = NULL, created_at = ? WHERE error IS NOT NULL"
+        statement += f" AND topic IN ({_marks(topics)})" if topics else ""
+        statement += f" AND ticket IN ({_marks(tickets)})" if tickets else ""
+        with self._writing() as database:
+            now = self._wrapper.ops.adapt_datetimefield_value(timezone.now())
+            return database.execute(statement, (now, *topics, *(UUID(ticket).hex for ticket in tickets))).rowcount
+
+    def interrupt(self) -> None:
+        """Does nothing, because a wait for a lock ends at the connection's timeout."""
+
+    def close(self) -> None:
+        wrapper, self._wrapper = self._wrapper, None
+        if wrapper:
+            # Django keeps a database in memory open.
+            wrapper.connection.close()
+
+    def _age_s(self, created_at: str | None) -> float | None:
+        """Takes a time as Django stores it: in the connection's time zone, or else in local time."""
+        if created_at is None:
+            return None
+        created = datetime.fromisoformat(created_at).replace(tzinfo=self._wrapper.timezone if settings.USE_TZ else None)
+        return max(0.0, (timezone.now() - created).total_seconds())
+
+    def _update_batches(self, stamps: Sequence[Stamp], change: str, *values: object) -> list[Stamp]:
+        """Returns the batches in which rows have changed. `change` ends with `WHERE` or `AND`."""
+        if not stamps:
+            return []
+        with self._writing() as database:
+            statement = f"UPDATE danube_outbox {change} {_BATCH}"
+            return [stamp for stamp in stamps if database.execute(statement, (*values, *_values(stamp))).rowcount]
+
+    def _query(self, sql: str, *values: object) -> list[Any]:
+        with self._connected() as database:
+            return database.execute(sql, values).fetchall()
+
+    @contextmanager
+    def _writing(self) -> Iterator[sqlite3.Connection]:
+        with self._connected() as database:
+            database.execute("BEGIN IMMEDIATE")
+            yield database
+            database.execute("COMMIT")
+
+    @contextmanager
+    def _connected(self) -> Iterator[sqlite3.Connection]:
+        """After an error it closes the connection, which rolls back."""
+        self._wrapper = self._wrapper or self._connect()
+        try:
+            yield self._wrapper.connection
+        except BaseException:
+            with suppress(sqlite3.Error):
+                self.close()
+            raise
+
+
+def _ticket(stored: object) -> str:
+    """Returns a ticket as PostgreSQL prints it. SQLite does not enforce the column's type."""
+    try:
+        return str(UUID(str(stored)))
+    except ValueError:
+        return str(stored)
+
+
+def _end(database: sqlite3.Connection, ending: Ending) -> None:
+    batch = ending.stamp.producer, ending.stamp.topic
+    database.executemany(f"DELETE FROM danube_outbox WHERE {_ROW} AND NOT track", [(*batch, number) for number in ending.stored])
+    is_call = f"json_type(attributes, '$.\"{TASK_ATTRIBUTE}\"') IS NOT NULL"
+    database.executemany(
+        f"UPDATE danube_outbox SET task = ?, kept_until = ?, payload = iif({is_call}, payload, x'') WHERE {_ROW}",
+        [(stored.task, _time(KEPT_S, stored.due_s), *batch, number) for number, stored in ending.stored.items()],
+    )
+    refusals = [(error, *batch, number) for number, error in ending.refused.items()]
+    database.executemany(f"UPDATE danube_outbox SET error = ? WHERE {_ROW}", refusals)
+    database.execute(f"UPDATE danube_outbox SET {_UNSTAMPED} WHERE {_BATCH}", _values(ending.stamp))

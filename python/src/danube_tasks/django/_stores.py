@@ -1,0 +1,55 @@
+"""Gives the relay the outbox of one of Django's databases."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from django.db import connections
+
+from ..outbox._postgres import PostgresStore
+from ..outbox._store import Store
+from ._sqlite import SqliteStore
+
+_CONNECT_TIMEOUT_S = 10
+
+
+def store_of(database: str) -> Store:
+    if connections[database].vendor == "sqlite":
+        return SqliteStore(partial(_connect, database))
+    return PostgresStore(lambda: _PostgresConnection(_connect(database)))
+
+
+def _connect(database: str) -> Any:
+    """Opens a connection with the database's settings, which neither requests nor tasks use or close."""
+    wrapper = connections.create_connection(database)
+    options = dict(wrapper.settings_dict["OPTIONS"])
+    if wrapper.vendor == "postgresql":
+        # The relay would keep a connection of the pool for ever.
+        options.pop("pool", None)
+        options.setdefault("connect_timeout", _CONNECT_TIMEOUT_S)
+        if "prepare_threshold" in options:
+            options["prepare_threshold"] = None
+    wrapper.settings_dict = {**wrapper.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
+    wrapper.inc_thread_sharing()
+    wrapper.ensure_connection()
+    return wrapper
+
+
+class _PostgresConnection:
+    """Uses the driver's cursor, because with `DEBUG` Django would log and keep every poll."""
+
+    def __init__(self, wrapper: Any) -> None:
+        self._wrapper = wrapper
+        self._connection = wrapper.connection
+        self._descriptor: int = self._connection.fileno()
+
+    def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
+        with self._connection.cursor() as cursor:
+            cursor.execute(sql, parameters)
+            return cursor.fetchall() if cursor.description else []
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def close(self) -> None:
+        self._wrapper.close()
