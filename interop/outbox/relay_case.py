@@ -80,7 +80,7 @@ class RelayCase(unittest.TestCase):
 
     def insert(self, values: Iterable[object], topic: str | None = None, **columns: object) -> None:
         """Commits a row for each value, as JSON."""
-        columns = {"topic": topic or self.topic, "attributes": '{"content-type": "application/json"}', **columns}
+        columns = {"topic": self.topic if topic is None else topic, "attributes": '{"content-type": "application/json"}', **columns}
         payloads = [json.dumps(value).encode() for value in values]
         text = f"INSERT INTO danube_outbox ({', '.join(columns)}, payload) SELECT {'%s, ' * len(columns)} unnest(%s::bytea[])"
         self.sql(text, *columns.values(), payloads)

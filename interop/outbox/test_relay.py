@@ -274,6 +274,10 @@ class Schemas(Case):
         schema = json.dumps({"type": "record", "name": "Job", "fields": [{"name": "n", "type": "int"}, *fields]})
         self.broker.ctl("schemas", "register", self.topic.rpartition("/")[2], "--schema-type", "avro", "--schema", schema)
 
+    def decoded(self, topic: str) -> list[Any]:
+        """Returns the values as the broker decodes them, each by its version of the schema."""
+        return [message["payload"] for message in self.broker.ctl_json("topics", "peek", topic, "--from", "earliest")]
+
     def enforce(self) -> None:
         self.broker.ctl("topics", "set-validation-policy", self.topic, "--policy", "enforce", "--enable-payload-validation")
 
@@ -291,7 +295,7 @@ class Schemas(Case):
         self.expire_claims()
         self.relay()
         self.drained()
-        self.assertEqual(self.broker.payloads(f"{self.topic}-part-0"), [b"\x02", b"\x04"])
+        self.assertEqual(self.decoded(f"{self.topic}-part-0"), [{"n": 1}, {"n": 2}])
         self.assertRegex("".join(self.errors()), "^the data does not match version 1")
 
     def test_a_row_that_needs_a_newer_version_than_the_cached_one_is_not_refused(self) -> None:
@@ -303,12 +307,12 @@ class Schemas(Case):
         self.register({"name": "extra", "type": "int", "default": 3})
         self.insert([{"n": 1, "extra": 4}], schema_subject=subject)
         self.drained()
-        self.assertEqual((self.broker.payloads(self.topic), self.errors()), ([b"\x02", b"\x02\x08"], []))
+        self.assertEqual((self.decoded(self.topic), self.errors()), ([{"n": 1}, {"n": 1, "extra": 4}], []))
 
 
 class RateLimits(Case):
     def limit(self, rate: int) -> None:
-        self.broker.ctl("topics", "configure", self.topic, "--max-publish-rate", rate)
+        self.broker.ctl("topics", "configure", self.topic, "--limit", f"max_publish_rate={rate}")
 
     def test_a_limited_row_waits_for_a_new_number_and_holds_up_no_other_topic(self) -> None:
         self.create_queue()
@@ -325,18 +329,21 @@ class RateLimits(Case):
         self.drained()
         self.assertEqual(self.values(), list(range(501)))
 
-    def test_a_limited_repeat_keeps_its_numbers(self) -> None:
+    def test_a_limited_row_that_another_relay_may_store_keeps_its_number(self) -> None:
         self.create_queue()
         self.limit(1)
         self.insert(range(500))
-        self.stalled_relay("finish")
-        self.expire_claims()
+        relay = self.relay()
+        self.drained()
+        relay.stop()
+        self.insert([500])
+        self.store().claim("slow", "", [Want(self.topic, 7, 1)], 1_000, 0)
         self.relay()
-        self.logged("max_publish_rate")
-        self.assertEqual(self.count("taken_over"), 500)
+        wait_until(lambda: sum("max_publish_rate" in line for line in self.log) > 1)
+        self.assertEqual(self.sql("SELECT producer, sequence FROM danube_outbox"), [("slow", 7)])
         self.limit(0)
         self.drained()
-        self.assertEqual(self.values(), list(range(500)))
+        self.assertEqual(self.values(), list(range(501)))
 
 
 class Outages(Case):

@@ -14,9 +14,6 @@ _PRECONDITION = 9
 REFUSING = frozenset({3, 5, 6, 7, 11})
 # RESOURCE_EXHAUSTED and UNAUTHENTICATED: this try has stored nothing, and a later one may.
 _DEFERRING = frozenset({8, 16})
-# A refused message splits its request, and each part is charged to the rate limit, also in a repeat. If the first part exceeds
-# the limit by itself, no try reaches the others. They get new numbers after this many tries.
-_STARVED_TRIES = 5
 _ERROR_LEN = 1_000
 
 
@@ -55,7 +52,6 @@ class Progress:
         self._open = set(range(stamp.first, stamp.last + 1))
         # The rows that a try of this relay may have stored.
         self._doubted: set[int] = set()
-        self._starved_tries = 0
 
     def lose_first_claim(self) -> None:
         """Records that another relay has the batch too, and may store any row."""
@@ -80,9 +76,6 @@ class Progress:
         self.refused = {sequence: error for sequence, error in self.refused.items() if self._is_doubted(sequence)}
 
     def record(self, request: Sequence[int], answers: Sequence[Answer]) -> None:
-        failures = [answer for answer in answers if isinstance(answer, Failure)]
-        is_split = len(failures) < len(answers) and any(failure.code in REFUSING for failure in failures)
-        self._starved_tries += is_split and any(map(_is_rate_limit, failures))
         for sequence, answer in zip(request, answers, strict=True):
             if isinstance(answer, Stored):
                 self.stored[sequence] = answer
@@ -95,7 +88,7 @@ class Progress:
         if failure.code in REFUSING or (failure.code == _PRECONDITION and not self._is_doubted(sequence)):
             return self.refuse(sequence, failure.error)
         self.obstacle = failure.error
-        if failure.code == _PRECONDITION or (self._starved_tries >= _STARVED_TRIES and _is_rate_limit(failure)):
+        if failure.code == _PRECONDITION:
             # No repeat will tell whether it is stored. A new number may store it twice, but cannot lose it.
             self._open.remove(sequence)
         elif failure.code not in _DEFERRING:
@@ -114,10 +107,6 @@ class Progress:
 
     def _is_doubted(self, sequence: int) -> bool:
         return self._is_taken_over or sequence in self._doubted
-
-
-def _is_rate_limit(failure: Failure) -> bool:
-    return failure.code in _DEFERRING and "max_publish_rate" in failure.error
 
 
 def printable(text: str) -> str:

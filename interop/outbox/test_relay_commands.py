@@ -1,0 +1,94 @@
+"""`danube-tasks outbox` and `worker --outbox`."""
+
+import io
+import json
+import os
+import sys
+from contextlib import redirect_stderr, redirect_stdout
+from unittest import mock
+
+import support
+from brokers import Process, free_address
+from relay_case import RelayCase
+
+from danube_tasks import _cli, outbox
+
+TASKS = """
+from danube_tasks import worker
+
+@worker({topic!r})
+def handle(ctx):
+    print("handled", ctx.data, flush=True)
+"""
+
+
+class Commands(RelayCase):
+    def command(self, *arguments: str, code: int = 0) -> str:
+        output = io.StringIO()
+        with mock.patch.object(sys, "argv", ["danube-tasks", *arguments]), redirect_stdout(output), redirect_stderr(output):
+            self.assertEqual(_cli.main(), code, output.getvalue())
+        return output.getvalue()
+
+    def start(self, *arguments: str) -> Process:
+        process = self.enterContext(Process(own_group=True))
+        (process.home / "tasks.py").write_text(TASKS.format(topic=self.topic))
+        environment = {**os.environ, "DANUBE_OUTBOX_DATABASE": self.url, "DANUBE_SERVICE_ADDR": self.broker.url}
+        process.spawn([sys.executable, "-m", "danube_tasks", *arguments], environment)
+        return process
+
+    def test_status_is_a_probe_and_retry_queues_refused_rows_again(self) -> None:
+        self.assertEqual(self.command("outbox", "schema"), outbox.SCHEMA)
+        # An application's migration may run twice.
+        self.sql(outbox.SCHEMA)
+        status = ("outbox", "status", "--database", self.url.replace("postgresql:", "postgresql+psycopg:"))
+        self.assertIn("oldest   -", self.command(*status, "--max-age", "1s"))
+        self.insert([0], created_at="2001-01-01")
+        self.insert([1, 2], "short")
+        self.insert([3], "other\x1b")
+        self.assertIn("check that a relay runs", self.command(*status, "--max-age", "1d", code=1))
+
+        relay = self.start("outbox", "relay")
+        self.drained()
+        relay.stop()
+        self.assertRegex(self.command(*status, "--max-age", "1s"), r"refused  3\n  2 for short: .*full name.*\n  1 for other\\x1b: ")
+        shown = json.loads(self.command(*status, "--json"))
+        self.assertEqual([shown[name] for name in ("waiting", "claimed", "refused", "oldest_s")], [0, 0, 3, None])
+
+        retry = ("outbox", "retry", "--database", self.url)
+        [(ticket,)] = self.sql("SELECT ticket::text FROM danube_outbox WHERE payload = '1'")
+        self.assertEqual(self.command(*retry, ticket), "queued 1 refused row again\n")
+        self.assertEqual(self.command(*retry, "--topic", "short"), "queued 1 refused row again\n")
+        self.assertEqual(self.command(*retry), "queued 1 refused row again\n")
+        self.sql("UPDATE danube_outbox SET topic = %s", self.topic)
+        self.relay()
+        self.drained()
+        self.assertEqual(self.values(), [0, 1, 2, 3])
+
+    def test_no_error_repeats_a_password(self) -> None:
+        address = support.postgres().address
+        for url, code in (
+            (f"postgresql://ann:secret@{address}/postgres", 1),
+            (f"postgresql://ann:secret@{free_address()}/postgres", 1),
+            (f"postgresql://ann:secret%zz@{address}/postgres", 2),
+            (f"postgresql://ann:a@secret@{address}/postgres", 2),
+            (f"postgresql://ann:secret/a@{address}/postgres", 2),
+            (f"mysql://ann:secret@{address}/postgres", 2),
+        ):
+            with self.subTest(url):
+                self.assertRegex(output := self.command("outbox", "status", "--database", url, code=code), "^error: ")
+                self.assertNotIn("secret", output)
+        with mock.patch.dict(os.environ, DANUBE_OUTBOX_DATABASE=""):
+            self.assertIn("DANUBE_OUTBOX_DATABASE", self.command("outbox", "status", code=2))
+
+    def test_a_worker_runs_one_relay_with_child_processes_and_after_a_reload(self) -> None:
+        worker = self.start("worker", "tasks", "--processes", "1", "--reload", "--outbox")
+        # The watcher passes SIGTERM on to the worker, which is in a session of its own.
+        self.addCleanup(worker.stop)
+        self.insert([1])
+        worker.wait_until(lambda: "handled 1" in worker.output())
+        self.assertEqual(worker.output().count("relaying the outbox"), 1)
+        with (worker.home / "tasks.py").open("a") as source:
+            source.write("# changed\n")
+        worker.wait_until(lambda: worker.output().count("relaying the outbox") == 2)
+        self.insert([2])
+        worker.wait_until(lambda: "handled 2" in worker.output())
