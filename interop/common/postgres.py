@@ -1,7 +1,7 @@
 """Runs PostgreSQL from the directory POSTGRES_BIN, and the PgBouncer in PGBOUNCER, on free loopback ports.
 
-The superuser `postgres` needs no password, and every other role needs one. Run as a program, it prints the URL, host, port, user and
-name of an empty database, which lasts until the standard input ends.
+The superuser `postgres` needs no password, and every other role needs one. Run as a program, it prints the URL, host, port,
+user and name of an empty database, which lasts until the standard input ends.
 """
 
 import itertools
@@ -123,6 +123,10 @@ class Postgres(Server):
         with psycopg.connect(self.url(), autocommit=True) as connection:
             connection.execute(f"CREATE DATABASE {name}")
         return name
+
+    def drop_database(self, name: str) -> None:
+        with psycopg.connect(self.url(), autocommit=True) as connection:
+            connection.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
 class PgBouncer(Server):
