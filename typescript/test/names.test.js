@@ -65,21 +65,21 @@ test("a test context takes every option of a request", async () => {
   assert.equal(await ctx.request("jobs", null, { timeout: 1, replyTopic: "replies", resultType: String }), "1");
 });
 
-test("the command has the flags of Python", () => {
+test("the command has the flags of Python, except for that of the outbox relay", () => {
   const flagsOf = (help) => help.match(/(?<=\s)--?[a-z][a-z-]*/g);
   const own = ["-h", "--help", ...flagsOf(output(process.execPath, CLI, "worker", "--help"))];
   assert.deepEqual(
     flagsOf(python("-m", "danube_tasks", "worker", "--help")).filter((flag) => !own.includes(flag)),
-    [],
+    ["--outbox"],
   );
 });
 
-test("the package reads the variables of Python, except for the gRPC address and an internal one", () => {
+test("the package reads the variables of Python, except for the relay's, the gRPC address and an internal one", () => {
   const files = readdirSync(DIST, { recursive: true }).filter((name) => name.endsWith(".js"));
   const source = files.map((name) => readFileSync(join(DIST, name), "utf8")).join();
   assert.deepEqual(
     expected.variables.filter((name) => !source.includes(`env.${name}`)),
-    ["DANUBE_SERVICE_ADDR", "DANUBE_TASKS_CHILD"],
+    ["DANUBE_OUTBOX_DATABASE", "DANUBE_SERVICE_ADDR", "DANUBE_TASKS_CHILD"],
   );
 });
 
