@@ -10,7 +10,6 @@ from typing import Any
 import psycopg
 import support
 from brokers import Broker, wait_until
-
 from danube_tasks import SyncClient, outbox
 from danube_tasks.outbox._postgres import PostgresStore
 from danube_tasks.outbox._psycopg import store_at
@@ -80,10 +79,11 @@ class RelayCase(unittest.TestCase):
 
     def insert(self, values: Iterable[object], topic: str | None = None, **columns: object) -> None:
         """Commits a row for each value, as JSON."""
-        columns = {"topic": self.topic if topic is None else topic, "attributes": '{"content-type": "application/json"}', **columns}
+        topic = self.topic if topic is None else topic
+        columns = {"topic": topic, "attributes": '{"content-type": "application/json"}', **columns}
         payloads = [json.dumps(value).encode() for value in values]
-        text = f"INSERT INTO danube_outbox ({', '.join(columns)}, payload) SELECT {'%s, ' * len(columns)} unnest(%s::bytea[])"
-        self.sql(text, *columns.values(), payloads)
+        into = f"INSERT INTO danube_outbox ({', '.join(columns)}, payload)"
+        self.sql(f"{into} SELECT {'%s, ' * len(columns)} unnest(%s::bytea[])", *columns.values(), payloads)
 
     def count(self, condition: str = "true") -> int:
         return self.sql(f"SELECT count(*) FROM danube_outbox WHERE {condition}")[0][0]

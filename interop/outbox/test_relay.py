@@ -10,12 +10,11 @@ from unittest import mock
 
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
-from relay_case import LONG, RelayCase, Watched
-
 from danube_tasks import Client, SyncClient, outbox, worker
 from danube_tasks.outbox import _store_thread
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._store import Want
+from relay_case import LONG, RelayCase, Watched
 
 
 def lose_connection() -> None:
@@ -355,18 +354,22 @@ class Outages(Case):
         wait_until(lambda: "renew" in store.calls)
         broker.start()
         self.drained()
+        relay.stop()
+        relay = self.relay(broker=broker)
+        self.insert([1])
+        self.drained()
         broker.kill()
         self.log.clear()
-        self.insert([1])
+        self.insert([2])
         self.logged("broker at")
         # A stop hands over the batch at once, with its numbers if a try may have stored it.
         relay.stop()
         self.assertEqual((self.count(), self.count("claimed_until > now()")), (1, 0))
-        self.insert([2])
+        self.insert([3])
         broker.start()
         self.relay(broker=broker)
         self.drained()
-        self.assertEqual(self.values(broker=broker), [0, 1, 2])
+        self.assertEqual(self.values(broker=broker), [0, 1, 2, 3])
 
     def test_the_relay_waits_for_its_table_and_outlasts_a_crash_of_the_database(self) -> None:
         self.sql("DROP TABLE danube_outbox")
@@ -420,13 +423,15 @@ class Principals(Case):
         # A token that the broker does not accept is the relay's fault, so rows wait.
         token = ["junk"]
         client = SyncClient(broker.url, token=lambda: token[0], ca=broker.ca)
-        self.enterContext(outbox.Relay(self.url, client, poll=0.02))
+        store = Watched(self.store())
+        self.enterContext(outbox.Relay(store, client, poll=0.02, claim=LONG))
         broker.ctl("namespaces", "create", "private")
         self.log.clear()
         self.insert([2], "/private/jobs")
         self.logged("rows for '/private/jobs' wait")
         self.assertEqual(self.errors(), [])
-        token[0] = compact
+        # A batch that the old token has claimed, and has not sent, is claimed again.
+        store.after["claim"] = lambda: token.__setitem__(0, compact)
         self.drained()
         self.assertIn("Produce", "".join(self.errors()))
         token[0] = broker.admin_token()

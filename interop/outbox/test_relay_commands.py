@@ -9,9 +9,8 @@ from unittest import mock
 
 import support
 from brokers import Process, free_address
-from relay_case import RelayCase
-
 from danube_tasks import _cli, outbox
+from relay_case import RelayCase
 
 TASKS = """
 from danube_tasks import worker
@@ -50,7 +49,8 @@ class Commands(RelayCase):
         relay = self.start("outbox", "relay")
         self.drained()
         relay.stop()
-        self.assertRegex(self.command(*status, "--max-age", "1s"), r"refused  3\n  2 for short: .*full name.*\n  1 for other\\x1b: ")
+        text = self.command(*status, "--max-age", "1s")
+        self.assertRegex(text, r"refused  3\n  2 for short: .*full name.*\n  1 for other\\x1b: ")
         shown = json.loads(self.command(*status, "--json"))
         self.assertEqual([shown[name] for name in ("waiting", "claimed", "refused", "oldest_s")], [0, 0, 3, None])
 

@@ -4,10 +4,9 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from relay_case import RelayCase
-
 from danube_tasks.outbox._postgres import PostgresStore
 from danube_tasks.outbox._store import Ending, Stored, Want
+from relay_case import RelayCase
 
 ROWS = 20_000
 

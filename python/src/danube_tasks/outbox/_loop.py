@@ -27,7 +27,7 @@ SENDING_MAX = 512
 SENDING_LEN_MAX = 32 << 20
 _LISTED_TOPICS = 256
 _PURGE_S = 10.0
-# How long the last writes of a stopping relay may take, in seconds.
+# The least time for the last writes of a stopping relay, in seconds.
 _RELEASE_S = 2.0
 # The interval between warnings of one kind, in seconds.
 _WARNING_S = 30.0
@@ -111,7 +111,7 @@ class RelayLoop:
         try:
             await asyncio.wait([self._running], timeout=self._settings.grace_s)
             await cancel(self._running, *(held.sending for held in self._held.values() if held.sending))
-            async with asyncio.timeout(_RELEASE_S):
+            async with asyncio.timeout(max(_RELEASE_S, self._settings.grace_s)):
                 await self._release()
         except Exception as error:
             self._store.interrupt()
@@ -140,7 +140,8 @@ class RelayLoop:
                     return
                 failures += 1
                 self._warn("database", "cannot relay the outbox: %s; trying again", _describe(error))
-                # A failure must not look like an idle turn.
+                # The failed call may have been a poll, or a claim that has committed.
+                self._polls.hurry(time.monotonic())
                 self._take_over_at, is_announced = 0.0, False
                 resume_at = time.monotonic() + backoff_s(failures)
                 while not self._is_stopping and time.monotonic() < resume_at:
@@ -303,8 +304,10 @@ class RelayLoop:
             for held, rows in zip(chosen, found, strict=True):
                 if held.batch.principal == principal or self._settings.force:
                     held.sending = spawn(self._send(held, rows))
+                elif ending := held.progress.ending():
+                    held.ending, held.progress.obstacle = ending, "the token now has another principal"
                 else:
-                    # The token has been replaced. The batch expires, and waits for a relay with its principal.
+                    # The batch expires, and waits for a relay with its principal.
                     del self._held[held.batch.stamp.topic]
                     self._numbering.rename()
 

@@ -115,6 +115,8 @@ class Sender:
             progress.record(request, answers)
 
     async def _choose(self, topic: str, subject: str | None) -> Choice:
+        if not topic.startswith("/"):
+            return None
         cached = self._schemas.get((topic, subject))
         if cached and time.monotonic() < cached.until:
             return cached.choice
