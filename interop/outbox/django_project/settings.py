@@ -1,6 +1,8 @@
 """A project whose default database is PostgreSQL if SHOP_DATABASE has a URL, and otherwise SQLite."""
 
 import os
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -10,6 +12,9 @@ INSTALLED_APPS = ["danube_tasks.django", "shop"]
 
 DATABASES = {name: {"ENGINE": "django.db.backends.sqlite3", "NAME": HOME / f"{name}.sqlite3"} for name in ("default", "other")}
 if url := os.environ.get("SHOP_DATABASE"):
+    # Django prefers psycopg 3. Only the environment of Django 5.2 has psycopg2, so each driver gets one run.
+    if find_spec("psycopg2"):
+        sys.modules["psycopg"] = None
     parts = urlsplit(url)
     DATABASES["default"] = {
         "ENGINE": "django.db.backends.postgresql",
