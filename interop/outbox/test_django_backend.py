@@ -35,7 +35,7 @@ class Backend(unittest.TestCase):
         # They mostly wait, so they run at the same time.
         runs = {
             "processes": self.enterContext(Run("WithProcesses")),
-            "SQLite": self.enterContext(Run("WithoutWorker WithThreads")),
+            "SQLite": self.enterContext(Run("WithoutWorker OnSqlite WithThreads")),
             "PostgreSQL": self.enterContext(Run("WithoutWorker WithThreads", database())),
         }
         for name, run in runs.items():

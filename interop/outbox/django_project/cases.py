@@ -12,7 +12,9 @@ import uuid
 from contextlib import closing, redirect_stdout
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
+from importlib.util import LazyLoader, find_spec, module_from_spec
 from typing import Any
+from unittest import mock
 
 import django
 from brokers import Process, free_address, wait_until
@@ -137,6 +139,14 @@ class WithoutWorker(unittest.TestCase):
         due_ms = int(rows.get().attributes["x-danube-deliver-at-ms"])
         self.assertEqual(due_ms, 1000 * datetime(2100, 1, 1, tzinfo=UTC).timestamp())
 
+    def test_a_name_does_not_run_a_lazily_imported_module(self) -> None:
+        spec = find_spec("shop.trap")
+        spec.loader = LazyLoader(spec.loader)
+        spec.loader.exec_module(module := module_from_spec(spec))
+        with mock.patch.dict(sys.modules, {spec.name: module}):
+            self.assertIsNone(import_module("danube_tasks.django._declared").find_task("shop.trap.anything"))
+        self.assertFalse((settings.HOME / "trapped").exists())
+
     def test_a_router_chooses_the_database(self) -> None:
         with override_settings(DATABASE_ROUTERS=[ToOther()]):
             self.assertEqual(tasks.echo.get_result(tasks.echo.enqueue().id).status, "READY")
@@ -233,7 +243,8 @@ class WithoutWorker(unittest.TestCase):
             self.assertIn("Ran 1 test", tests.finish())
         self.assertEqual(rows.count(), 0)
 
-    @unittest.skipUnless(connection.vendor == "sqlite", "it concerns SQLite's one writer")
+
+class OnSqlite(unittest.TestCase):
     def test_an_idle_relay_takes_no_write_lock(self) -> None:
         calls: list[str] = []
         errors: list[Exception] = []

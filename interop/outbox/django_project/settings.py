@@ -10,7 +10,11 @@ HOME = Path(os.environ["SHOP_HOME"])
 SECRET_KEY = "test"
 INSTALLED_APPS = ["danube_tasks.django", "shop"]
 
-DATABASES = {name: {"ENGINE": "django.db.backends.sqlite3", "NAME": HOME / f"{name}.sqlite3"} for name in ("default", "other")}
+# A stalled process may hold SQLite's lock for longer than the default timeout.
+DATABASES = {
+    name: {"ENGINE": "django.db.backends.sqlite3", "NAME": HOME / f"{name}.sqlite3", "OPTIONS": {"timeout": 60}}
+    for name in ("default", "other")
+}
 if url := os.environ.get("SHOP_DATABASE"):
     # Django prefers psycopg 3. Only the environment of Django 5.2 has psycopg2, so each driver gets one run.
     if find_spec("psycopg2"):

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Iterable
 from importlib import import_module
+from inspect import getattr_static
 
 from django.conf import settings
 from django.urls import get_resolver
@@ -23,10 +24,10 @@ def find_task(name: str) -> Task | None:
         return task
     # A task of another backend gets here by `using(backend=...)`.
     module_name, _, attribute = name.rpartition(".")
-    found = getattr(sys.modules.get(module_name), "__dict__", {}).get(attribute)
-    # `isinstance` would evaluate a lazy object.
+    # Reading any attribute would run a lazily imported module, and `isinstance` would evaluate a lazy object.
+    found = getattr_static(sys.modules.get(module_name), attribute, None)
     if issubclass(type(found), Task):
-        declared: Task = found  # type: ignore[assignment]
+        declared: Task = found
         return declared if declared.module_path == name else None
     return None
 
