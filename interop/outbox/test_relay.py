@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import random
 import threading
 from collections.abc import Callable
 from contextlib import closing
@@ -13,7 +14,7 @@ from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, SyncClient, outbox, worker
 from danube_tasks.outbox import _store_thread
 from danube_tasks.outbox._principal import principal_of
-from danube_tasks.outbox._store import Want
+from danube_tasks.outbox._store import Ending, Want
 from relay_case import LONG, RelayCase, Watched
 
 
@@ -121,6 +122,14 @@ class Rows(Case):
         for error, expected in zip(self.errors(), [*(reason for _, reason in bad), "20000002 bytes"], strict=True):
             self.assertIn(expected, error)
         self.logged("refused rows")
+
+    def test_a_topic_that_only_just_fits_the_table_blocks_no_other(self) -> None:
+        # PostgreSQL cannot compress it.
+        self.insert(["bad"], "/" + random.Random(0).randbytes(1_335).hex())
+        self.insert([1])
+        self.relay()
+        self.drained()
+        self.assertEqual((self.values(), self.errors()), ([1], ["the topic's name is too long"]))
 
     def test_a_batch_is_bounded_in_bytes(self) -> None:
         self.insert(["x" * 300_000] * 3 + ["x" * 1_000_000, 1])
@@ -309,6 +318,25 @@ class Schemas(Case):
         self.assertEqual((self.decoded(self.topic), self.errors()), ([{"n": 1}, {"n": 1, "extra": 4}], []))
 
 
+class Encodings(Case):
+    def test_a_database_need_not_be_in_utf_8(self) -> None:
+        for encoding in ("sql_ascii", "latin1"):
+            self.sql(f"CREATE DATABASE {encoding} ENCODING '{encoding}' TEMPLATE template0")
+            self.url = f"{support.postgres().url(encoding)}?client_encoding=UTF8"
+            self.sql(outbox.SCHEMA)
+            with self.connect() as connection:
+                outbox.submit(connection, self.topic, "€", key="é")
+            self.insert(["bad"], "é")
+            [batch] = (store := self.store()).claim("first", "", [Want("é", 1, 1)], 1_000, LONG)
+            store.finish([Ending(batch.stamp, refused={1: "€ is no number"})])
+            self.assertEqual((self.errors(), store.retry(["é"])), (["\\u20ac is no number"], 1))
+            relay = self.relay()
+            self.drained()
+            relay.stop()
+        self.assertEqual(self.values(), ["€", "€"])
+        self.assertEqual([message.key for message in self.broker.messages(self.topic)], ["é", "é"])
+
+
 class RateLimits(Case):
     def limit(self, rate: int) -> None:
         self.broker.ctl("topics", "configure", self.topic, "--limit", f"max_publish_rate={rate}")
@@ -421,6 +449,7 @@ class Principals(Case):
         self.assertEqual(self.values(broker=broker), [0, 1, 0])
 
         # A token that the broker does not accept is the relay's fault, so rows wait.
+        self.check_that_a_bad_token_refuses_no_row_with_a_schema(broker)
         token = ["junk"]
         client = SyncClient(broker.url, token=lambda: token[0], ca=broker.ca)
         store = Watched(self.store())
@@ -438,3 +467,14 @@ class Principals(Case):
         self.assertEqual(self.store().retry(), 1)
         self.drained()
         self.assertEqual(self.values("/private/jobs", broker), [2])
+
+    def check_that_a_bad_token_refuses_no_row_with_a_schema(self, broker: Broker) -> None:
+        self.insert([{}])
+        store = self.store()
+        [batch] = store.claim("dead", "", [Want(self.topic, 1, 1)], 1_000, 0)
+        store.pin_schema(batch.stamp, None, 1, 1)
+        self.log.clear()
+        relay = self.relay(broker=broker, token="junk")
+        wait_until(lambda: self.errors() or any("' wait: " in line for line in self.log))
+        relay.stop()
+        self.assertEqual(self.sql("DELETE FROM danube_outbox RETURNING producer, error"), [("dead", None)])

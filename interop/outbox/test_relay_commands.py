@@ -85,7 +85,7 @@ class Commands(RelayCase):
         # The watcher passes SIGTERM on to the worker, which is in a session of its own.
         self.addCleanup(worker.stop)
         self.insert([1])
-        worker.wait_until(lambda: "handled 1" in worker.output())
+        worker.wait_until(lambda: "handled 1" in worker.output() and "relaying the outbox" in worker.output())
         self.assertEqual(worker.output().count("relaying the outbox"), 1)
         with (worker.home / "tasks.py").open("a") as source:
             source.write("# changed\n")

@@ -23,6 +23,8 @@ class Registry:
         self._cluster = cluster
         self._versions: dict[tuple[int, int], Schema] = {}
         self._fetching = asyncio.Lock()
+        # The status codes of the refusals that are raised, instead of being taken as a fact about the schema.
+        self.raised_codes: set[int] = set()
 
     async def of_message(self, message: Any) -> Schema:
         """Returns the schema that a message names. If the broker refuses it, the result fails when it is used."""
@@ -32,6 +34,8 @@ class Registry:
                 try:
                     self._versions[schema_id, version] = await self._fetch(schema_id=schema_id, version=version or None)
                 except Refused as error:
+                    if error._code in self.raised_codes:
+                        raise
                     return Schema(schema_id, version, "", unusable(f"cannot fetch schema {schema_id}: {error}"))
             return self._versions[schema_id, version]
 
@@ -44,6 +48,8 @@ class Registry:
             if found.schema_subject:
                 return TopicSchema(await self._fetch(subject=found.schema_subject), found.validation_policy.lower() == "enforce")
         except Refused as error:
+            if error._code in self.raised_codes:
+                raise
             log.debug("using no schema for %s: %s", topic, error)
         return None
 

@@ -30,6 +30,8 @@ _BY_ID = "id = ANY (%s::bigint[])"
 _UNDEFINED_TABLE = "42P01"
 # The topics whose refused rows `status` describes.
 _REFUSALS_SHOWN = 20
+# No broker accepts a longer topic, and it may not fit the index of claimed rows.
+_STAMPED_TOPIC_LEN = 2_000
 
 _WAITING_TOPICS = f"""
 WITH RECURSIVE found (topic) AS (
@@ -124,8 +126,12 @@ class PostgresStore:
         batches = []
         sequences: dict[int, int] = {}
         with self._transaction(_BEGIN_DURABLE):
-            for n, rows in _grouped(self._execute(_LOCK_WAITING, json.dumps(asked))).items():
+            for n, rows in _grouped(self._execute(_LOCK_WAITING, _json(asked))).items():
                 want, count, total = wants[n], 0, 0
+                if len(want.topic.encode()) > _STAMPED_TOPIC_LEN:
+                    ids = _array(row_id for row_id, _ in rows)
+                    self._execute(f"UPDATE danube_outbox SET error = %s WHERE {_BY_ID}", "the topic's name is too long", ids)
+                    continue
                 for row_id, row_size in rows:
                     if count and total + row_size > size:
                         break
@@ -187,7 +193,7 @@ class PostgresStore:
                     continue
                 for row_id, sequence, is_tracked, _ in rows:
                     if (stored := ending.stored.get(sequence)) is None:
-                        changes[row_id] = {"error": ending.refused.get(sequence)}
+                        changes[row_id] = {"error": _ascii(ending.refused.get(sequence))}
                     elif is_tracked:
                         changes[row_id] = {"task": stored.task, "due": stored.due_s}
                     else:
@@ -195,7 +201,7 @@ class PostgresStore:
             if deleted:
                 self._execute(f"DELETE FROM danube_outbox WHERE {_BY_ID}", _array(deleted))
             if changes:
-                self._execute(_UNSTAMP, json.dumps(changes), _array(changes))
+                self._execute(_UNSTAMP, _json(changes), _array(changes))
         return left
 
     def purge(self, limit: int) -> int:
@@ -211,7 +217,7 @@ class PostgresStore:
     def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
         """Lets refused rows wait again, and returns their number. An empty filter selects all."""
         with self._transaction():
-            [(count,)] = self._execute(_RETRY, json.dumps(list(topics)), json.dumps(list(tickets)))
+            [(count,)] = self._execute(_RETRY, _json(list(topics)), json.dumps(list(tickets)))
         return int(count)
 
     def interrupt(self) -> None:
@@ -238,7 +244,7 @@ class PostgresStore:
             {"n": n, "producer": stamp.producer, "topic": stamp.topic, "first": stamp.first, "last": stamp.last}
             for n, stamp in ordered
         ]
-        return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock=lock), json.dumps(asked)))
+        return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock=lock), _json(asked)))
 
     @contextmanager
     def _transaction(self, begin: str = _BEGIN) -> Iterator[None]:
@@ -279,6 +285,16 @@ def _grouped(rows: Iterable[Any]) -> dict[int, list[Any]]:
     for row in rows:
         groups[row[0]].append(row[1:])
     return groups
+
+
+def _json(value: object) -> str:
+    """Escapes no letters, because a database with the encoding SQL_ASCII refuses that."""
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _ascii(error: str | None) -> str | None:
+    """An error may quote a payload, with characters that the database's encoding lacks."""
+    return error and error.encode("ascii", "backslashreplace").decode()
 
 
 def _array(ids: Iterable[int]) -> str:

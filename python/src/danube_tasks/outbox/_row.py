@@ -54,7 +54,8 @@ def _new_ticket() -> str:
 
 
 def _to_json(attributes: dict[str, str]) -> str:
-    return _PLAIN_JSON if attributes == _PLAIN else json.dumps(attributes)
+    # A database with the encoding SQL_ASCII refuses the escapes of other characters.
+    return _PLAIN_JSON if attributes == _PLAIN else json.dumps(attributes, ensure_ascii=False)
 
 
 def _text(given: str | bytes) -> str:

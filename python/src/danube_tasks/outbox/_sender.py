@@ -21,6 +21,7 @@ from ._store_thread import StoreThread
 
 _PUBLISH = "/danube.queue.v1.Queues/Publish"
 _CALL_S = 20.0
+_UNAUTHENTICATED = 16
 # How long a topic's schema is used without a lookup, in seconds, and for how many topics.
 _SCHEMA_S = 10.0
 _SCHEMAS_CACHED = 4_096
@@ -41,12 +42,31 @@ class Sender:
         self._backend, self._thread = backend, thread
         self._schemas: dict[tuple[str, str | None], _Cached] = {}
         self._enforces_expires = False
+        backend.registry.raised_codes.add(_UNAUTHENTICATED)
 
     async def principal(self) -> str:
         return principal_of(await self._backend.cluster.token.get())
 
     async def send(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> None:
         """`choices` holds the batch's schemas by subject, which its first try fills in and its repeats reuse."""
+        try:
+            messages = await self._prepare(progress, rows, choices)
+        except Refused as error:
+            if error._code != _UNAUTHENTICATED:
+                raise
+            # The rows wait for a valid token, as they do if the publish is refused for it.
+            progress.obstacle = str(error)
+            return
+        for request in requests_of(messages):
+            if progress.needs(request):
+                await self._publish(progress, request, [messages[sequence] for sequence in request])
+                if progress.needs(request):
+                    break
+        if progress.refused:
+            await self._recheck_schemas(progress, choices)
+
+    async def _prepare(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Any]:
+        """Chooses and pins the schemas, and returns what `_messages` does."""
         topic = progress.stamp.topic
         subjects = {row.schema_subject for row in rows if row.schema_id is None} - choices.keys()
         found = {subject: await self._choose(topic, subject) for subject in subjects}
@@ -58,14 +78,7 @@ class Sender:
             [rows] = await self._thread.call(store.read, [progress.stamp], MESSAGE_LEN_MAX)
         choices.update(found)
         progress.keep_only(row.sequence for row in rows)
-        messages = await self._messages(progress, rows, choices)
-        for request in requests_of(messages):
-            if progress.needs(request):
-                await self._publish(progress, request, [messages[sequence] for sequence in request])
-                if progress.needs(request):
-                    break
-        if progress.refused:
-            await self._recheck_schemas(progress, choices)
+        return await self._messages(progress, rows, choices)
 
     async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Any]:
         """Returns the messages by sequence number, and refuses the rows that have none."""
