@@ -12,8 +12,10 @@ from unittest import mock
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, SyncClient, outbox, worker
-from danube_tasks.outbox import _store_thread
+from danube_tasks.outbox import _loop, _plan, _store_thread
 from danube_tasks.outbox._principal import principal_of
+from danube_tasks.outbox._progress import Failure, Progress
+from danube_tasks.outbox._psycopg import store_at
 from danube_tasks.outbox._store import Ending, Want
 from relay_case import LONG, RelayCase, Watched
 
@@ -356,6 +358,22 @@ class RateLimits(Case):
         self.drained()
         self.assertEqual(self.values(), list(range(501)))
 
+    def test_topics_that_store_nothing_wait_longer_the_more_they_are_and_are_logged(self) -> None:
+        self.assertEqual([_plan.pause_s(1, paused, has_stored=False) for paused in (0, 5_000)], [0.05, 50])
+        self.assertEqual(_plan.pause_s(1, 5_000, has_stored=True), 0.05)
+        self.sql("INSERT INTO danube_outbox (topic) SELECT '/default/junk' || n FROM generate_series(1, 100) AS n")
+
+        async def defer(progress: Progress, *_: object) -> None:
+            progress.record([1], [Failure(8, "too many topics")])
+
+        with (
+            mock.patch.object(_loop, "pause_s", return_value=LONG),
+            mock.patch.object(_loop.Sender, "send", side_effect=defer),
+            self.assertLogs("danube_tasks", "WARNING") as logs,
+        ):
+            self.relay()
+            wait_until(lambda: any("wait: too many topics" in line for line in logs.output))
+
     def test_a_limited_row_that_another_relay_may_store_keeps_its_number(self) -> None:
         self.create_queue()
         self.limit(1)
@@ -423,10 +441,30 @@ class Outages(Case):
         self.assertTrue(reached.wait(TIMEOUT_S))
         with support.postgres().paused(), mock.patch.object(_store_thread, "HANG_S", 0.05):
             resume.set()
-            self.logged("cannot relay the outbox")
+            self.logged("cannot relay the outbox: the database has not answered for 0.05 s")
         self.insert([1])
         self.drained()
         self.assertEqual(self.values(), [1])
+
+    def test_a_relay_that_cannot_write_does_not_say_that_it_relays(self) -> None:
+        store = Watched(store_at(f"{self.url}?options=-cdefault_transaction_read_only%3Don"))
+        relay = self.relay(store)
+        self.logged("read-only transaction")
+        store.calls.clear()
+        wait_until(lambda: store.calls.count("waiting_topics") > 2)
+        relay.stop()
+        self.assertNotIn("relaying the outbox", self.log)
+
+    def test_the_first_failure_of_a_slow_try_is_a_warning(self) -> None:
+        self.insert([0])
+        with (
+            mock.patch.object(_loop, "_PATIENCE_S", 0),
+            mock.patch.object(_loop, "backoff_s", return_value=LONG),
+            mock.patch.object(_loop.Sender, "send", side_effect=TimeoutError),
+            self.assertLogs("danube_tasks", "WARNING") as logs,
+        ):
+            self.relay()
+            wait_until(lambda: any("wait: TimeoutError" in line for line in logs.output))
 
 
 class Principals(Case):

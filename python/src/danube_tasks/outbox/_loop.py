@@ -14,7 +14,7 @@ from .._cluster import cancel
 from .._errors import DanubeError
 from .._io import log, spawn
 from .._publisher import MESSAGE_LEN_MAX
-from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, Numbering, Polls, backoff_s, is_full
+from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, Numbering, Polls, backoff_s, is_full, pause_s
 from ._progress import Progress, printable
 from ._sender import Choice, Sender
 from ._store import Batch, Ending, Row, Store
@@ -26,11 +26,15 @@ HELD_MAX = 4_096
 SENDING_MAX = 512
 SENDING_LEN_MAX = 32 << 20
 _LISTED_TOPICS = 256
+# The topics whose deferred rows can be paused. Those of further topics are claimed at each poll.
+_PAUSED_TOPICS = 65_536
 _PURGE_S = 10.0
 # The least time for the last writes of a stopping relay, in seconds.
 _RELEASE_S = 2.0
 # The interval between warnings of one kind, in seconds.
 _WARNING_S = 30.0
+# How long a batch may fail before that is a warning, in seconds.
+_PATIENCE_S = 5.0
 # How long the failures of a topic without a batch are remembered, in seconds.
 _FORGET_S = 10.0
 
@@ -56,6 +60,7 @@ class _Held:
     sending: asyncio.Task[None] | None = None
     ending: Ending | None = None
     choices: dict[str | None, Choice] = field(default_factory=dict)
+    since: float = field(default_factory=time.monotonic)
 
     @property
     def is_waiting(self) -> bool:
@@ -91,6 +96,8 @@ class RelayLoop:
         self._warned_at: dict[str, float] = {}
         self._has_work = asyncio.Event()
         self._is_stopping = False
+        # In an idle relay, only the purge shows that the database is read-only.
+        self._has_purged = False
         self._reports: deque[bool] = deque(maxlen=CLAIM_ROWS)
         self._is_report_posted = False
 
@@ -148,9 +155,10 @@ class RelayLoop:
                     self._has_work.clear()
                     await self._sleep_until(resume_at)
                 continue
-            if not is_announced:
+            if not is_announced and self._has_purged:
                 log.info("relaying the outbox")
-            failures, is_announced = 0, True
+                is_announced = True
+            failures = 0
             if not self._is_stopping or any(held.sending for held in self._held.values()):
                 await self._sleep_until(self._next_turn())
 
@@ -189,8 +197,10 @@ class RelayLoop:
         if time.monotonic() >= self._purge_at:
             self._purge_at = time.monotonic() + _PURGE_S
             self._paused = {topic: pause for topic, pause in self._paused.items() if time.monotonic() < pause.until + _FORGET_S}
+            self._has_purged = False
             if await self._thread.call(self._store.purge, CLAIM_ROWS) == CLAIM_ROWS:
                 self._purge_at = 0.0
+            self._has_purged = True
 
     def _take_reports(self) -> None:
         self._is_report_posted = False
@@ -330,7 +340,7 @@ class RelayLoop:
 
     def _log_obstacle(self, held: _Held, failures: int) -> None:
         arguments = held.batch.stamp.topic, printable(held.progress.obstacle or "another relay has taken its batch over")
-        if failures >= 5:
+        if failures >= 5 or len(self._paused) >= CLAIM_TOPICS or time.monotonic() >= held.since + _PATIENCE_S:
             self._warn("publish", "the outbox's rows for %r wait: %s", *arguments)
         else:
             log.debug("the outbox's rows for %r wait: %s", *arguments)
@@ -357,10 +367,11 @@ class RelayLoop:
             text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"
             self._warn("refused", text, len(ending.refused), stamp.topic, next(iter(ending.refused.values())))
         earlier = self._paused.pop(stamp.topic, None)
-        if held.progress.defers_rows and len(self._paused) < HELD_MAX:
+        if held.progress.defers_rows and len(self._paused) < _PAUSED_TOPICS:
             failures = 1 + (earlier.failures if earlier and not ending.stored else 0)
-            self._paused[stamp.topic] = _Pause(now + backoff_s(failures), failures)
-            self._polls.hurry(now + backoff_s(failures))
+            until = now + pause_s(failures, len(self._paused), has_stored=bool(ending.stored))
+            self._paused[stamp.topic] = _Pause(until, failures)
+            self._polls.hurry(until)
             self._log_obstacle(held, failures)
         elif not held.progress.defers_rows and (
             held.has_successor or len(ending.stored) + len(ending.refused) <= stamp.last - stamp.first

@@ -17,12 +17,19 @@ _NUMBERED_TOPICS = 10_000
 _FORMER_NAMES = 8
 _FIRST_BACKOFF_S = 0.05
 _LAST_BACKOFF_S = 5.0
+# How many topics that store nothing are tried again in a second, all together.
+_STALLED_PER_S = 100
 # The shortest time between an insert or a poll and the next poll.
 _EAGER_S = 0.002
 
 
 def backoff_s(failures: int) -> float:
     return min(_LAST_BACKOFF_S, math.ldexp(_FIRST_BACKOFF_S, min(failures, 16) - 1))
+
+
+def pause_s(failures: int, paused: int, *, has_stored: bool) -> float:
+    """Returns how long a topic's deferred rows wait, while `paused` others do. Their tries must leave time for other topics."""
+    return max(backoff_s(failures), 0 if has_stored else paused / _STALLED_PER_S)
 
 
 def is_full(batch: Batch, want: Want) -> bool:

@@ -8,6 +8,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import ParamSpec, TypeVar
 
+from .._errors import DanubeError
 from .._io import Promise
 from ._store import Store
 
@@ -29,9 +30,21 @@ class StoreThread:
         async with self._turn:
             promise = Promise()
             self._calls.put((partial(method, *arguments, **named), promise))
-            timer = asyncio.get_running_loop().call_later(HANG_S, self.store.interrupt)
+            hang_s, has_hung = HANG_S, False
+
+            def interrupt() -> None:
+                nonlocal has_hung
+                has_hung = True
+                self.store.interrupt()
+
+            timer = asyncio.get_running_loop().call_later(hang_s, interrupt)
             try:
                 result: T = await promise.wait()
+            except Exception as error:
+                if has_hung:
+                    # The driver would report that the server has closed the connection.
+                    raise DanubeError(f"the database has not answered for {hang_s:g} s, or the table is locked") from error
+                raise
             finally:
                 timer.cancel()
             return result
