@@ -184,6 +184,7 @@ class WithoutWorker(unittest.TestCase):
         call_command("makemigrations", "danube", check=True, dry_run=True, verbosity=0)
         call_command("migrate", "danube", "zero", verbosity=0)
         self.assertNotIn("danube_outbox", connection.introspection.table_names())
+        self.assertRaisesRegex(CommandError, "manage.py migrate", call_command, "danube_outbox", "status")
         call_command("migrate", verbosity=0)
         with connection.cursor() as cursor:
             columns = [column.name for column in connection.introspection.get_table_description(cursor, "danube_outbox")]

@@ -14,6 +14,8 @@ from uuid import UUID
 from django.conf import settings
 from django.utils import timezone
 
+from .._errors import DanubeError
+from ..outbox._connections import is_missing_table
 from ..outbox._store import KEPT_S, Batch, Ending, Refusal, Row, Stamp, Status, Want
 from ..outbox._table import WAITING
 from ._call import TASK_ATTRIBUTE
@@ -196,9 +198,11 @@ class SqliteStore:
         self._wrapper = self._wrapper or self._connect()
         try:
             yield self._wrapper.connection
-        except BaseException:
+        except BaseException as error:
             with suppress(sqlite3.Error):
                 self.close()
+            if is_missing_table(error):
+                raise DanubeError("there is no table danube_outbox; create it with `manage.py migrate`") from None
             raise
 
 

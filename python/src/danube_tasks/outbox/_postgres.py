@@ -262,7 +262,7 @@ class PostgresStore:
         except Exception as error:
             self.close()
             if _is_missing_table(error):
-                remedy = "create it with the SQL that `danube-tasks outbox schema` prints"
+                remedy = "create it with the SQL that `danube-tasks outbox schema` prints, or with Django's `manage.py migrate`"
                 raise DanubeError(f"there is no table danube_outbox in the search path; {remedy}") from None
             raise
 

@@ -11,6 +11,11 @@ from ._postgres import PostgresStore
 
 _DEFAULTS = {"fallback_application_name": "danube-outbox", "connect_timeout": "10"}
 _MALFORMED = "the database URL is malformed; write postgresql://USER:PASSWORD@HOST:PORT/NAME, and percent-encode the password"
+_OTHER_DATABASE = "the outbox needs PostgreSQL, whose URL starts with postgresql://"
+_PARAMETER = (
+    "the database URL has a parameter that libpq does not accept; "
+    "write sslmode=require for asyncpg's ssl=require, and options=-csearch_path%3DNAME for Prisma's schema=NAME"
+)
 
 
 def store_at(url: str) -> PostgresStore:
@@ -21,10 +26,14 @@ def store_at(url: str) -> PostgresStore:
         raise DanubeError(f"the outbox relay needs psycopg 3; install `danube-tasks[postgres]` ({error})") from None
     # SQLAlchemy's URLs name a driver.
     url = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", url.strip())
+    if re.match(r"(?!postgres(ql)?://)[\w+:]+://", url):
+        raise ValueError(_OTHER_DATABASE)
     try:
         given = psycopg.conninfo.conninfo_to_dict(url)
-    except (psycopg.Error, UnicodeError):
-        raise ValueError(_MALFORMED) from None
+    except (psycopg.Error, UnicodeError) as error:
+        # Even the parameter's name may be a part of the password.
+        is_parameter = "URI query parameter" in str(error) and "@" not in url.partition("?")[2]
+        raise ValueError(_PARAMETER if is_parameter else _MALFORMED) from None
     # An unescaped `@` or `/` moves a part of the password to the host, the port or the name, which errors do repeat.
     is_misread = re.match(r"\w+://[^/@]*[/@][^?]*@", url) or not re.fullmatch(r"[0-9,]*", str(given.get("port", "")))
     if not url or is_misread:

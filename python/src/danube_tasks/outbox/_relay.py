@@ -1,7 +1,7 @@
 """The relay as an application runs it."""
 
 import os
-from typing import Self
+from typing import Any, Protocol, Self
 
 from .._backend import Backend
 from .._client import Client
@@ -14,10 +14,27 @@ from ._psycopg import store_at
 from ._store import Store
 
 
+class _SqlAlchemyUrl(Protocol):
+    def render_as_string(self, hide_password: bool = ...) -> str: ...
+
+
+def _store_of(database: Any) -> Store:
+    if hasattr(database, "waiting_topics"):
+        store: Store = database
+        return store
+    if hasattr(database, "render_as_string"):
+        # SQLAlchemy does not encode a password's spaces, which libpq refuses.
+        database = database.render_as_string(hide_password=False).replace(" ", "%20")
+    if not isinstance(database, str):
+        raise TypeError(f"a relay opens its own connection; pass the database's URL, not a {type(database).__name__}")
+    return store_at(database)
+
+
 class Relay:
     """Publishes the outbox's committed rows in the background, for as long as a `with` or `async with` block lasts.
 
-    `database` is a PostgreSQL URL. `client` gives the broker's address and credentials; the relay has its own connections.
+    `database` is a PostgreSQL URL, as text or as SQLAlchemy's `engine.url`.
+    `client` gives the broker's address and credentials; the relay has its own connections.
     It logs outages of either server and waits them out. With `force`, it also takes over the batches of another principal,
     which may store their tasks twice. `claim` is how long a dead relay's batches wait, `poll` is the interval between looks
     at the table, and `grace` is how long a stop waits for the broker's answers.
@@ -25,7 +42,7 @@ class Relay:
 
     def __init__(
         self,
-        database: str | Store,
+        database: str | _SqlAlchemyUrl | Store,
         client: Client | SyncClient | None = None,
         *,
         force: bool = False,
@@ -33,12 +50,12 @@ class Relay:
         poll: Duration = 0.1,
         grace: Duration = 5,
     ) -> None:
-        if not (isinstance(database, str) or hasattr(database, "waiting_topics")):
-            raise TypeError(f"a relay opens its own connection; pass the database's URL, not a {type(database).__name__}")
+        if not isinstance(client, Client | SyncClient | None):
+            raise TypeError(f"`client` is a Client or a SyncClient, not a {type(client).__name__}; pass Client(address)")
         self._settings = Settings(seconds(claim), seconds(poll), seconds(grace), force)
         if not (self._settings.claim_s > 0 and self._settings.poll_s > 0):
             raise ValueError("`claim` and `poll` must be longer than 0")
-        self._store = store_at(database) if isinstance(database, str) else database
+        self._store = _store_of(database)
         self._client = client._inner if isinstance(client, SyncClient) else client or Client()
         self._loop: RelayLoop | None = None
         self._process = 0
