@@ -140,6 +140,10 @@ pub(super) fn lost() -> OutputEvent {
     event(EventId::Gap { skipped: 0 }, "gap")
 }
 
+pub(super) fn is_lost(event: &OutputEvent) -> bool {
+    event.kind == "gap" && *event == lost()
+}
+
 pub(super) fn end(state: String, error_type: String) -> OutputEvent {
     OutputEvent { state, error_type, ..event(EventId::End, "end") }
 }
