@@ -93,6 +93,10 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
         "key_limited" | "not_due" | "deferred_full" | "parked" => {
             format!("check what the tasks are waiting for: danube ctl tasks list --topic {topic}")
         }
+        "state_limited" => {
+            "finish or cancel the namespace's tasks, delete topics, or raise `limits.state_bytes`"
+                .to_owned()
+        }
         "delayed_full" | "awaiting_retry" => {
             format!("check which messages fail, and why: danube ctl topics describe {topic}")
         }

@@ -151,6 +151,12 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Later messages are read only as the delayed ones become due. Spread delayed \
              work over more topics.",
         ),
+        "state_limited" => (
+            StatusLevel::Warn,
+            "Namespace at its memory limit",
+            "Only a few messages are delivered at a time. Finish or cancel the namespace's \
+             tasks, delete topics, or raise limits.state_bytes.",
+        ),
         "delayed_full" => (
             StatusLevel::Warn,
             "Too many retries",

@@ -240,7 +240,8 @@ fn rank(code: &str) -> Option<u8> {
         "key_blocked" | "blocked" | "webhook_paused" | "webhook_suspended" => 3,
         "failing" | "webhook_backing_off" => 4,
         "no_consumer" | "no_consumer_for_key" | "no_worker" => 5,
-        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full" => 6,
+        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full"
+        | "state_limited" => 6,
         "awaiting_answer" => 7,
         "dead_letters" => 8,
         "paused" => 9,

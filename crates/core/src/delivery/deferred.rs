@@ -142,6 +142,7 @@ impl DeliveryEngine {
         while self.members.any_open()
             && !is_full
             && self.lookahead_capacity() > 0
+            && (self.new_message_capacity() > 0 || self.next_deferred_has_state())
             && self.deferred.recalled.len() < RECALLED_MAX
         {
             let (read_at, wall) = self.clock;
@@ -160,6 +161,13 @@ impl DeliveryEngine {
             // Release the memory left over from a burst.
             (self.deferred.by_time, self.deferred.overdue) = Default::default();
         }
+    }
+
+    /// Returns whether the next message to be recalled has state already, as a parked task has.
+    fn next_deferred_has_state(&self) -> bool {
+        self.deferred.by_time.peek().is_some_and(|Reverse((at, offset))| {
+            (*at <= self.clock.1 || self.deferred.overdue.is_empty()) && self.has_state(*offset)
+        })
     }
 
     fn is_deferred(&self, offset: Offset) -> bool {

@@ -20,6 +20,13 @@ use crate::task::TaskOptions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// Returns the estimated memory of an interned `key` whose queue is a `Queue`.
+pub(super) fn interned_bytes<Queue>(key: &str) -> usize {
+    // The header of the key's allocation, and its entries in the dispatcher's maps.
+    const OVERHEAD_BYTES: usize = 64;
+    size_of::<Queue>() + OVERHEAD_BYTES + key.len()
+}
+
 /// A dispatcher's decision on what the engine should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DispatchDecision {
@@ -73,6 +80,15 @@ impl Dispatcher {
             Dispatcher::InOrder(_) => Arc::from(""),
             Dispatcher::PerKey(dispatcher) => dispatcher.key(id),
             Dispatcher::Fair(dispatcher) => dispatcher.key(id),
+        }
+    }
+
+    /// Returns the estimated memory of the interned keys.
+    pub fn key_bytes(&self) -> usize {
+        match self {
+            Dispatcher::InOrder(_) => 0,
+            Dispatcher::PerKey(dispatcher) => dispatcher.key_bytes(),
+            Dispatcher::Fair(dispatcher) => dispatcher.key_bytes(),
         }
     }
 

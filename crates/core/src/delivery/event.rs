@@ -263,6 +263,9 @@ pub enum EngineEvent {
     /// about [`SHORT_MEMORY_BYTES`](super::SHORT_MEMORY_BYTES) of bodies, and as much in each send
     /// queue.
     MemoryChanged { is_short: bool },
+    /// Whether the namespace exceeds its share of `limits.state_bytes`. While it does, the engine
+    /// reads a new message only if it has very few in memory.
+    StateLimitChanged { is_limited: bool },
     /// The broker wants the memory of the cached bodies back. They are read again when needed.
     BodiesReclaimed,
     /// All messages below the offset `to` were purged from the topic. They are never delivered

@@ -10,6 +10,7 @@
 //! a throttled key does not slow down the others.
 
 use super::bodies::READ_LEN_MAX;
+use super::dispatcher::interned_bytes;
 use super::list::SlotList;
 use super::slot::{KeyId, NIL, SlotId, Slots};
 use crate::ids::Tick;
@@ -36,6 +37,8 @@ pub(super) struct FairDispatcher {
     key_ids: BTreeMap<Arc<str>, KeyId>,
     queues: Vec<FairKeyQueue>,
     unused: Vec<KeyId>,
+    /// The estimated memory of the keys in use.
+    key_bytes: usize,
     /// Priority and cost of each message, indexed by slot id.
     ranks: Vec<(Priority, u32)>,
     levels: [PriorityLevel; LEVELS],
@@ -113,7 +116,12 @@ impl FairDispatcher {
             None => self.queues.push(queue),
         }
         self.key_ids.insert(Arc::clone(key), id);
+        self.key_bytes += interned_bytes::<FairKeyQueue>(key);
         id
+    }
+
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     pub fn key(&self, id: KeyId) -> Arc<str> {
@@ -286,7 +294,9 @@ impl FairDispatcher {
         }
         self.timers.extend(timer.map(|at| (at, key)));
         if queue.held == 0 && timer.is_none() {
-            self.key_ids.remove(&queue.key);
+            let freed = std::mem::take(&mut queue.key);
+            self.key_ids.remove(&freed);
+            self.key_bytes -= interned_bytes::<FairKeyQueue>(&freed);
             self.unused.push(key);
         }
         if self.key_ids.is_empty() {

@@ -110,6 +110,9 @@ impl DeliveryEngine {
     }
 
     fn fetch_len_min(&self) -> u32 {
+        if self.config.is_state_limited {
+            return 1;
+        }
         FETCH_LEN_MIN.min(self.config.lookahead_max.max(1).div_ceil(2))
     }
 
@@ -140,14 +143,13 @@ impl DeliveryEngine {
     /// Returns how many more messages may be read from the log before the read-ahead limit is
     /// reached.
     pub(super) fn lookahead_capacity(&self) -> u32 {
-        let held = self.slots.len() + self.deferred.recalled.len()
-            - self.delayed_outside_window() as usize;
+        let held = self.tracked_len() - self.delayed_outside_window() as usize;
         self.config.lookahead_max.max(1).saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
     }
 
     fn fetch_capacity(&self) -> u32 {
         if self.deferred.len() < DEFERRED_MAX {
-            self.lookahead_capacity().min(FETCH_LEN_MAX)
+            self.limit_fetch(self.lookahead_capacity().min(FETCH_LEN_MAX))
         } else {
             0
         }

@@ -15,7 +15,7 @@
 //!
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
-//! - Reading the log: [`fetch`], [`bodies`].
+//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`].
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
@@ -69,6 +69,7 @@ pub mod records;
 pub mod ring;
 mod slot;
 mod stall;
+mod state_limit;
 mod stream;
 mod survey;
 mod suspects;
@@ -157,6 +158,8 @@ pub struct EngineConfig {
     /// Whether an operator has paused delivery. Only dispatch stops: the log is still read, timers
     /// run, and consumers keep and settle what they have received.
     pub is_paused: bool,
+    /// Whether the namespace exceeds its share of memory, so that few new messages are read.
+    pub is_state_limited: bool,
 }
 
 impl EngineConfig {
@@ -173,6 +176,7 @@ impl EngineConfig {
             records_end_reasons: false,
             outcome_records: OutcomeRecords::None,
             is_paused: false,
+            is_state_limited: false,
         };
         config.set_window(window_max);
         config
@@ -498,6 +502,9 @@ impl DeliveryEngine {
             }
             EngineEvent::UsesExpiry => _ = self.expiries.get_or_insert_default(),
             EngineEvent::MemoryChanged { is_short } => self.on_memory_changed(is_short, out),
+            EngineEvent::StateLimitChanged { is_limited } => {
+                self.config.is_state_limited = is_limited
+            }
             EngineEvent::BodiesReclaimed => self.on_bodies_reclaimed(out),
             EngineEvent::Seek { to } => self.on_seek(to, out),
             EngineEvent::Purged { to } => self.on_purged(to, out),

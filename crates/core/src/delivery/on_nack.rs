@@ -55,7 +55,8 @@ impl DeliveryEngine {
             RetryDelay::AtLeast(requested_ms) => self.redelivery_delay_ms(id, requested_ms),
             RetryDelay::Exactly(delay_ms) => delay_ms,
         };
-        self.fail(now, id, truncate_reason(reason.unwrap_or_default()), delay_ms, out);
+        let reason = truncate_reason(reason.unwrap_or_default(), self.reason_len_max());
+        self.fail(now, id, reason, delay_ms, out);
         // An exact delay can be too long to start again after each restart.
         if matches!(delay, RetryDelay::Exactly(_))
             && self.config.outcome_records != OutcomeRecords::None
@@ -128,9 +129,9 @@ impl DeliveryEngine {
     }
 }
 
-fn truncate_reason(mut reason: String) -> String {
-    if reason.len() > REASON_LEN_MAX {
-        let end = (0..=REASON_LEN_MAX).rev().find(|end| reason.is_char_boundary(*end));
+fn truncate_reason(mut reason: String, len_max: usize) -> String {
+    if reason.len() > len_max {
+        let end = (0..=len_max).rev().find(|end| reason.is_char_boundary(*end));
         reason.truncate(end.unwrap_or(0));
     }
     reason
@@ -142,9 +143,9 @@ mod tests {
 
     #[test]
     fn a_long_reason_is_truncated_at_a_character_boundary() {
-        assert_eq!(truncate_reason("short".to_owned()), "short");
-        assert_eq!(truncate_reason("x".repeat(2_000)).len(), REASON_LEN_MAX);
-        let truncated = truncate_reason(format!("x{}", "ä".repeat(1_000)));
+        assert_eq!(truncate_reason("short".to_owned(), REASON_LEN_MAX), "short");
+        assert_eq!(truncate_reason("x".repeat(2_000), REASON_LEN_MAX).len(), REASON_LEN_MAX);
+        let truncated = truncate_reason(format!("x{}", "ä".repeat(1_000)), REASON_LEN_MAX);
         assert_eq!((truncated.len(), truncated.chars().last()), (1_023, Some('ä')));
     }
 }

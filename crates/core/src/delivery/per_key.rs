@@ -9,7 +9,7 @@
 //! delivery. That is one message, or the batch of one [pull](super::PullDemand::batches_keys).
 
 use super::bodies::READ_LEN_MAX;
-use super::dispatcher::{DispatchDecision, FetchDemand};
+use super::dispatcher::{DispatchDecision, FetchDemand, interned_bytes};
 use super::list::SlotList;
 use super::members::{ConsumerPick, ConsumerSet};
 use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
@@ -29,6 +29,8 @@ pub(super) struct PerKeyDispatcher {
     key_ids: BTreeMap<u64, KeyId>,
     queues: Vec<KeyQueue>,
     unused: Vec<KeyId>,
+    /// The estimated memory of the keys in use.
+    key_bytes: usize,
     /// Keys whose next message has not been assigned to a consumer yet. May contain stale entries.
     unassigned: VecDeque<KeyId>,
     unassigned_len: usize,
@@ -123,6 +125,7 @@ impl PerKeyDispatcher {
             }
         };
         self.key_ids.insert(hash, id);
+        self.key_bytes += interned_bytes::<KeyQueue>(key);
         id
     }
 
@@ -144,7 +147,13 @@ impl PerKeyDispatcher {
                 first.remove();
             }
         }
+        let key = std::mem::take(&mut self.queues[id as usize].key);
+        self.key_bytes -= interned_bytes::<KeyQueue>(&key);
         self.unused.push(id);
+    }
+
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     pub fn key(&self, id: KeyId) -> Arc<str> {

@@ -162,6 +162,11 @@ impl Progress {
         self.finished.iter().map(|(first, end)| (*first, *end))
     }
 
+    /// Returns the number of ranges in [`finished_above_cursor`](Self::finished_above_cursor).
+    pub fn finished_range_count(&self) -> usize {
+        self.finished.len()
+    }
+
     /// Like [`finished_above_cursor`](Self::finished_above_cursor), for the ranges that start at
     /// `offset` or later.
     pub(super) fn finished_from(&self, offset: Offset) -> impl Iterator<Item = (Offset, Offset)> {

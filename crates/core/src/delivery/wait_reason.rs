@@ -8,6 +8,7 @@ use super::deferred::DEFERRED_MAX;
 use super::dispatcher::Dispatcher;
 use super::fair::KeyLimit;
 use super::slot::{PULLED, Slot, SlotState};
+use super::state_limit::LIMITED_MESSAGES_MAX;
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 use std::fmt;
@@ -57,6 +58,9 @@ pub enum WaitReason {
     /// So many messages wait for their delivery time that the subscription has stopped reading the
     /// log.
     DeferredFull,
+    /// The namespace exceeds its share of `limits.state_bytes`, so no new message is read until
+    /// earlier ones are finished.
+    StateLimited,
     /// All remaining tasks are parked (suspended) and wait to be resumed.
     Parked {
         /// The offset of one of the parked tasks.
@@ -153,6 +157,7 @@ impl WaitReason {
             WaitReason::KeyLimited { .. } => "key_limited",
             WaitReason::NotDue { .. } => "not_due",
             WaitReason::DeferredFull => "deferred_full",
+            WaitReason::StateLimited => "state_limited",
             WaitReason::Parked { .. } | WaitReason::WaitingInStep { .. } => "parked",
             WaitReason::KeyBlocked { .. } => "key_blocked",
             WaitReason::Blocked { .. } => "blocked",
@@ -218,6 +223,11 @@ impl fmt::Display for WaitReason {
                 f,
                 "{DEFERRED_MAX} messages wait for their delivery time: later messages are \
                  read as these become due"
+            ),
+            WaitReason::StateLimited => write!(
+                f,
+                "the namespace exceeds its share of `limits.state_bytes`: new messages are \
+                 delivered only while fewer than {LIMITED_MESSAGES_MAX} others are unfinished"
             ),
             WaitReason::Parked { offset } => {
                 write!(f, "offset {offset} is parked until it is resumed")
@@ -433,6 +443,9 @@ impl DeliveryEngine {
         };
         let blocked = if counts.blocked > 0 { first(&is_blocked) } else { None };
         let failing = if self.failed_copies.is_empty() { None } else { first(&is_failing) };
+        if !has_sendable && blocked.or(failing).is_none() && self.is_held_by_state_limit() {
+            return WaitReason::StateLimited;
+        }
         if let Dispatcher::Fair(dispatcher) = &self.dispatcher
             && !has_sendable
             && blocked.or(failing).is_none()

@@ -14,5 +14,6 @@ mod modes;
 mod pulls;
 mod robust;
 mod script;
+mod state_limit;
 mod survival;
 mod suspects;

@@ -213,6 +213,7 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         number.clone().prop_map(EngineEvent::RateChanged),
         number.prop_map(EngineEvent::WindowChanged),
         any::<bool>().prop_map(|is_short| EngineEvent::MemoryChanged { is_short }),
+        any::<bool>().prop_map(|is_limited| EngineEvent::StateLimitChanged { is_limited }),
         Just(EngineEvent::BodiesReclaimed),
         offsets().prop_map(|to| EngineEvent::Seek { to }),
         offsets().prop_map(|to| EngineEvent::Purged { to }),

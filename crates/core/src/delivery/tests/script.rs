@@ -16,7 +16,8 @@
 //! - `dead ok 0`, `dead fail 0 reason`: complete a dead-letter copy
 //! - `+30s`, `+500ms`: advance the clock and fire timers; `sleep MS`: advance it without firing
 //!   them
-//! - `seek N`, `purge N`, `policy ...`, `window N`
+//! - `seek N`, `purge N`, `policy ...`, `window N`, `park 0`, `resume 0`
+//! - `limit`, `unlimit`: the namespace exceeds its share of memory, or no longer does
 //! - `why`, `failing`, `stats`, `progress`: print diagnostics
 //! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
@@ -38,6 +39,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) fn check(script: &str, expected: Expect) {
+    expected.assert_eq(&run_script(script).trace);
+}
+
+pub(super) fn engine_after(script: &str) -> DeliveryEngine {
+    run_script(script).subscription
+}
+
+fn run_script(script: &str) -> ScriptRunner {
     let mut lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
     let mut runner = ScriptRunner::new(lines.next().expect("missing setup line"));
     for line in lines {
@@ -45,7 +54,7 @@ pub(super) fn check(script: &str, expected: Expect) {
             runner.run(command.trim());
         }
     }
-    expected.assert_eq(&runner.trace);
+    runner
 }
 
 #[test]
@@ -204,6 +213,16 @@ impl ScriptRunner {
             "purge" => self.step(EngineEvent::Purged { to: Offset(num(rest[0])) }),
             "policy" => self.step(EngineEvent::PolicyChanged(policy(rest[0]))),
             "window" => self.step(EngineEvent::WindowChanged(num(rest[0]) as u32)),
+            "limit" => self.step(EngineEvent::StateLimitChanged { is_limited: true }),
+            "unlimit" => self.step(EngineEvent::StateLimitChanged { is_limited: false }),
+            "park" => {
+                let offset = Offset(num(rest[0]));
+                self.step(EngineEvent::Parked { offset, attempt: None, park: Box::default() });
+            }
+            "resume" => {
+                let offset = Offset(num(rest[0]));
+                self.step(EngineEvent::Resumed { offset, answer: Arc::default() });
+            }
             "admits" => {
                 let outcome = self.subscription.admits(self.now, consumer(rest[0]));
                 self.shown.push(match outcome {

@@ -56,6 +56,7 @@ pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
         WaitReason::KeyLimited { .. }
         | WaitReason::NotDue { .. }
         | WaitReason::DeferredFull
+        | WaitReason::StateLimited
         | WaitReason::WaitingInStep { .. }
         | WaitReason::Parked { .. } => false,
         WaitReason::ConsumersFull => match ledger.config.kind {
