@@ -156,10 +156,11 @@ impl ProducerState {
             _ => {
                 // A topic's only producer has only one run.
                 self.runs.reserve_exact(self.runs.is_empty().into());
-                self.runs.push_back(run);
-                if self.runs.len() > RUNS_MAX {
+                // In this order, so that the capacity never exceeds the limit.
+                if self.runs.len() >= RUNS_MAX {
                     self.runs.pop_front();
                 }
+                self.runs.push_back(run);
             }
         }
     }

@@ -53,7 +53,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         log.set_subscriptions(
             topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)),
         );
-        topics.deps.count_stored_tasks(name, &log);
+        topics.deps.count_stored_state(name, &log);
     }
     // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {

@@ -659,14 +659,14 @@ impl Topics {
 
     /// Wakes the dormant consumers of a topic that has moved to another broker.
     pub fn notify_moved(&self, id: TopicId) {
-        self.deps.kept.iter().for_each(|kept| kept.tasks.forget(id));
+        self.deps.kept.iter().for_each(|kept| kept.state.forget(id));
         self.history_indexes.lock().remove(&id);
         self.dormant.wake(id);
     }
 
     /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
-        self.deps.kept.iter().for_each(|kept| kept.tasks.forget(id));
+        self.deps.kept.iter().for_each(|kept| kept.state.forget(id));
         self.volatile.lock().remove(&id);
         self.history_indexes.lock().remove(&id);
 

@@ -120,6 +120,16 @@ impl TopicMemory {
         self.exceeding.load(Relaxed) > 0
     }
 
+    /// Returns whether the namespace of `topic` keeps more than its share. It takes no lock unless
+    /// some namespace does.
+    pub fn is_exceeded_by(&self, topic: &TopicName) -> bool {
+        if !self.is_exceeded() {
+            return false;
+        }
+        let namespace = topic.namespace();
+        self.counts.lock().namespaces.get(&namespace).is_some_and(|count| count.excess() > 0)
+    }
+
     /// Records that a topic keeps nothing at this broker.
     pub fn forget(&self, id: TopicId) {
         let mut counts = self.counts.lock();
@@ -180,6 +190,7 @@ mod tests {
         assert!(memory.is_exceeded());
         assert!(memory.reserve(&view, TopicId(2), &greedy, 0).is_err());
         memory.reserve(&view, TopicId(3), &quiet, 100).unwrap();
+        assert!(memory.is_exceeded_by(&greedy) && !memory.is_exceeded_by(&quiet));
 
         memory.report(&view, TopicId(1), &greedy, 500);
         assert!(!memory.is_exceeded());

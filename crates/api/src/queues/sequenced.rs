@@ -49,19 +49,22 @@ pub(super) struct Sequence<'a> {
     first: u64,
     /// The position of each message, if it is not its index in the request.
     positions: &'a [u64],
+    /// Whether a broker publishes the children of tasks. The namespace's share does not refuse it,
+    /// because their parents keep their state until they have run.
+    is_broker: bool,
 }
 
 impl<'a> Sequence<'a> {
     pub(super) fn of(sequence: &ProducerSequence, principal: &str) -> Sequence<'a> {
         let producer = ProducerId::streamless(principal, &sequence.producer);
-        Sequence { producer, first: sequence.first, positions: &[] }
+        Sequence { producer, first: sequence.first, positions: &[], is_broker: false }
     }
 
     /// Returns the sequence of a broker's producer, whose messages have these ascending numbers.
     pub(super) fn of_broker(producer: &str, numbers: &'a [u64]) -> Sequence<'a> {
         // A client's principal is empty, or has a kind.
         let producer = ProducerId::streamless("broker", producer);
-        Sequence { producer, first: 0, positions: numbers }
+        Sequence { producer, first: 0, positions: numbers, is_broker: true }
     }
 
     pub(super) fn position(&self, index: usize) -> u64 {
@@ -77,6 +80,12 @@ impl<'a> Sequence<'a> {
         positions: &[u64],
         mut records: &[Bytes],
     ) -> Vec<Result<Offset, Fault>> {
+        if !self.is_broker
+            && !records.is_empty()
+            && let Err(fault) = topic.admit_sequenced(self.producer)
+        {
+            return vec![Err(fault); records.len()];
+        }
         let mut appends = Vec::new();
         let mut counts = Vec::new();
         let mut after = 0;

@@ -272,13 +272,8 @@ impl TopicActor {
             }
             TopicMessage::Publish(name, batch) => self.on_publish(now, &name, *batch),
             TopicMessage::OpenProducer { name, mode, token, reply } => {
-                let is_edge = is_edge_producer(&self.shared.topic.name, name.as_str());
-                let edge_id = is_edge.then(|| ProducerId::edge_epoch(name.as_str()));
-                match self.attach_producer(now, name, mode, token) {
-                    Ok(id) => {
-                        self.shared.admission.mark_streaming(id);
-                        self.dispatch.open_producer(edge_id.unwrap_or(id), reply);
-                    }
+                match self.attach_streaming_producer(now, name, mode, token) {
+                    Ok(id) => self.dispatch.open_producer(id, reply),
                     Err(fault) => drop(reply.send(Err(fault))),
                 }
             }
@@ -405,6 +400,27 @@ impl TopicActor {
         let (attached, count) = self.shared.admission.attach(now, name, mode, token);
         self.shared.metrics.producers(count);
         attached
+    }
+
+    /// Attaches an idempotent producer. Returns the id under which the log remembers it.
+    fn attach_streaming_producer(
+        &self,
+        now: Tick,
+        name: ProducerName,
+        mode: AccessMode,
+        token: Option<TokenRef>,
+    ) -> Result<ProducerId, Fault> {
+        let TopicShared { deps, topic, log, admission, .. } = &*self.shared;
+        let remembered_id = if is_edge_producer(&topic.name, name.as_str()) {
+            ProducerId::edge_epoch(name.as_str())
+        } else {
+            ProducerId::derive(topic.id, name.as_str())
+        };
+        if let Some(log) = log {
+            deps.reserve_producer(topic, log, remembered_id)?;
+        }
+        admission.mark_streaming(self.attach_producer(now, name, mode, token)?);
+        Ok(remembered_id)
     }
 
     fn on_publish(&mut self, now: Tick, name: &ProducerName, batch: PublishBatch) {

@@ -151,6 +151,10 @@ pub(super) trait Dispatch: Send {
     /// deadlines. Returns the subscriptions that have been idle for too long and must be removed.
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
+    /// Limits the subscriptions if their namespace exceeds its share of `limits.state_bytes`, or
+    /// lifts that limit. It is called before the first turn after each [`Dispatch::measure`].
+    fn check_share(&mut self, _now: Tick) {}
+
     /// Reports that the broker has not run for a while, before the requests of the next turn.
     fn on_broker_paused(&mut self, _now: Tick) {}
 

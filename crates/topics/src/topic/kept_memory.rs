@@ -1,17 +1,26 @@
-//! Counts what topics keep in memory against their namespaces: the state of tasks, and the
-//! consumers that the catalog does not store.
+//! Counts what topics keep in memory against their namespaces: the state of tasks, subscriptions
+//! and producers, and the consumers that the catalog does not store.
 
 use super::{TopicDeps, TopicHandle, TopicIdentity};
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Resource, TopicMemory};
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::progress::Progress;
+use danube_core::sequence::PRODUCERS_MAX;
 use danube_core::task::TaskOptions;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, ProducerId, TopicName};
 use danube_store::TopicLog;
 
-/// The estimated memory of a lease, a failure or a saved state, without its texts.
-const ENTRY_BYTES: usize = 128;
+/// The estimated memory of a message that has been read, a lease, a failure or a saved state,
+/// without its texts.
+pub(super) const ENTRY_BYTES: usize = 128;
+/// The estimated memory of a range of acknowledged messages above the cursor.
+const RANGE_BYTES: usize = 64;
+/// The memory of a remembered producer with all its ranges of sequence numbers. A known producer's
+/// publishes cannot be refused, so those count from the start.
+const PRODUCER_BYTES: usize = 2 << 10;
+/// How many producers a topic remembers even past its namespace's share.
+const EXEMPT_PRODUCERS: usize = 8;
 /// The estimated memory of a deduplication key, or of the reason why a task ended.
 const KEY_BYTES: usize = 96;
 /// The memory of a task that waits for its delivery time.
@@ -23,7 +32,7 @@ const SAMPLED_KEYS: usize = 8;
 
 pub(crate) struct KeptMemory {
     /// Stays counted while a topic is unloaded, because the log keeps it.
-    pub(crate) tasks: TopicMemory,
+    pub(crate) state: TopicMemory,
     pub(super) consumers: TopicMemory,
 }
 
@@ -33,10 +42,10 @@ impl KeptMemory {
         access.security().tokens.as_ref()?;
         let shares = access.shares();
         Some(KeptMemory {
-            tasks: TopicMemory::new(
+            state: TopicMemory::new(
                 shares,
                 Resource::StateBytes,
-                "finish or cancel tasks, delete what it no longer needs",
+                "finish or cancel tasks, reuse the names of producers, delete what it no longer needs",
             ),
             consumers: TopicMemory::new(
                 shares,
@@ -47,7 +56,7 @@ impl KeptMemory {
     }
 }
 
-/// Returns the estimated memory of a subscription's journaled task state.
+/// Returns the estimated memory of a subscription's journaled state.
 pub(super) fn progress_bytes(progress: &Progress) -> u64 {
     let tasks = progress.tasks();
     let failures: usize =
@@ -55,7 +64,13 @@ pub(super) fn progress_bytes(progress: &Progress) -> u64 {
     let entries = (tasks.leases.len() + tasks.saved.len()) * ENTRY_BYTES;
     let keys = (tasks.keys.len() + tasks.end_reasons.len()) * KEY_BYTES;
     let texts = tasks.limited_bytes() + tasks.lease_text_bytes + tasks.notes.bytes();
-    (failures + entries + keys + texts) as u64
+    let ranges = progress.finished_range_count() * RANGE_BYTES;
+    (failures + entries + keys + texts + ranges) as u64
+}
+
+/// Returns the estimated memory of the producers that a topic remembers.
+pub(super) fn producer_bytes(log: &TopicLog) -> u64 {
+    (log.producer_count() * PRODUCER_BYTES) as u64
 }
 
 /// Returns the memory that a backlog needs if all its tasks are delayed. Reading them cannot be
@@ -76,10 +91,10 @@ fn has_expired_keys(log: &TopicLog) -> bool {
 }
 
 impl TopicDeps {
-    /// Counts the task state that the log has of a topic that is not loaded.
-    pub(crate) fn count_stored_tasks(&self, name: &TopicName, log: &TopicLog) {
+    /// Counts the state that the log has of a topic that is not loaded.
+    pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
         let Some(kept) = &self.kept else { return };
-        let mut bytes = 0;
+        let mut bytes = producer_bytes(log);
         log.visit_subscriptions(|id, progress| {
             bytes += if id.is_reserved() {
                 progress.tasks().limited_bytes() as u64
@@ -87,30 +102,83 @@ impl TopicDeps {
                 progress_bytes(progress)
             };
         });
-        kept.tasks.report(&self.catalog.view(), log.id(), name, bytes);
+        kept.state.report(&self.catalog.view(), log.id(), name, bytes);
     }
 
-    /// Reserves `bytes` of task state until the topic's actor next counts it.
-    pub(super) fn reserve_task_state(
+    /// Returns whether the topic's namespace keeps more state than its share.
+    pub(super) fn is_state_limited(&self, topic: &TopicIdentity) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.state.is_exceeded_by(&topic.name))
+    }
+
+    /// Reserves the memory with which `log` would remember `producer`.
+    ///
+    /// # Errors
+    /// `Exhausted` if the producer is new and the namespace has its share.
+    pub(super) fn reserve_producer(
         &self,
         topic: &TopicIdentity,
-        bytes: usize,
+        log: &TopicLog,
+        producer: ProducerId,
     ) -> Result<(), Fault> {
+        if self.kept.is_none() || log.producer_epoch(producer).is_some() {
+            return Ok(());
+        }
+        // At the topic's own limit, the producer replaces another.
+        if !(EXEMPT_PRODUCERS..PRODUCERS_MAX).contains(&log.producer_count()) {
+            return Ok(());
+        }
+        self.reserve_state(topic, PRODUCER_BYTES)
+    }
+
+    /// Reserves `bytes` of state until the topic's actor next counts it.
+    pub(super) fn reserve_state(&self, topic: &TopicIdentity, bytes: usize) -> Result<(), Fault> {
         let Some(kept) = &self.kept else { return Ok(()) };
-        kept.tasks.reserve(&self.catalog.view(), topic.id, &topic.name, bytes as u64)
+        kept.state.reserve(&self.catalog.view(), topic.id, &topic.name, bytes as u64)
     }
 }
 
 impl TopicHandle {
+    /// Admits a client's `producer` before it [publishes](Self::publish_sequenced) without a stream.
+    ///
+    /// # Errors
+    /// `Exhausted` if the producer is new and the namespace has its share of `limits.state_bytes`.
+    pub fn admit_sequenced(&self, producer: ProducerId) -> Result<(), Fault> {
+        let deps = &self.0.deps;
+        let is_new =
+            |log: &&TopicLog| deps.kept.is_some() && log.producer_epoch(producer).is_none();
+        let Some(log) = self.0.log.as_ref().filter(is_new) else { return Ok(()) };
+        // Nothing would release a reservation that follows the topic's deletion.
+        let _write = self.write_token()?;
+        deps.reserve_producer(&self.0.topic, log, producer)
+    }
+
     /// Refuses a delayed or deduplicated task while its namespace keeps more than its share.
     pub(super) fn check_task_memory(&self, task: &TaskOptions) -> Result<(), Fault> {
         let deps = &self.0.deps;
-        let is_exceeded = deps.kept.as_ref().is_some_and(|kept| kept.tasks.is_exceeded());
+        let is_exceeded = deps.kept.as_ref().is_some_and(|kept| kept.state.is_exceeded());
         let Some(log) = self.0.log.as_ref().filter(|_| is_exceeded) else { return Ok(()) };
         let is_delayed = task.deliver_at.is_some_and(|at| Clock::wall() < at);
         if is_delayed || (task.dedup_key.is_some() && !has_expired_keys(log)) {
-            return deps.reserve_task_state(&self.0.topic, 0);
+            return deps.reserve_state(&self.0.topic, 0);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::Offset;
+    use danube_core::delivery::ProgressStep;
+
+    #[test]
+    fn acknowledged_ranges_count_until_the_cursor_passes_them() {
+        let mut progress = Progress::default();
+        let mut bytes_after_ack = |offset: u64| {
+            let first = Offset(offset);
+            progress.apply(&ProgressStep::Finished { first, end: first.next() });
+            progress_bytes(&progress)
+        };
+        assert_eq!([1, 3, 2, 0].map(&mut bytes_after_ack), [64, 128, 64, 0]);
     }
 }

@@ -152,6 +152,11 @@ impl TopicLog {
         self.topic.state.lock().sequences.epoch(producer)
     }
 
+    /// Returns the number of idempotent producers that the topic remembers.
+    pub fn producer_count(&self) -> usize {
+        self.topic.state.lock().sequences.len()
+    }
+
     /// Returns whether a batch begins with a sequence number that its producer has already passed.
     /// Such a batch is not stored.
     pub fn is_repeat(&self, origin: &BatchOrigin) -> bool {

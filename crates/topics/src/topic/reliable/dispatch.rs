@@ -236,6 +236,16 @@ impl Dispatch for ReliableTopic {
         }
     }
 
+    fn check_share(&mut self, now: Tick) {
+        let is_limited = self.deps.is_state_limited(&self.topic);
+        if is_limited != self.is_state_limited {
+            self.is_state_limited = is_limited;
+            self.with_each(now, |sub, turn| {
+                sub.step(turn, EngineEvent::StateLimitChanged { is_limited });
+            });
+        }
+    }
+
     fn on_broker_paused(&mut self, now: Tick) {
         self.with_each(now, |sub, turn| _ = sub.step(turn, EngineEvent::BrokerPaused));
     }
@@ -327,7 +337,13 @@ impl Dispatch for ReliableTopic {
     fn measure(&mut self, now: Tick) -> SubscriptionTotals {
         let mut totals = SubscriptionTotals::default();
         let tail = self.tail;
+        let mut tracked_len = 0;
         self.with_each(now, |sub, turn| {
+            tracked_len += sub.engine.tracked_len();
+            if sub.engine.is_held_by_state_limit() {
+                // The next turn checks the share again, which other topics may have freed.
+                turn.signals.wake();
+            }
             sub.release_memory(turn);
             sub.protect_unsent(turn);
             let stats = sub.measure(turn);
@@ -343,7 +359,7 @@ impl Dispatch for ReliableTopic {
             totals.dead_lettering += stats.dead_lettering;
             totals.finished += tail.0.saturating_sub(stats.backlog);
         });
-        self.count_task_state();
+        self.count_state(tracked_len);
         if self.topic.name.is_dead_letter() {
             let bounds = self.log.bounds();
             let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
@@ -366,6 +382,6 @@ impl Dispatch for ReliableTopic {
 
     fn stop(&mut self, end: &StreamEndReason) {
         self.subscriptions.all_mut().iter_mut().for_each(|sub| sub.end_streams(end));
-        self.count_task_state();
+        self.count_state(0);
     }
 }

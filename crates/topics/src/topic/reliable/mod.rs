@@ -64,6 +64,8 @@ pub(super) struct ReliableTopic {
     watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
+    /// Whether the namespace exceeded its share of `limits.state_bytes` at the last check.
+    is_state_limited: bool,
     /// Dead letters to write once the history has their errors, at most one per message in flight.
     dead_letters: Vec<PendingDeadLetter>,
     /// Created by the first dead letter for another broker.
@@ -103,6 +105,7 @@ impl ReliableTopic {
             logs: None,
             watchers: TaskWatchers::default(),
             dispatch_rate: 0,
+            is_state_limited: deps.is_state_limited(topic),
             dead_letters: Vec::new(),
             outbox: None,
         };
@@ -177,7 +180,11 @@ impl ReliableTopic {
         }
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
+        let is_limited = self.is_state_limited;
         self.with_subscription(now, name, |sub, turn| {
+            if is_limited {
+                sub.step(turn, EngineEvent::StateLimitChanged { is_limited });
+            }
             sub.apply_queue_policy(turn);
             sub.cancel(turn, &cancelled, |_, _| ());
             sub.report_losses(turn, Offset(0));

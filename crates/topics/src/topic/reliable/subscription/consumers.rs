@@ -53,12 +53,19 @@ impl ReliableSubscription {
     pub(super) fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let EngineConfig { policy, queue, records_end_reasons, outcome_records, .. } =
-            self.engine.config().clone();
+        let EngineConfig {
+            policy,
+            queue,
+            records_end_reasons,
+            outcome_records,
+            is_state_limited,
+            ..
+        } = self.engine.config().clone();
         let config = EngineConfig {
             queue,
             records_end_reasons,
             outcome_records,
+            is_state_limited,
             ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();

@@ -1,0 +1,80 @@
+"""What a namespace can still do past its share of `limits.state_bytes`. `test_shares.py` covers the other tenants."""
+
+import unittest
+
+import requests
+from brokers import Broker, wait_until
+from greedy import Tenant
+from greedy._clients import Session, open_producer
+from greedy._tenant import Receiver
+from harness import ok
+
+SETTING = "limits.state_bytes"
+#: How many unfinished messages a subscription takes past the share.
+LIMITED_MESSAGES = 16
+
+
+class StateShare(unittest.TestCase):
+    def start(self, limit: int) -> None:
+        config = {"limits": {"state_bytes": limit}, "bootstrap_namespaces": ["greedy", "quiet"]}
+        self.broker = self.enterContext(Broker(secured=True, config=config))
+        receiver = self.enterContext(Receiver())
+        self.greedy, self.quiet = (self.enterContext(Tenant(name, self.broker, receiver)) for name in ("greedy", "quiet"))
+
+    def used(self) -> float:
+        return self.broker.metric('danube_limit_used{limit="state_bytes"}')
+
+    def publish(self, tenant: Tenant, topic: str, count: int, **sequence: object) -> requests.Response:
+        return tenant.api.post(f"/topics{topic}:batch", json={"messages": [{"text": "job"}] * count, **sequence})
+
+    def test_new_producers_are_refused_and_known_ones_are_still_deduplicated(self) -> None:
+        def publish_as(number: int, sequence: int = 1) -> requests.Response:
+            return self.publish(self.greedy, self.greedy.queue, 1, producer=f"p{number}", sequence=sequence)
+
+        # The rest of this limit has room for the quiet tenant's producers.
+        limit = 512 << 10
+        self.start(limit)
+        first = ok(publish_as(0))
+        refusal = next(response for number in range(1, 300) if not (response := publish_as(number)).ok)
+        self.assertEqual(refusal.status_code, 429)
+        self.assertIn(SETTING, refusal.text)
+        # The count is complete after a restart, and does not depend on the topic being loaded.
+        self.broker.restart()
+        wait_until(lambda: self.used() > limit * 0.7, "the producers are counted")
+        self.assertIn(SETTING, publish_as(300).text)
+        session = Session(self.greedy)
+        session.send(open_producer(1, self.greedy.queue))
+        session.read_until(SETTING.encode())
+
+        self.assertEqual(ok(publish_as(0)), first)
+        self.assertNotEqual(ok(publish_as(0, sequence=2)), first)
+        self.greedy.api.publish(self.greedy.queue)
+        for number in range(10):
+            ok(self.publish(self.quiet, self.quiet.queue, 1, producer=f"p{number}", sequence=1))
+
+    def test_a_subscription_takes_few_new_messages_until_another_topic_frees_its_state(self) -> None:
+        self.start(128 << 10)
+        api = self.greedy.api
+        ok(self.publish(self.greedy, self.greedy.queue, 1000))
+        held = api.pull_all(self.greedy.queue, 1000)
+
+        def is_limited() -> bool:
+            api.publish(self.greedy.queue)
+            held.extend(api.pull(self.greedy.queue, wait_ms=0, max=10, lease_ms=600_000))
+            return SETTING in self.broker.ctl("topics", "describe", self.greedy.queue)
+
+        wait_until(is_limited, "the subscription that holds the leases is limited")
+
+        # A topic that is loaded later is limited from its start.
+        waiting = self.greedy.create_queue("waiting")
+        ok(self.publish(self.greedy, waiting, 40))
+        taken = api.pull_all(waiting, LIMITED_MESSAGES)
+        self.assertEqual(api.pull(waiting, wait_ms=0), [])
+        self.assertIn(SETTING, self.broker.ctl("topics", "why", waiting))
+        api.settle(ack=[taken[0]["receipt"]])
+        self.assertEqual(len(api.pull(waiting, max=10, lease_ms=600_000)), 1)
+        ok(self.publish(self.quiet, self.quiet.queue, 40))
+        self.quiet.api.pull_all(self.quiet.queue, 40)
+
+        self.assertFalse(api.settle(ack=[message["receipt"] for message in held]).get("refused"))
+        api.pull_all(waiting, 40 - LIMITED_MESSAGES - 1)
