@@ -18,6 +18,8 @@ LEASE_MS = 900_000
 PROMPT_S = 25
 #: How long a lease waits for its worker after a restart.
 RECONNECT_GRACE_S = 15
+#: What a consumer without key filters counts as.
+CONSUMER_BYTES = 512
 #: `SubscriptionType.SHARED` of the native protocol.
 SHARED = 0
 #: `SubscriptionType` of the compatible API.
@@ -61,7 +63,7 @@ class CompatibleClient:
 class Revocation(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        namespaces = ["native", "places", "filters", "stalled"]
+        namespaces = ["native", "places", "filters", "stalled", "departed"]
         cls.broker = cls.enterClassContext(Broker(secured=True, config={"bootstrap_namespaces": namespaces}))
         cls.admin = cls.enterClassContext(Api(cls.broker, cls.broker.admin_token()))
 
@@ -158,6 +160,33 @@ class Revocation(unittest.TestCase):
             wait_until(partial(stayer.finds_place, topic, "limited", COMPATIBLE_SHARED), "the place under the limit is free")
             stayer.subscribe(topic, "exclusive", COMPATIBLE_EXCLUSIVE)
             stayer.create_exclusive_producer(topic, is_reliable)
+
+    def test_departed_consumers_that_the_catalog_lacks_are_forgotten(self) -> None:
+        tenant = self.enterContext(Tenant("departed", self.broker, self.enterContext(Receiver())))
+        other_token = self.broker.grant("remaining", "Lookup,Consume", resource="/departed/**")
+
+        def attach(name: str) -> Session:
+            session = Session(tenant)
+            options = field(1, 1) + field(2, "workers") + field(3, name)
+            session.send(field(4, options) + field(5, field(1, 1) + field(2, tenant.queue)))
+            session.read_until(tenant.queue.encode())
+            return session
+
+        # The catalog stores only the consumer that creates a `Shared` subscription.
+        attach("stored").close()
+        stored_bytes = self.used("subscription_bytes")
+        attach("lost-earlier").close()
+        attach("lost-connected")
+        tenant.metadata = [("authorization", f"Bearer {other_token}")]
+        attach("remaining").close()
+        # Its lease keeps the topic loaded, because an unload would forget the consumers too.
+        self.admin.publish(tenant.queue)
+        self.admin.pull(tenant.queue, lease_ms=LEASE_MS)
+        wait_until(lambda: self.used("subscription_bytes") == stored_bytes + 3 * CONSUMER_BYTES, "the consumers are counted")
+        self.revoke("departed")
+        wait_until(lambda: self.used("subscription_bytes") == stored_bytes + CONSUMER_BYTES, "two are released", PROMPT_S)
+        described = self.broker.ctl("topics", "describe", tenant.queue, "--output", "json")
+        self.assertEqual([name in described for name in ('"stored"', '"remaining"', "lost-")], [True, True, False])
 
     def test_key_filters_keep_their_messages_for_any_consumer_and_hold_up_no_others(self) -> None:
         leaver, stayer = self.leaver_and_stayer("filters")

@@ -68,6 +68,11 @@ struct Consumer {
 }
 
 impl Consumer {
+    fn is_stored(&self, topic: &catalog::Topic) -> bool {
+        let subscription = topic.subscriptions.get(&self.subscription);
+        subscription.is_some_and(|stored| stored.consumers.contains_key(&self.name))
+    }
+
     fn unstored_bytes(&self, topic: &catalog::Topic) -> u64 {
         topic.unstored_consumer_bytes(&self.subscription, &self.name, &self.key_filters)
     }
@@ -213,17 +218,20 @@ impl TopicActor {
         if deadline.is_some_and(|at| now.0.saturating_sub(at.0) >= PAUSE_MS_MIN) {
             self.dispatch.on_broker_paused(now);
         }
+        if self.measure_at.is_none() {
+            self.dispatch.check_share(now);
+        }
         for message in requests {
             self.on_message(now, message);
+        }
+        if self.count_at <= now {
+            self.count_consumers(now);
         }
         for subscription in self.dispatch.advance(now) {
             self.expire(subscription);
         }
         self.dispatch.flush(now);
         self.measure(now);
-        if self.count_at <= now {
-            self.count_consumers(now);
-        }
     }
 
     /// Updates the topic's gauges, at most once per [`MEASURE_DELAY_MS`].
@@ -378,6 +386,9 @@ impl TopicActor {
         for consumer in self.consumers.values_mut().filter(|consumer| has_lost_token(consumer)) {
             consumer.token = None;
             consumer.is_released = true;
+        }
+        if !revoked.is_empty() {
+            self.count_consumers_soon();
         }
     }
 
@@ -568,16 +579,32 @@ impl TopicActor {
         let view = shared.deps.catalog.view();
         let Some(kept) = &shared.deps.kept else { return };
         let Some((name, topic)) = view.topic_by_id(shared.topic.id) else { return };
+        self.forget_revoked(now, topic);
         let total = |actor: &TopicActor| -> u64 {
             actor.consumers.values().map(|consumer| consumer.unstored_bytes(topic)).sum()
         };
         let mut bytes = total(self);
         if bytes > REMEMBERED_BYTES {
             self.forget_departed(now);
-            self.count_at = self.forget_at.max(now.after_ms(MEASURE_DELAY_MS));
+            self.count_at = self.count_at.min(self.forget_at.max(now.after_ms(MEASURE_DELAY_MS)));
             bytes = total(self);
         }
         kept.consumers.report(&view, topic.id, name, bytes);
+    }
+
+    /// Forgets the consumers that the catalog lacks and whose tokens are revoked. Those that must
+    /// stay for now are tried again with the next count.
+    fn forget_revoked(&mut self, now: Tick, topic: &catalog::Topic) {
+        self.consumers.retain(|id, consumer| {
+            if !consumer.is_released || consumer.is_stored(topic) {
+                return true;
+            }
+            let is_forgotten = self.dispatch.forget_consumer(now, &consumer.subscription, *id);
+            if !is_forgotten {
+                self.count_at = now.after_ms(MEASURE_DELAY_MS);
+            }
+            !is_forgotten
+        });
     }
 
     /// Forgets the consumers that the catalog lacks and that have been disconnected since the last
@@ -590,10 +617,7 @@ impl TopicActor {
         let view = self.shared.deps.catalog.view();
         let Some((_, topic)) = view.topic_by_id(self.shared.topic.id) else { return };
         self.consumers.retain(|id, consumer| {
-            let subscription = topic.subscriptions.get(&consumer.subscription);
-            let is_stored =
-                subscription.is_some_and(|stored| stored.consumers.contains_key(&consumer.name));
-            if is_stored || self.dispatch.consumer(&consumer.subscription, *id).0 {
+            if consumer.is_stored(topic) || self.dispatch.consumer(&consumer.subscription, *id).0 {
                 return true;
             }
             !std::mem::replace(&mut consumer.is_absent, true)

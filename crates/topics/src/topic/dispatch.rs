@@ -144,6 +144,17 @@ pub(super) trait Dispatch: Send {
     /// Ends the key filters of `revoked` consumers where they stall other consumers.
     fn end_stalling_filters(&mut self, _now: Tick, _revoked: &[ConsumerId]) {}
 
+    /// Drops what is kept of a revoked consumer. Returns `false`, and changes nothing, while it is
+    /// connected or messages are kept for it.
+    fn forget_consumer(
+        &mut self,
+        _now: Tick,
+        subscription: &SubscriptionName,
+        consumer: ConsumerId,
+    ) -> bool {
+        !self.consumer(subscription, consumer).0
+    }
+
     /// Removes a subscription and ends its consumers' streams with `fault`.
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault);
 

@@ -219,6 +219,16 @@ impl Dispatch for ReliableTopic {
         self.with_each(now, |sub, turn| sub.end_stalling_filters(turn, revoked));
     }
 
+    fn forget_consumer(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        consumer: ConsumerId,
+    ) -> bool {
+        self.with_subscription(now, subscription, |sub, turn| sub.forget_consumer(turn, consumer))
+            .unwrap_or(true)
+    }
+
     fn release_revoked(
         &mut self,
         now: Tick,

@@ -12,7 +12,7 @@ use danube_broker_access::token_ref::TokenRef;
 use danube_catalog::Catalog;
 use danube_catalog::security::HOLDER_TOKENS_LEVEL;
 use danube_core::delivery::{EngineEvent, LeaseToken};
-use danube_core::{ConsumerId, Offset, WallMs};
+use danube_core::{ConsumerId, Offset, SubscriptionType, WallMs};
 use std::collections::{HashMap, HashSet};
 
 impl ReliableSubscription {
@@ -45,6 +45,25 @@ impl ReliableSubscription {
         offsets.extend(kept.map(|(offset, _)| *offset));
         self.release_leases(turn, offsets);
         self.replace_revoked_payer(turn, view, namespace);
+    }
+
+    /// See [`Dispatch::forget_consumer`](crate::topic::dispatch::Dispatch::forget_consumer).
+    pub(in crate::topic::reliable) fn forget_consumer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        consumer: ConsumerId,
+    ) -> bool {
+        // Even one without filters keeps the messages that match no other consumer.
+        let keeps_messages =
+            self.kind == SubscriptionType::KeyShared && self.absent.contains_key(&consumer);
+        if keeps_messages || self.streams.contains_key(&consumer) {
+            return false;
+        }
+        if self.absent.remove(&consumer).is_some() {
+            self.step(turn, EngineEvent::Detached { consumer });
+        }
+        self.names.remove(&consumer);
+        true
     }
 
     /// Makes the timeouts of the absent consumers among `revoked` due, if their key filters stall
