@@ -1,17 +1,21 @@
-"""What a namespace can still do past its share of `limits.state_bytes`. `test_shares.py` covers the other tenants."""
+"""What a namespace can still do past its share of the memory that topics keep. `test_shares.py` covers the other tenants."""
 
+import itertools
 import unittest
 
+import grpc
 import requests
-from brokers import Broker, wait_until
+from brokers import TIMEOUT_S, Broker, wait_until
 from greedy import Tenant
-from greedy._clients import Session, open_producer
+from greedy._clients import Session, field, open_producer
 from greedy._tenant import Receiver
 from harness import ok
 
 SETTING = "limits.state_bytes"
 #: How many unfinished messages a subscription takes past the share.
 LIMITED_MESSAGES = 16
+#: What a producer with one range of sequence numbers counts as.
+PRODUCER_BYTES = 152
 
 
 class StateShare(unittest.TestCase):
@@ -31,17 +35,17 @@ class StateShare(unittest.TestCase):
         def publish_as(number: int, sequence: int = 1) -> requests.Response:
             return self.publish(self.greedy, self.greedy.queue, 1, producer=f"p{number}", sequence=sequence)
 
-        # The rest of this limit has room for the quiet tenant's producers.
-        limit = 512 << 10
+        limit = 32 << 10
         self.start(limit)
         first = ok(publish_as(0))
-        refusal = next(response for number in range(1, 300) if not (response := publish_as(number)).ok)
+        count, refusal = next((number, response) for number in range(1, 400) if not (response := publish_as(number)).ok)
+        self.assertGreater(count * PRODUCER_BYTES, limit * 0.7)
         self.assertEqual(refusal.status_code, 429)
         self.assertIn(SETTING, refusal.text)
         # The count is complete after a restart, and does not depend on the topic being loaded.
         self.broker.restart()
         wait_until(lambda: self.used() > limit * 0.7, "the producers are counted")
-        self.assertIn(SETTING, publish_as(300).text)
+        self.assertIn(SETTING, publish_as(400).text)
         session = Session(self.greedy)
         session.send(open_producer(1, self.greedy.queue))
         session.read_until(SETTING.encode())
@@ -49,8 +53,20 @@ class StateShare(unittest.TestCase):
         self.assertEqual(ok(publish_as(0)), first)
         self.assertNotEqual(ok(publish_as(0, sequence=2)), first)
         self.greedy.api.publish(self.greedy.queue)
-        for number in range(10):
+        # The ninth producer is the first that needs room.
+        for number in range(9):
             ok(self.publish(self.quiet, self.quiet.queue, 1, producer=f"p{number}", sequence=1))
+
+    def test_the_keys_of_messages_that_were_read_ahead_are_counted(self) -> None:
+        self.start(8 << 20)
+        api, topic = self.greedy.api, self.greedy.queue
+        messages = [{"text": "job", "attributes": {"x-danube-fairness-key": f"{number:0500}"}} for number in range(100)]
+        ok(api.post(f"/topics{topic}:batch", json={"messages": messages}))
+        held = api.pull_all(topic, 1)
+        wait_until(lambda: self.used() > 100 * 500, "the keys are counted")
+        held += api.pull_all(topic, 99)
+        api.settle(ack=[message["receipt"] for message in held])
+        wait_until(lambda: self.used() < 500, "the keys are released")
 
     def test_a_subscription_takes_few_new_messages_until_another_topic_frees_its_state(self) -> None:
         self.start(128 << 10)
@@ -65,6 +81,9 @@ class StateShare(unittest.TestCase):
 
         wait_until(is_limited, "the subscription that holds the leases is limited")
 
+        further = self.greedy.ctl("topics", "create-subscription", self.greedy.queue, "-s", "further")
+        self.assertIn(SETTING, further.stderr)
+
         # A topic that is loaded later is limited from its start.
         waiting = self.greedy.create_queue("waiting")
         ok(self.publish(self.greedy, waiting, 40))
@@ -78,3 +97,25 @@ class StateShare(unittest.TestCase):
 
         self.assertFalse(api.settle(ack=[message["receipt"] for message in held]).get("refused"))
         api.pull_all(waiting, 40 - LIMITED_MESSAGES - 1)
+
+
+class AttachedProducers(unittest.TestCase):
+    def test_new_names_are_refused_past_the_share(self) -> None:
+        config = {"limits": {"subscription_bytes": 16 << 10}, "bootstrap_namespaces": ["greedy", "quiet"]}
+        broker = self.enterContext(Broker(secured=True, config=config))
+        receiver = self.enterContext(Receiver())
+        greedy, quiet = (self.enterContext(Tenant(name, broker, receiver)) for name in ("greedy", "quiet"))
+        calls = {tenant: tenant.channel().unary_unary("/danube.ProducerService/CreateProducer") for tenant in (greedy, quiet)}
+        names = itertools.count()
+
+        def is_refused(tenant: Tenant) -> bool:
+            try:
+                for _ in range(10):
+                    calls[tenant](field(2, f"p{next(names)}") + field(3, f"/{tenant.name}/live"), TIMEOUT_S, tenant.metadata)
+            except grpc.RpcError as error:
+                self.assertIn("limits.subscription_bytes", str(error))
+                return True
+            return False
+
+        wait_until(lambda: is_refused(greedy), "a new producer is refused")
+        self.assertFalse(is_refused(quiet))

@@ -24,6 +24,8 @@ const EDGE_EPOCHS_MAX: usize = 5_000;
 /// client's unacknowledged batches, because the broker must return the original offsets of any
 /// batch that is resent.
 pub const RUNS_MAX: usize = 64;
+/// The estimated memory of a producer without its ranges of sequence numbers.
+pub const PRODUCER_BYTES: usize = 128;
 
 /// The producer identity and sequence numbers that accompany a published batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,6 +135,12 @@ struct ProducerState {
 }
 
 impl ProducerState {
+    /// Follows the length, because a clone has another capacity.
+    fn run_bytes(&self) -> usize {
+        let capacity = if self.runs.is_empty() { 0 } else { self.runs.len().next_power_of_two() };
+        capacity * size_of::<SequenceRun>()
+    }
+
     fn offset_of(&self, first: u64, count: u64) -> Option<Offset> {
         let end = first.saturating_add(count);
         let run = self.runs.iter().rev().find(|run| run.first_sequence <= first)?;
@@ -171,6 +179,8 @@ impl ProducerState {
 #[derive(Debug, Clone, Default)]
 pub struct ProducerSequences {
     producers: SmallMap<ProducerId, ProducerState>,
+    /// The sum of [`ProducerState::run_bytes`].
+    run_bytes: usize,
     uses: u64,
     /// Producers to evict, each with the logical time of its last activity, least recently used
     /// last. A producer that has been active since is skipped. The list is built in bulk, because
@@ -232,11 +242,14 @@ impl ProducerSequences {
     pub fn mark_stored(&mut self, origin: &BatchOrigin, count: u32, first: Offset) {
         let state = self.touch(origin.producer);
         state.epoch = state.epoch.max(origin.epoch);
+        let before = state.run_bytes();
         state.push_run(SequenceRun {
             first_sequence: origin.first_sequence,
             first_offset: first,
             count: count.into(),
         });
+        let added = state.run_bytes() - before;
+        self.run_bytes += added;
     }
 
     /// Forgets the sequence numbers of all batches that were accepted but not stored, so that
@@ -261,9 +274,12 @@ impl ProducerSequences {
     pub fn import(&mut self, id: ProducerId, epoch: u32, last: u64, runs: Vec<SequenceRun>) {
         let state = self.touch(id);
         state.epoch = state.epoch.max(epoch);
+        let before = state.run_bytes();
         runs.into_iter().for_each(|run| state.push_run(run));
         state.last = state.last.max(last);
         state.written = state.last;
+        let added = state.run_bytes() - before;
+        self.run_bytes += added;
     }
 
     /// Returns the last sequence number stored for `producer`, and its offset.
@@ -285,6 +301,11 @@ impl ProducerSequences {
 
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
+    }
+
+    /// Returns the estimated memory of the tracked producers, in constant time.
+    pub fn memory_bytes(&self) -> usize {
+        self.len() * PRODUCER_BYTES + self.run_bytes
     }
 
     /// Returns whether an edge's producer epoch may have been evicted after it stored messages.
@@ -322,7 +343,7 @@ impl ProducerSequences {
             return;
         };
         if self.producers.get(&id).is_some_and(|state| state.used == used) {
-            self.producers.remove(&id);
+            self.run_bytes -= self.producers.remove(&id).map_or(0, |state| state.run_bytes());
         }
     }
 }

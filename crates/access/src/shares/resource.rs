@@ -146,7 +146,8 @@ resources! {
     }
     StateBytes {
         key: "state_bytes",
-        description: "the memory of the state of tasks, subscriptions and producers, and of schedules, queue settings and labels",
+        description: "the memory of the state of tasks, subscriptions and producers, and of \
+            schedules, queue settings and labels",
         unit: Bytes,
         default: 32 << 30,
     }

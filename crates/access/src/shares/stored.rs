@@ -33,13 +33,21 @@ impl Shares {
         let Some(growth) = view.growth(change, Clock::wall()) else { return Ok(Vec::new()) };
         let own = view.footprint_of(&growth.namespace);
         let holder = Holder::Namespace(growth.namespace);
+        let take = |resource, added| {
+            let total = amount(view.footprint(), resource);
+            let stored = Stored { total, own: amount(own, resource) };
+            self.pool(resource).account(&holder).try_take_beside(stored, added)
+        };
+        // Each subscription keeps its own state of the stored messages. A partition's first one is
+        // admitted, so that its backlog can be worked off.
+        if view.adds_further_subscription(change) {
+            drop(take(Resource::StateBytes, 1)?);
+        }
         let mut permits = Vec::new();
         for resource in Resource::ALL {
             let added = amount(growth.added, resource);
             if added > 0 {
-                let total = amount(view.footprint(), resource);
-                let stored = Stored { total, own: amount(own, resource) };
-                permits.push(self.pool(resource).account(&holder).try_take_beside(stored, added)?);
+                permits.push(take(resource, added)?);
             }
         }
         Ok(permits)

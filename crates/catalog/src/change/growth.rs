@@ -5,7 +5,7 @@ use super::{
     AddPartitions, AttachConsumer, CancelTree, Change, ConfigureTopic, CreateTopic, UpdateQueue,
 };
 use crate::footprint::{SUBSCRIPTION_BYTES, consumer_bytes, namespace_of_subject, schema_bytes};
-use crate::{Catalog, Footprint, SYSTEM_NAMESPACE};
+use crate::{Catalog, Footprint, SYSTEM_NAMESPACE, Topic};
 use danube_core::WallMs;
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeSet;
@@ -59,6 +59,27 @@ impl Catalog {
             _ => return None,
         };
         (growth.namespace.as_str() != SYSTEM_NAMESPACE).then_some(growth)
+    }
+
+    /// Returns whether `change` would add a subscription to a partition that already has one.
+    pub fn adds_further_subscription(&self, change: &Change) -> bool {
+        let by_id = |id| self.topic_by_id(id).map(|(_, topic)| topic).into_iter().collect();
+        let by_name =
+            |base| self.partitions(base).iter().filter_map(|name| self.topic(name)).collect();
+        let (topics, name): (Vec<&Topic>, _) = match change {
+            Change::AttachConsumer(attach) => (by_id(attach.topic), &attach.subscription),
+            Change::CreateSubscription(create) => (by_name(&create.topic), &create.subscription),
+            Change::SetWebhook(set) if set.set.is_some() => {
+                (by_name(&set.topic), &set.subscription)
+            }
+            Change::UpdateQueue(UpdateQueue::Subscribe { topic, subscription, .. }) => {
+                (by_id(*topic), subscription)
+            }
+            _ => return false,
+        };
+        topics
+            .iter()
+            .any(|topic| !topic.subscriptions.is_empty() && !topic.subscriptions.contains_key(name))
     }
 
     /// A partition that a producer creates gets the webhook subscriptions of the first.

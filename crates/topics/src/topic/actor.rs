@@ -85,8 +85,10 @@ pub(super) struct TopicActor {
     consumers: SmallMap<ConsumerId, Consumer>,
     /// The earliest time of the next search for departed consumers.
     forget_at: Tick,
-    /// When to count the consumers against the namespace's share; [`NEVER`] if that is not needed.
+    /// When to count the clients against the namespace's share; [`NEVER`] if that is not needed.
     count_at: Tick,
+    /// The memory of the attached producers at the last count.
+    counted_producer_bytes: u64,
     rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
@@ -142,6 +144,7 @@ impl TopicActor {
             consumers,
             forget_at: tick,
             count_at: NEVER,
+            counted_producer_bytes: 0,
             rate_baseline,
             measure_at: None,
             footprint: Footprint::default(),
@@ -150,6 +153,7 @@ impl TopicActor {
         if actor.consumers.values().any(|consumer| is_revoked(&view, consumer.token.as_ref())) {
             actor.release_revoked(tick);
         }
+        actor.limit_producers(tick);
         actor
     }
 
@@ -209,7 +213,7 @@ impl TopicActor {
         // topic's next actor.
         self.turn(self.shared.mailbox.close(), None);
         self.end_streams(why);
-        self.shared.deps.kept.iter().for_each(|kept| kept.consumers.forget(self.shared.topic.id));
+        self.shared.deps.kept.iter().for_each(|kept| kept.clients.forget(self.shared.topic.id));
         self.consumers.keys().copied().collect()
     }
 
@@ -220,12 +224,13 @@ impl TopicActor {
         }
         if self.measure_at.is_none() {
             self.dispatch.check_share(now);
+            self.limit_producers(now);
         }
         for message in requests {
             self.on_message(now, message);
         }
         if self.count_at <= now {
-            self.count_consumers(now);
+            self.count_clients(now);
         }
         for subscription in self.dispatch.advance(now) {
             self.expire(subscription);
@@ -253,6 +258,12 @@ impl TopicActor {
                     &totals,
                 );
                 self.measure_at = None;
+                // Publishes attach producers without the actor.
+                if self.shared.deps.kept.is_some()
+                    && self.shared.admission.counted_bytes() != self.counted_producer_bytes
+                {
+                    self.count_at = now;
+                }
             }
             Some(_) => {}
             None => {
@@ -381,14 +392,14 @@ impl TopicActor {
         let revoked = self.consumers.iter().filter(|(_, consumer)| has_lost_token(consumer));
         let revoked: HashSet<ConsumerId> = revoked.map(|(id, _)| *id).collect();
         self.dispatch.release_revoked(now, &view, &revoked);
-        self.shared.admission.release_revoked(&view);
+        self.shared.admission.release_revoked(now, &view);
         // A consumer of the compatible API can open its stream again with another token.
         for consumer in self.consumers.values_mut().filter(|consumer| has_lost_token(consumer)) {
             consumer.token = None;
             consumer.is_released = true;
         }
-        if !revoked.is_empty() {
-            self.count_consumers_soon();
+        if !revoked.is_empty() || self.shared.admission.forget_released(now).is_some() {
+            self.count_clients_soon();
         }
     }
 
@@ -397,6 +408,14 @@ impl TopicActor {
         let revoked: Vec<ConsumerId> = released.map(|(id, _)| *id).collect();
         if !revoked.is_empty() {
             self.dispatch.end_stalling_filters(now, &revoked);
+        }
+    }
+
+    /// Limits the attached producers if the namespace exceeds its share, or lifts that limit.
+    fn limit_producers(&self, now: Tick) {
+        let TopicShared { deps, topic, admission, .. } = &*self.shared;
+        if let Some(kept) = &deps.kept {
+            admission.set_limited(now, kept.clients.is_exceeded_by(&topic.name));
         }
     }
 
@@ -531,7 +550,7 @@ impl TopicActor {
             self.forget_departed(now);
         }
         self.consumers.insert(id, consumer);
-        self.count_consumers_soon();
+        self.count_clients_soon();
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
         Ok(id)
     }
@@ -562,18 +581,19 @@ impl TopicActor {
         if added == 0 || is_exempt {
             return Ok(());
         }
-        kept.consumers.reserve(&view, topic.id, &topic.name, added)
+        kept.clients.reserve(&view, topic.id, &topic.name, added)
     }
 
-    fn count_consumers_soon(&mut self) {
+    fn count_clients_soon(&mut self) {
         let deps = &self.shared.deps;
         if deps.kept.is_some() {
             self.count_at = self.count_at.min(deps.clock.now().after_ms(MEASURE_DELAY_MS));
         }
     }
 
-    /// Reports the memory of the consumers that the catalog lacks to the namespace's share.
-    fn count_consumers(&mut self, now: Tick) {
+    /// Reports the memory of the attached producers, and of the consumers that the catalog lacks,
+    /// to the namespace's share.
+    fn count_clients(&mut self, now: Tick) {
         self.count_at = NEVER;
         let shared = Arc::clone(&self.shared);
         let view = shared.deps.catalog.view();
@@ -589,7 +609,13 @@ impl TopicActor {
             self.count_at = self.count_at.min(self.forget_at.max(now.after_ms(MEASURE_DELAY_MS)));
             bytes = total(self);
         }
-        kept.consumers.report(&view, topic.id, name, bytes);
+        if let Some(at) = shared.admission.forget_released(now) {
+            self.count_at = self.count_at.min(at);
+        }
+        shared.metrics.producers(shared.admission.producer_count() as usize);
+        self.counted_producer_bytes = shared.admission.counted_bytes();
+        kept.clients.report(&view, topic.id, name, bytes + self.counted_producer_bytes);
+        self.limit_producers(now);
     }
 
     /// Forgets the consumers that the catalog lacks and whose tokens are revoked. Those that must
@@ -678,7 +704,7 @@ impl TopicActor {
         ));
         self.dispatch.remove(subscription, &fault);
         self.consumers.retain(|_, consumer| consumer.subscription != *subscription);
-        self.count_consumers_soon();
+        self.count_clients_soon();
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
     }
 

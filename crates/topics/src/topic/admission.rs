@@ -132,8 +132,23 @@ impl PublishAdmission {
     }
 
     /// Frees the places of the producers whose tokens `view` has revoked.
-    pub(super) fn release_revoked(&self, view: &Catalog) {
-        self.state.lock().producers.release(|token| is_revoked(view, token));
+    pub(super) fn release_revoked(&self, now: Tick, view: &Catalog) {
+        self.state.lock().producers.release(now, |token| is_revoked(view, token));
+    }
+
+    /// See [`Producers::forget_released`].
+    pub(super) fn forget_released(&self, now: Tick) -> Option<Tick> {
+        self.state.lock().producers.forget_released(now)
+    }
+
+    /// See [`Producers::set_limited`].
+    pub(super) fn set_limited(&self, now: Tick, is_limited: bool) {
+        self.state.lock().producers.set_limited(now, is_limited);
+    }
+
+    /// See [`Producers::counted_bytes`].
+    pub(super) fn counted_bytes(&self) -> u64 {
+        self.state.lock().producers.counted_bytes()
     }
 
     /// Detaches a closed producer. Returns the number of producers that remain.

@@ -380,7 +380,8 @@ impl TopicHandle {
     pub fn claim_producer(&self, producer: ProducerId, token: impl FnOnce() -> TokenRef) {
         if self.0.admission.claim(producer, token) {
             // The publish may have been admitted just before the revocation.
-            self.0.admission.release_revoked(&self.0.deps.catalog.view());
+            let deps = &self.0.deps;
+            self.0.admission.release_revoked(deps.clock.now(), &deps.catalog.view());
         }
     }
 

@@ -1,24 +1,22 @@
 //! Counts what topics keep in memory against their namespaces: the state of tasks, subscriptions
-//! and producers, and the consumers that the catalog does not store.
+//! and producers, and the attached producers and consumers that the catalog does not store.
 
 use super::{TopicDeps, TopicHandle, TopicIdentity};
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Resource, TopicMemory};
 use danube_broker_telemetry::Clock;
+use danube_core::delivery::DeliveryEngine;
 use danube_core::delivery::progress::Progress;
-use danube_core::sequence::PRODUCERS_MAX;
+use danube_core::sequence::{PRODUCER_BYTES, PRODUCERS_MAX};
 use danube_core::task::TaskOptions;
 use danube_core::{Fault, ProducerId, TopicName};
 use danube_store::TopicLog;
 
 /// The estimated memory of a message that has been read, a lease, a failure or a saved state,
 /// without its texts.
-pub(super) const ENTRY_BYTES: usize = 128;
+const ENTRY_BYTES: usize = 128;
 /// The estimated memory of a range of acknowledged messages above the cursor.
 const RANGE_BYTES: usize = 64;
-/// The memory of a remembered producer with all its ranges of sequence numbers. A known producer's
-/// publishes cannot be refused, so those count from the start.
-const PRODUCER_BYTES: usize = 2 << 10;
 /// How many producers a topic remembers even past its namespace's share.
 const EXEMPT_PRODUCERS: usize = 8;
 /// The estimated memory of a deduplication key, or of the reason why a task ended.
@@ -33,7 +31,8 @@ const SAMPLED_KEYS: usize = 8;
 pub(crate) struct KeptMemory {
     /// Stays counted while a topic is unloaded, because the log keeps it.
     pub(crate) state: TopicMemory,
-    pub(super) consumers: TopicMemory,
+    /// The attached producers and consumers of loaded topics.
+    pub(super) clients: TopicMemory,
 }
 
 impl KeptMemory {
@@ -45,12 +44,13 @@ impl KeptMemory {
             state: TopicMemory::new(
                 shares,
                 Resource::StateBytes,
-                "finish or cancel tasks, reuse the names of producers, delete what it no longer needs",
+                "finish or cancel tasks, reuse the names of producers, delete what it no longer \
+                 needs",
             ),
-            consumers: TopicMemory::new(
+            clients: TopicMemory::new(
                 shares,
                 Resource::SubscriptionBytes,
-                "reuse the names of consumers, delete what it no longer needs",
+                "reuse the names of producers and consumers, delete what it no longer needs",
             ),
         })
     }
@@ -68,9 +68,10 @@ pub(super) fn progress_bytes(progress: &Progress) -> u64 {
     (failures + entries + keys + texts + ranges) as u64
 }
 
-/// Returns the estimated memory of the producers that a topic remembers.
-pub(super) fn producer_bytes(log: &TopicLog) -> u64 {
-    (log.producer_count() * PRODUCER_BYTES) as u64
+/// Returns the estimated memory of the unfinished messages that a subscription has read, without
+/// their bodies.
+pub(super) fn read_ahead_bytes(engine: &DeliveryEngine) -> u64 {
+    (engine.tracked_len() * ENTRY_BYTES + engine.key_bytes()) as u64
 }
 
 /// Returns the memory that a backlog needs if all its tasks are delayed. Reading them cannot be
@@ -94,7 +95,7 @@ impl TopicDeps {
     /// Counts the state that the log has of a topic that is not loaded.
     pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
         let Some(kept) = &self.kept else { return };
-        let mut bytes = producer_bytes(log);
+        let mut bytes = log.producer_bytes() as u64;
         log.visit_subscriptions(|id, progress| {
             bytes += if id.is_reserved() {
                 progress.tasks().limited_bytes() as u64
@@ -110,7 +111,8 @@ impl TopicDeps {
         self.kept.as_ref().is_some_and(|kept| kept.state.is_exceeded_by(&topic.name))
     }
 
-    /// Reserves the memory with which `log` would remember `producer`.
+    /// Reserves the memory with which `log` would remember `producer`. Its ranges of sequence
+    /// numbers are counted afterwards, because a known producer is never refused.
     ///
     /// # Errors
     /// `Exhausted` if the producer is new and the namespace has its share.
@@ -138,7 +140,8 @@ impl TopicDeps {
 }
 
 impl TopicHandle {
-    /// Admits a client's `producer` before it [publishes](Self::publish_sequenced) without a stream.
+    /// Admits a client's `producer` before it [publishes](Self::publish_sequenced) without a
+    /// stream.
     ///
     /// # Errors
     /// `Exhausted` if the producer is new and the namespace has its share of `limits.state_bytes`.

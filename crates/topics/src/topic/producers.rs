@@ -4,8 +4,8 @@
 //! A producer id is derived from the topic and the name, so an unknown id that matches its name
 //! belongs to a producer from before the last restart and is accepted.
 //!
-//! A producer whose token is revoked stays known, as released. If it were forgotten, a publish that
-//! was already on its way would attach it again.
+//! A producer whose token is revoked stays known, as released, for [`INACTIVITY_MAX_MS`]. If it
+//! were forgotten at once, a publish that was already on its way would attach it again.
 
 use super::message::AccessMode;
 use danube_broker_access::token_ref::TokenRef;
@@ -29,6 +29,10 @@ const STREAM_INACTIVITY_MAX_MS: u64 = 1_000;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently active one is
 /// evicted; its next message reattaches it.
 const REMEMBERED_MAX: usize = 10_000;
+/// How many producers count against no share, and are admitted even past it.
+const EXEMPT_PRODUCERS: usize = 8;
+/// The estimated memory of an attached producer, with its name and token.
+const ATTACHED_BYTES: usize = 256;
 
 struct Producer {
     name: ProducerName,
@@ -45,7 +49,11 @@ struct Producer {
 
 impl Producer {
     fn is_active(&self, now: Tick) -> bool {
-        !self.is_released && now < self.last_active.after_ms(INACTIVITY_MAX_MS)
+        !self.is_released && now < self.inactive_at()
+    }
+
+    fn inactive_at(&self) -> Tick {
+        self.last_active.after_ms(INACTIVITY_MAX_MS)
     }
 }
 
@@ -59,6 +67,8 @@ pub(super) struct Producers {
     exclusive: Option<ProducerId>,
     /// Until when the last anonymous publish keeps the topic loaded.
     anonymous_until: Tick,
+    /// Whether the namespace exceeded its share of `limits.subscription_bytes` at the last check.
+    is_limited: bool,
 }
 
 impl Producers {
@@ -69,12 +79,26 @@ impl Producers {
             limit,
             exclusive: None,
             anonymous_until: Tick(0),
+            is_limited: false,
         }
     }
 
     /// Sets the maximum number of producers. Producers that are already attached stay attached.
     pub(super) fn set_limit(&mut self, limit: u32) {
         self.limit = limit;
+    }
+
+    /// Sets whether the namespace exceeds its share. If it does, inactive producers are forgotten.
+    pub(super) fn set_limited(&mut self, now: Tick, is_limited: bool) {
+        self.is_limited = is_limited;
+        if is_limited && self.by_id.len() > EXEMPT_PRODUCERS {
+            self.forget_inactive(now);
+        }
+    }
+
+    /// Returns the estimated memory that counts against the namespace's share.
+    pub(super) fn counted_bytes(&self) -> u64 {
+        (self.by_id.len().saturating_sub(EXEMPT_PRODUCERS) * ATTACHED_BYTES) as u64
     }
 
     pub(super) fn len(&self) -> usize {
@@ -89,7 +113,7 @@ impl Producers {
     ///
     /// # Errors
     /// `Precondition` if another producer is active and either of the two is exclusive; `Exhausted`
-    /// if the topic is at its producer limit.
+    /// if the topic is at its producer limit, or its namespace exceeds its share.
     pub(super) fn attach(
         &mut self,
         now: Tick,
@@ -109,6 +133,9 @@ impl Producers {
                 other.name,
                 if other.exclusive { " exclusively" } else { "" },
             )));
+        }
+        if self.is_limited && !self.by_id.contains_key(&id) {
+            self.make_room_past_share(now)?;
         }
         if self.by_id.get(&id).is_none_or(|known| known.is_released) {
             let placed = || self.by_id.values().filter(|producer| !producer.is_released);
@@ -144,13 +171,20 @@ impl Producers {
     }
 
     /// Frees the places of the producers whose tokens `is_revoked` selects.
-    pub(super) fn release(&mut self, is_revoked: impl Fn(Option<&TokenRef>) -> bool) {
+    pub(super) fn release(&mut self, now: Tick, is_revoked: impl Fn(Option<&TokenRef>) -> bool) {
         for producer in self.by_id.values_mut() {
             if is_revoked(producer.token.as_ref()) {
                 producer.token = None;
                 producer.is_released = true;
+                producer.last_active = now;
             }
         }
+    }
+
+    /// Forgets the released producers that have timed out. Returns when the next one does.
+    pub(super) fn forget_released(&mut self, now: Tick) -> Option<Tick> {
+        self.by_id.retain(|_, producer| !producer.is_released || now < producer.inactive_at());
+        self.by_id.values().filter(|producer| producer.is_released).map(Producer::inactive_at).min()
     }
 
     /// Frees the place of a shared producer under the limit. Its next publish would reattach it.
@@ -240,6 +274,26 @@ impl Producers {
         })
     }
 
+    /// Keeps an exclusive producer, because its next publish would reattach it as a shared one.
+    fn forget_inactive(&mut self, now: Tick) {
+        let exclusive = self.exclusive;
+        self.by_id.retain(|id, producer| now < producer.inactive_at() || exclusive == Some(*id));
+    }
+
+    fn make_room_past_share(&mut self, now: Tick) -> Result<(), Fault> {
+        if self.by_id.len() >= EXEMPT_PRODUCERS {
+            self.forget_inactive(now);
+        }
+        if self.by_id.len() < EXEMPT_PRODUCERS {
+            return Ok(());
+        }
+        Err(Fault::exhausted(format!(
+            "the topic has {} active producers, and its namespace exceeds its share of \
+             limits.subscription_bytes; reuse the names of producers, or raise that setting",
+            self.by_id.len()
+        )))
+    }
+
     fn evict_one_if_full(&mut self) {
         if self.by_id.len() < REMEMBERED_MAX {
             return;
@@ -298,12 +352,41 @@ mod tests {
         let mut producers = Producers::new(TopicId(3), 1);
         let now = Tick(0);
         let id = producers.attach(now, name("a"), AccessMode::Exclusive, None).expect("the first");
-        producers.release(|_| true);
+        producers.release(now, |_| true);
         assert_eq!(producers.record_publish(now, id, &name("a")), Ok(()));
         producers.attach(now, name("b"), AccessMode::Exclusive, None).expect("the place is free");
         assert!(producers.record_publish(now, id, &name("a")).is_err());
         let over = producers.attach(Tick(15_000), name("a"), AccessMode::Shared, None);
         assert!(over.expect_err("limit").message.contains("max_producers_per_topic"));
+    }
+
+    #[test]
+    fn a_released_producer_is_forgotten_after_its_timeout() {
+        let mut producers = Producers::new(TopicId(3), 0);
+        producers.attach(Tick(0), name("a"), AccessMode::Shared, None).expect("no conflict");
+        producers.release(Tick(20_000), |_| true);
+        let kept = producers.attach(Tick(20_000), name("b"), AccessMode::Shared, None);
+        assert_eq!(producers.forget_released(Tick(34_999)), Some(Tick(35_000)));
+        assert_eq!(producers.forget_released(Tick(35_000)), None);
+        assert_eq!(producers.ids(), [kept.expect("no conflict")]);
+    }
+
+    #[test]
+    fn past_the_share_a_new_producer_can_only_replace_inactive_ones() {
+        let mut producers = Producers::new(TopicId(3), 0);
+        let publish = |producers: &mut Producers, now: u64, number: usize| {
+            let name = name(&format!("p{number}"));
+            let id = ProducerId::derive(TopicId(3), name.as_str());
+            producers.record_publish(Tick(now), id, &name)
+        };
+        (0..10).for_each(|number| publish(&mut producers, 0, number).expect("not limited"));
+        assert_eq!(producers.counted_bytes(), 512);
+        producers.set_limited(Tick(1), true);
+        let refusal = publish(&mut producers, 1, 10).expect_err("all are active");
+        assert!(refusal.message.contains("limits.subscription_bytes"), "{refusal}");
+        assert_eq!(publish(&mut producers, 1, 0), Ok(()));
+        assert_eq!(publish(&mut producers, 15_000, 10), Ok(()));
+        assert_eq!((producers.len(), producers.counted_bytes()), (2, 0));
     }
 
     #[test]

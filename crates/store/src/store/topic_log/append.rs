@@ -157,6 +157,11 @@ impl TopicLog {
         self.topic.state.lock().sequences.len()
     }
 
+    /// Returns the estimated memory of the idempotent producers that the topic remembers.
+    pub fn producer_bytes(&self) -> usize {
+        self.topic.state.lock().sequences.memory_bytes()
+    }
+
     /// Returns whether a batch begins with a sequence number that its producer has already passed.
     /// Such a batch is not stored.
     pub fn is_repeat(&self, origin: &BatchOrigin) -> bool {

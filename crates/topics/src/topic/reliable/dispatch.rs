@@ -1,5 +1,6 @@
 //! Serves the calls of a topic's actor for a reliable topic.
 
+use super::super::kept_memory::read_ahead_bytes;
 use super::ReliableTopic;
 use super::history::{HistoryLink, SettleRequest};
 use super::subscription::ReliableSubscription;
@@ -347,9 +348,9 @@ impl Dispatch for ReliableTopic {
     fn measure(&mut self, now: Tick) -> SubscriptionTotals {
         let mut totals = SubscriptionTotals::default();
         let tail = self.tail;
-        let mut tracked_len = 0;
+        let mut read_bytes = 0;
         self.with_each(now, |sub, turn| {
-            tracked_len += sub.engine.tracked_len();
+            read_bytes += read_ahead_bytes(&sub.engine);
             if sub.engine.is_held_by_state_limit() {
                 // The next turn checks the share again, which other topics may have freed.
                 turn.signals.wake();
@@ -369,7 +370,7 @@ impl Dispatch for ReliableTopic {
             totals.dead_lettering += stats.dead_lettering;
             totals.finished += tail.0.saturating_sub(stats.backlog);
         });
-        self.count_state(tracked_len);
+        self.count_state(read_bytes);
         if self.topic.name.is_dead_letter() {
             let bounds = self.log.bounds();
             let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));

@@ -5,7 +5,7 @@
 //! transfers them that way.
 
 use super::super::dispatch::Dispatch;
-use super::super::kept_memory::{ENTRY_BYTES, delayed_bytes, producer_bytes, progress_bytes};
+use super::super::kept_memory::{delayed_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
@@ -379,13 +379,13 @@ impl ReliableTopic {
         if added_bytes > 0 { self.check_saved_room(0, added_bytes) } else { Ok(()) }
     }
 
-    /// Reports the memory of the topic's state to its namespace's share. `tracked_len` is the
-    /// number of messages that its subscriptions have in memory.
-    pub(super) fn count_state(&self, tracked_len: usize) {
+    /// Reports the memory of the topic's state to its namespace's share. `read_bytes` is that of
+    /// the messages that its subscriptions have read.
+    pub(super) fn count_state(&self, read_bytes: u64) {
         let Some(kept) = &self.deps.kept else { return };
         let may_delay = self.signals.has(FeatureMark::Reorders);
         let mut bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes()) as u64;
-        bytes += producer_bytes(&self.log) + (tracked_len * ENTRY_BYTES) as u64;
+        bytes += self.log.producer_bytes() as u64 + read_bytes;
         for sub in self.subscriptions.all() {
             let progress = sub.engine.progress();
             bytes += progress_bytes(progress);
