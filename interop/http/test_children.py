@@ -145,6 +145,8 @@ class Children(BrokerCase):
 
     def test_a_cancellation_reaches_another_namespace_after_a_crash(self) -> None:
         self.broker.ctl("namespaces", "create", "overseas")
+        # The search covers only task queues, so this leaves the child to its parent's supervisor.
+        self.broker.ctl("topics", "create", "/overseas/jobs", "--intent", "event_stream")
         parent = Parent(self.api, self.topic)
         parent.spawn("/overseas/jobs", "far")
         [far] = parent.children()
@@ -153,17 +155,22 @@ class Children(BrokerCase):
         wait_until(lambda: self.api.task(far)["state"] == "cancelled")
         self.assertEqual(self.api.task(far)["detail"], "its user left")
 
-    def test_the_command_finds_a_subtask_in_another_namespace(self) -> None:
+    def test_one_call_cancels_subtasks_in_another_namespace_and_theirs(self) -> None:
+        far = "/elsewhere/jobs"
         self.broker.ctl("namespaces", "create", "elsewhere")
-        self.broker.ctl("topics", "create", "/elsewhere/jobs", "--intent", "task_queue")
+        self.broker.ctl("topics", "create", far, "--intent", "task_queue")
         self.create_topic()
-        task = self.api.publish(self.topic)
+        task, sibling = (self.api.publish(self.topic) for _ in range(2))
         lineage = {f"Danube-Attr-{ROOT}": "tree", "Danube-Attr-x-danube-ancestors": task}
-        subtask = self.api.publish("/elsewhere/jobs", headers=lineage)
-        self.api.call(f"/tasks{task}:cancel")
-        self.assertEqual(self.api.task(subtask)["state"], "waiting")
-        self.assertEqual(self.broker.ctl_json("tasks", "cancel", task, "--yes")["topics"], [self.topic, "/elsewhere/jobs"])
-        self.assertEqual(self.api.task(subtask)["state"], "cancelled")
+        subtasks = [self.api.publish(far, headers=lineage)]
+        for queue in far, self.topic, far:
+            subtasks.append(self.api.publish(queue, headers={f"Danube-Attr-{PARENT}": subtasks[-1]}))
+        cousin = self.api.publish(far, headers={f"Danube-Attr-{ROOT}": "tree", f"Danube-Attr-{PARENT}": sibling})
+        self.assertEqual(self.api.call(f"/tasks{task}:cancel"), {"interrupted": 0})
+        subtasks.append(self.api.publish(far, headers=lineage))
+        self.assertEqual([self.api.task(subtask)["state"] for subtask in subtasks], ["cancelled"] * 5)
+        self.assertEqual(self.api.task(cousin)["state"], "waiting")
+        self.assertEqual(self.broker.ctl_json("tasks", "cancel", task, "--yes")["topics"], [self.topic, far])
 
     def test_a_parent_that_fails_before_its_children_are_published_joins_them_in_its_retry(self) -> None:
         hold_up(self.api, self.target)

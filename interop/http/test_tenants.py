@@ -64,6 +64,39 @@ class Tenants(unittest.TestCase):
         self.shop.call(f"/topics{own}:cancel", root=task)
         self.assertEqual([api.task(child)["state"] for api, child in children], ["cancelled", "cancelled", "waiting"])
 
+    def partner(self, *patterns: str) -> Api:
+        """Returns a caller that may consume in all of `shop`, and from the topics that match `patterns`."""
+        name = self._testMethodName
+        token = self.broker.grant(name, "Consume", "namespace", "shop")
+        principal = ["--principal-type", "service_account", "--principal-name", name, "--roles", name]
+        for number, pattern in enumerate(patterns):
+            self.broker.ctl(
+                "security", "bindings", "create", f"{name}-{number}", *principal, "--scope", "topic", "--resource", pattern
+            )
+        return self.enterContext(Api(self.broker, token))
+
+    def test_other_namespaces_are_entered_only_with_consume(self) -> None:
+        partner = self.partner("/globex/shared/**")
+        shared, private = (self.queue(self.globex, f"/globex/{folder}") for folder in ("shared", "private"))
+        task = self.shop.publish(self.queue(self.shop, "/shop"))
+        child = self.child(self.globex, shared, task)
+        hidden = [self.child(self.globex, private, parent) for parent in (task, child)]
+        self.assertEqual(partner.call(f"/tasks{task}:cancel"), {"interrupted": 0}, "it does not learn of the others")
+        self.assertEqual([self.globex.task(one)["state"] for one in (child, *hidden)], ["cancelled", "waiting", "waiting"])
+
+    def test_a_flood_of_subtasks_in_another_namespace_fails_no_cancel(self) -> None:
+        partner = self.partner("/globex/flood/**")
+        flooded = self.queue(self.globex, "/globex/flood")
+        own = self.queue(self.shop, "/shop")
+        task = self.shop.publish(own)
+        child = self.child(self.shop, own, task)
+        # They are as many as one cancellation follows, and share one tombstone.
+        subtask = {"text": "", "attributes": {"x-danube-root-msg-id": task}}
+        for _ in range(8):
+            self.globex.call(f"/topics{flooded}:batch", messages=[subtask] * 512)
+        self.assertTrue(partner.call(f"/tasks{task}:cancel")["is_incomplete"])
+        self.assertEqual(self.shop.task(child)["state"], "cancelled")
+
     def test_a_task_is_not_cancelled_through_another_queue(self) -> None:
         inbox = self.queue(self.shop, "/shop/inbox")
         task = self.shop.publish(inbox)

@@ -49,7 +49,7 @@ pub use join::{ClusterJoin, JoinError, keep_member_file, register};
 pub use lease::Lease;
 pub use load::LoadManager;
 pub use options::{ClusterOptions, Recovery};
-pub use partitions::{ChildCalls, Partitions};
+pub use partitions::{ChildCalls, DescendantScope, Partitions};
 pub use peer_guard::PeerGuard;
 pub use recover::SuffixRecovery;
 pub use server::PeerService;

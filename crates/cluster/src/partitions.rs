@@ -38,7 +38,7 @@ type PerPartition<T> = Result<Vec<(TopicName, T)>, Fault>;
 type PartitionStream<'a, T> = BoxStream<'a, Result<(TopicName, T), Fault>>;
 
 pub use children::ChildCalls;
-pub use descendants::DescendantSearches;
+pub use descendants::{DescendantScope, DescendantSearches};
 
 /// Reads and changes partitions on any broker. The caller is responsible for authorization.
 ///

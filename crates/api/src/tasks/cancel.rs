@@ -14,7 +14,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::CancelTree;
 use danube_catalog::{OUTCOMES_LEVEL, TASK_EVENTS_LEVEL, Tombstone, Topic};
 use danube_core::task::TaskId;
-use danube_core::{Fault, Position, TopicName, WallMs};
+use danube_core::{Fault, NamespaceName, Position, TopicName, WallMs};
 use danube_wire::proto::task as proto;
 
 /// Maximum length of a cancellation reason in bytes. Longer reasons are truncated.
@@ -39,7 +39,8 @@ pub(crate) async fn call(
     let by = if is_attributed { caller.principal() } else { String::new() };
     let covers_namespace = deps.catalog.view().accepts_level(OUTCOMES_LEVEL)
         && caller.may_consume_namespace(&deps.access, &deps.catalog.view(), topic.namespace());
-    let cancellation = Cancellation { reason, by, covers_namespace };
+    let covered = covers_namespace.then(|| topic.namespace());
+    let cancellation = Cancellation { reason, by, covered };
     let task = root.parse::<TaskId>().ok().filter(|id| partitions.contains(&id.topic));
     let mut response = proto::CancelTasksResponse::default();
     // The task's events and its descendants know it only by the usual spelling of its id.
@@ -65,8 +66,7 @@ pub(crate) async fn repeat_on(
     root: &str,
     Tombstone { reason, by, .. }: &Tombstone,
 ) -> Result<(), Fault> {
-    let cancellation =
-        Cancellation { reason: reason.clone(), by: by.clone(), covers_namespace: false };
+    let cancellation = Cancellation { reason: reason.clone(), by: by.clone(), covered: None };
     cancellation.apply(deps, topic, root.to_owned()).await.map(drop)
 }
 
@@ -74,8 +74,8 @@ pub(crate) async fn repeat_on(
 pub(super) struct Cancellation {
     reason: String,
     by: String,
-    /// Whether the tombstone of a task applies on every task queue of the namespace.
-    covers_namespace: bool,
+    /// The namespace in which the tombstone of a task applies on every task queue.
+    covered: Option<NamespaceName>,
 }
 
 impl Cancellation {
@@ -98,7 +98,7 @@ impl Cancellation {
             reason: self.reason.clone(),
             keeps_expired,
             by: self.by.clone(),
-            covers_namespace: self.covers_namespace && is_own_task,
+            covers_namespace: is_own_task && self.covered == Some(topic.namespace()),
         };
         change.check()?;
         deps.catalog.commit(change).await?;

@@ -1,25 +1,34 @@
-//! Extends the cancellation of a task to descendants whose attributes do not name it.
+//! Extends the cancellation of a task to the descendants that its own tombstone does not reach.
 //!
-//! The task's own tombstone reaches those that name it as their root, parent or ancestor, also
-//! later ones. For the others, the tasks between get tombstones too.
+//! That reaches those in its namespace that name it as their root, parent or ancestor, also later
+//! ones. For the others, their queues and the tasks between get tombstones too.
+//!
+//! Other namespaces come last and never fail the call, because their tenants decide what is there.
 //!
 //! Invariant: only queues from which the caller may consume get a tombstone.
 
 use super::cancel::Cancellation;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_cluster::DescendantScope;
 use danube_catalog::OUTCOMES_LEVEL;
 use danube_core::task::TaskId;
-use danube_core::{Fault, FaultKind, TopicName};
+use danube_core::{Fault, FaultKind, NamespaceName, TopicName};
 use danube_wire::peer::Descendant;
 use danube_wire::proto::task::CancelTasksResponse;
-use futures::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeSet;
+use futures::{StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Maximum number of searches for one cancellation. Each follows at least one more generation.
 const SEARCHES_MAX: usize = 64;
 /// Maximum number of descendants that get a tombstone only because they may still submit tasks.
 const PRECAUTIONS_MAX: usize = 100;
+/// Maximum number of tombstones that one cancellation puts into each other namespace.
+const TOMBSTONES_ELSEWHERE_MAX: usize = 256;
+/// How long other namespaces may delay a cancellation. It outlasts one search that times out.
+const ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Number of tombstones that one cancellation commits at a time.
 const CONCURRENT_COMMITS: usize = 16;
 
@@ -35,6 +44,8 @@ struct Plan {
     known: BTreeSet<String>,
     targets: BTreeSet<Target>,
     precautions: usize,
+    /// The number of tombstones in each other namespace.
+    elsewhere: BTreeMap<NamespaceName, usize>,
 }
 
 impl Plan {
@@ -55,6 +66,13 @@ impl Plan {
         added
     }
 
+    /// Counts a tombstone in another namespace, and returns whether that is within its limit.
+    fn admit_elsewhere(&mut self, namespace: NamespaceName) -> bool {
+        let count = self.elsewhere.entry(namespace).or_default();
+        *count += 1;
+        *count <= TOMBSTONES_ELSEWHERE_MAX
+    }
+
     /// Ends a search that is incomplete because of `gap`.
     fn give_up(&self, gap: Fault, response: &mut CancelTasksResponse) -> Result<(), Fault> {
         if self.precautions > 0 {
@@ -69,8 +87,9 @@ impl Plan {
 /// interrupted to `response`, and notes there whether descendants may go on.
 ///
 /// # Errors
-/// `Retry` or `Exhausted` if the search is incomplete, and has found descendants whose children
-/// only a search can reach. Otherwise a busy namespace would make every cancellation fail.
+/// `Retry` or `Exhausted` if the search of the task's namespace is incomplete, and has found
+/// descendants whose children only a search can reach. Otherwise a busy namespace would make every
+/// cancellation fail.
 pub(super) async fn cancel(
     deps: &TaskDeps,
     caller: &Caller,
@@ -82,31 +101,96 @@ pub(super) async fn cancel(
         response.is_incomplete = true;
         return Ok(());
     }
-    let mut plan = Plan::default();
-    for _ in 0..SEARCHES_MAX {
-        let found = deps.partitions.find_descendants(task, &plan.known).await;
-        response.is_incomplete |= found.is_partial;
-        if found.tasks.is_empty() {
-            return found.gap.map_or(Ok(()), |gap| plan.give_up(gap, response));
-        }
-        let mut targets = plan.add(found.tasks);
-        let wanted = targets.len();
-        targets
-            .retain(|target| caller.may_consume(&deps.access, &deps.catalog.view(), &target.queue));
-        response.is_incomplete |= targets.len() < wanted;
-        let commits = stream::iter(targets).map(|Target { queue, name }| async move {
-            match cancellation.apply(deps, &queue, name).await {
-                // The queue was deleted meanwhile.
-                Err(fault) if fault.kind == FaultKind::NotFound => Ok(0),
-                applied => applied,
+    let mut search =
+        Search { deps, caller, task, cancellation, response, plan: Plan::default(), count: 0 };
+    search.follow(&DescendantScope::Namespace).await?;
+    let followed = timeout(ELSEWHERE_TIMEOUT, search.follow_elsewhere()).await;
+    response.is_incomplete |= !matches!(followed, Ok(Ok(())));
+    Ok(())
+}
+
+/// The search for the descendants of one task.
+struct Search<'a> {
+    deps: &'a TaskDeps,
+    caller: &'a Caller,
+    task: &'a TaskId,
+    cancellation: &'a Cancellation,
+    response: &'a mut CancelTasksResponse,
+    plan: Plan,
+    /// The number of times that queues were searched.
+    count: usize,
+}
+
+impl Search<'_> {
+    /// Follows the descendants into other namespaces, and from there back into the task's own.
+    async fn follow_elsewhere(&mut self) -> Result<(), Fault> {
+        let principal = self.caller.restricted_principal(&self.deps.access);
+        let scopes = [DescendantScope::Elsewhere(principal), DescendantScope::Namespace];
+        for scope in scopes.iter().cycle() {
+            let known = self.plan.known.len();
+            self.follow(scope).await?;
+            if self.plan.known.len() == known {
+                break;
             }
-        });
-        let counts: Vec<u32> = commits.buffer_unordered(CONCURRENT_COMMITS).try_collect().await?;
-        response.interrupted += counts.iter().sum::<u32>();
+        }
+        Ok(())
     }
-    let gap = Fault::exhausted(format!(
-        "task `{task}` is cancelled, but {SEARCHES_MAX} searches did not find all its \
-         descendants; cancel its tree by the root"
-    ));
-    plan.give_up(gap, response)
+
+    /// Cancels the descendants within `scope` until it finds no more.
+    async fn follow(&mut self, scope: &DescendantScope) -> Result<(), Fault> {
+        let task = self.task;
+        while self.count < SEARCHES_MAX {
+            self.count += 1;
+            let found = self.deps.partitions.find_descendants(task, scope, &self.plan.known).await;
+            if found.tasks.is_empty() {
+                self.response.is_incomplete |= found.is_partial;
+                return found.gap.map_or(Ok(()), |gap| self.plan.give_up(gap, self.response));
+            }
+            let targets = self.permitted_targets(found.tasks);
+            self.commit(targets).await?;
+        }
+        let gap = Fault::exhausted(format!(
+            "task `{task}` is cancelled, but {SEARCHES_MAX} searches did not find all its \
+             descendants; cancel its tree by the root"
+        ));
+        self.plan.give_up(gap, self.response)
+    }
+
+    fn permitted_targets(&mut self, found: Vec<Descendant>) -> Vec<Target> {
+        let view = self.deps.catalog.view();
+        let own = self.task.topic.namespace();
+        let mut targets = self.plan.add(found);
+        let wanted = targets.len();
+        targets.retain(|Target { queue, .. }| {
+            self.caller.may_consume(&self.deps.access, &view, queue)
+                && (queue.namespace() == own || self.plan.admit_elsewhere(queue.namespace()))
+        });
+        self.response.is_incomplete |= targets.len() < wanted;
+        targets
+    }
+
+    async fn commit(&mut self, targets: Vec<Target>) -> Result<(), Fault> {
+        let deps = self.deps;
+        let cancellation = self.cancellation;
+        let commits = stream::iter(targets).map(|Target { queue, name }| async move {
+            (queue.namespace(), cancellation.apply(deps, &queue, name).await)
+        });
+        let mut commits = commits.buffer_unordered(CONCURRENT_COMMITS);
+        while let Some((namespace, applied)) = commits.next().await {
+            match applied {
+                Ok(interrupted) => self.response.interrupted += interrupted,
+                // The queue was deleted meanwhile.
+                Err(fault) if fault.kind == FaultKind::NotFound => {}
+                Err(fault) if namespace == self.task.topic.namespace() => return Err(fault),
+                Err(fault) => {
+                    tracing::warn!(
+                        task = %self.task, %fault,
+                        "cannot cancel descendants of a task in another namespace; they go on"
+                    );
+                    self.response.is_incomplete = true;
+                }
+            }
+        }
+        Ok(())
+    }
 }

@@ -2,11 +2,17 @@
 //!
 //! A task that names only its parent is linked to its further ancestors through other tasks, which
 //! may be on any queue. No index has these links, because it would slow every publish.
+//!
+//! Any producer can name a task as its parent. Each other namespace therefore has a budget of its
+//! own, so that one cannot use up the search of the rest.
 
 use super::Partitions;
 use danube_broker_access::shares::Turns;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::FeatureMark;
+use danube_catalog::access::Permission;
+use danube_catalog::security::{Principal, Target};
+use danube_catalog::{Catalog, Topic};
 use danube_core::task::{TaskId, attribute, lineage};
 use danube_core::{Fault, NamespaceName, TopicName};
 use danube_store::{ReadLimit, TopicLog};
@@ -20,6 +26,8 @@ use tokio::time::timeout;
 
 /// Maximum number of descendants that the search for one cancelled task finds.
 const DESCENDANTS_MAX: usize = 4_096;
+/// Maximum number of descendants that one search of a broker finds in each other namespace.
+const FOUND_ELSEWHERE_MAX: usize = 1_024;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 /// Number of searches that read this broker's queues at a time.
@@ -34,7 +42,55 @@ impl Default for DescendantSearches {
     }
 }
 
-/// The result of one search of a namespace.
+/// The task queues that a search covers.
+#[derive(Debug, Clone)]
+pub enum DescendantScope {
+    /// Those in the namespace of the cancelled task.
+    Namespace,
+    /// Those in other namespaces from which the principal may consume, or all without one.
+    Elsewhere(Option<Principal>),
+}
+
+impl DescendantScope {
+    fn of(request: &FindDescendants) -> Result<DescendantScope, Fault> {
+        if !request.is_elsewhere {
+            return Ok(DescendantScope::Namespace);
+        }
+        let principal = Some(request.principal.as_str()).filter(|name| !name.is_empty());
+        Ok(DescendantScope::Elsewhere(principal.map(Principal::parse).transpose()?))
+    }
+
+    fn principal(&self) -> Option<&Principal> {
+        match self {
+            DescendantScope::Namespace => None,
+            DescendantScope::Elsewhere(principal) => principal.as_ref(),
+        }
+    }
+
+    /// Returns the namespaces to search for a task of the namespace `own`.
+    fn namespaces(&self, view: &Catalog, own: &NamespaceName) -> Vec<NamespaceName> {
+        let DescendantScope::Elsewhere(principal) = self else { return vec![own.clone()] };
+        let others = view.namespaces().map(|(name, _)| name).filter(|name| *name != own);
+        others
+            .filter(|name| principal.as_ref().is_none_or(|who| view.may_see_namespace(who, name)))
+            .cloned()
+            .collect()
+    }
+
+    fn queues<'a>(
+        &self,
+        view: &'a Catalog,
+        namespace: &NamespaceName,
+    ) -> Vec<(&'a TopicName, &'a Topic)> {
+        let may_consume = |queue: &TopicName| {
+            self.principal()
+                .is_none_or(|who| view.allows(who, Permission::Consume, Target::Topic(queue)))
+        };
+        view.queues_of_descendants(namespace).filter(|(name, _)| may_consume(name)).collect()
+    }
+}
+
+/// The result of one search.
 pub struct FoundDescendants {
     pub tasks: Vec<Descendant>,
     /// Why there may be more.
@@ -44,21 +100,27 @@ pub struct FoundDescendants {
 }
 
 impl Partitions {
-    /// Returns descendants of `task` in its namespace that are not `known`. The queues of a broker
+    /// Returns descendants of `task` within `scope` that are not `known`. The queues of a broker
     /// that does not respond are left out, so that it cannot hold up a cancellation.
     pub async fn find_descendants(
         &self,
         task: &TaskId,
+        scope: &DescendantScope,
         known: &BTreeSet<String>,
     ) -> FoundDescendants {
         let view = self.catalog.view();
-        let namespace = task.topic.namespace();
         let mut one_per_broker = BTreeMap::new();
-        for (name, topic) in view.queues_of_descendants(&namespace) {
-            one_per_broker.entry(topic.owner).or_insert(name);
+        for namespace in scope.namespaces(&view, &task.topic.namespace()) {
+            for (name, topic) in scope.queues(&view, &namespace) {
+                one_per_broker.entry(topic.owner).or_insert(name);
+            }
         }
-        let request =
-            FindDescendants { task: task.to_string(), known: known.iter().cloned().collect() };
+        let request = FindDescendants {
+            task: task.to_string(),
+            known: known.iter().cloned().collect(),
+            is_elsewhere: matches!(scope, DescendantScope::Elsewhere(_)),
+            principal: scope.principal().map(ToString::to_string).unwrap_or_default(),
+        };
         let searches = one_per_broker.into_iter().map(|(broker, partition)| {
             let operation = Operation::FindDescendants(request.clone());
             async move {
@@ -94,25 +156,15 @@ impl Partitions {
         FoundDescendants { tasks: tasks.take(room).collect(), gap, is_partial }
     }
 
-    /// Searches this broker's queues in the namespace of `partition`, once they have applied every
-    /// committed cancellation.
+    /// Searches this broker's queues, once they have applied every committed cancellation.
     pub(super) async fn find_local_descendants(
         &self,
-        partition: &TopicName,
         request: &FindDescendants,
     ) -> Result<Descendants, Fault> {
+        let own = request.task.parse::<TaskId>()?.topic.namespace();
+        let scope = DescendantScope::of(request)?;
         self.apply_catalog().await?;
         let view = self.catalog.view();
-        let namespace = partition.namespace();
-        let mut queues = Vec::new();
-        for (name, topic) in view.queues_of_descendants(&namespace) {
-            if topic.owner == self.catalog.node()
-                && let Ok(log) = self.topics.log_of(name, topic)
-                && FeatureMark::Trees.is_in(&log)
-            {
-                queues.push((name, log));
-            }
-        }
         let mut search = DescendantSearch {
             task: &request.task,
             known: request.known.iter().cloned().collect(),
@@ -120,11 +172,17 @@ impl Partitions {
             is_partial: false,
         };
         let mut failure = None;
-        for (name, log) in queues {
-            let _turn = self.searches.0.wait(namespace.clone()).await;
-            if let Err(fault) = search.scan(name, &log).await {
-                tracing::warn!(topic = %name, %fault, "cannot search a queue for descendants");
-                failure = Some(fault);
+        for namespace in scope.namespaces(&view, &own) {
+            let mut budget = Budget::finding(FOUND_ELSEWHERE_MAX);
+            for (name, log) in self.logs_with_trees(scope.queues(&view, &namespace)) {
+                if !request.is_elsewhere {
+                    budget = Budget::finding(DESCENDANTS_MAX);
+                }
+                let _turn = self.searches.0.wait(own.clone()).await;
+                if let Err(fault) = search.scan(name, &log, &mut budget).await {
+                    tracing::warn!(topic = %name, %fault, "cannot search a queue for descendants");
+                    failure = Some(fault);
+                }
             }
         }
         // The caller searches again after any find, and then learns of the failure.
@@ -132,6 +190,39 @@ impl Partitions {
             Some(fault) if search.found.is_empty() => Err(fault),
             _ => Ok(Descendants { tasks: search.found, is_partial: search.is_partial }),
         }
+    }
+
+    /// Returns the logs of those `queues` on this broker that have had a subtask. The shortest come
+    /// first, so that a long one does not use up their budget.
+    fn logs_with_trees<'a>(
+        &self,
+        queues: Vec<(&'a TopicName, &'a Topic)>,
+    ) -> Vec<(&'a TopicName, TopicLog)> {
+        let mut logs = Vec::new();
+        for (name, topic) in queues {
+            if topic.owner == self.catalog.node()
+                && let Ok(log) = self.topics.log_of(name, topic)
+                && FeatureMark::Trees.is_in(&log)
+            {
+                logs.push((log.count(), name, log));
+            }
+        }
+        logs.sort_unstable_by_key(|(count, ..)| *count);
+        logs.into_iter().map(|(_, name, log)| (name, log)).collect()
+    }
+}
+
+/// What a search may still read and find: in one queue of the task's namespace, or in all queues of
+/// another namespace.
+struct Budget {
+    messages: u64,
+    bytes: usize,
+    finds: usize,
+}
+
+impl Budget {
+    fn finding(finds: usize) -> Budget {
+        Budget { messages: scan::SEARCHED_MAX, bytes: scan::SEARCHED_BYTES_MAX, finds }
     }
 }
 
@@ -143,30 +234,37 @@ struct DescendantSearch<'a> {
 }
 
 impl DescendantSearch<'_> {
-    async fn scan(&mut self, queue: &TopicName, log: &TopicLog) -> Result<(), Fault> {
+    async fn scan(
+        &mut self,
+        queue: &TopicName,
+        log: &TopicLog,
+        budget: &mut Budget,
+    ) -> Result<(), Fault> {
         let bounds = log.bounds();
-        let mut next = log.last(scan::SEARCHED_MAX).max(bounds.start);
+        let mut next = log.last(budget.messages).max(bounds.start);
         self.is_partial |= bounds.start < next;
-        let mut bytes = 0;
-        while next < bounds.next
-            && bytes < scan::SEARCHED_BYTES_MAX
-            && self.known.len() < DESCENDANTS_MAX
-        {
+        while next < bounds.next && budget.bytes > 0 && self.may_find_more(budget) {
             tokio::task::yield_now().await;
             let batch = scan::read(log, next, READ_LIMIT).await?;
             next = batch.next.max(next.next());
             for (offset, stored) in batch.records {
-                bytes += stored.len();
+                budget.messages = budget.messages.saturating_sub(1);
+                budget.bytes = budget.bytes.saturating_sub(stored.len());
                 let link = Record::parse(stored).ok().and_then(|record| self.link(&record));
-                let Some(link) = link else { continue };
+                let Some(link) = link.filter(|_| budget.finds > 0) else { continue };
                 let id = TaskId { topic: queue.clone(), offset }.to_string();
                 if id != self.task && self.known.insert(id.clone()) {
+                    budget.finds -= 1;
                     self.found.push(Descendant { id, ..link });
                 }
             }
         }
         self.is_partial |= next < bounds.next;
         Ok(())
+    }
+
+    fn may_find_more(&self, budget: &Budget) -> bool {
+        budget.finds > 0 && self.known.len() < DESCENDANTS_MAX
     }
 
     /// Returns how a message descends from the task, without its id.

@@ -57,7 +57,7 @@ impl Partitions {
                 topics.time_to_expiry(&name.base()).await?.encode_to_vec()
             }
             Operation::FindDescendants(request) => {
-                self.find_local_descendants(name, request).await?.encode_to_vec()
+                self.find_local_descendants(request).await?.encode_to_vec()
             }
             Operation::PublishChildren(request) => {
                 self.child_calls()?.publish(name, request).await?.encode_to_vec()

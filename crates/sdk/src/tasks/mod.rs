@@ -116,7 +116,7 @@ impl Client {
 
     /// Cancels the tasks on `topic` that belong to the task tree `root`. A tree is the set of tasks
     /// that share a root name. If `root` is a task id, cancels that task, and its descendants on
-    /// every task queue of the namespace.
+    /// the task queues from which this client may consume.
     ///
     /// Once this returns, no task of the tree starts on that topic. Returns the number of running
     /// tasks that were interrupted.

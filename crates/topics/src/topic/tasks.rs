@@ -134,7 +134,8 @@ impl TopicHandle {
             self.0.signals.mark(FeatureMark::Reorders);
         }
         // A cancellation looks for descendants only on topics with this mark.
-        if task.ancestors.is_some()
+        let may_descend_from_root = task.root.as_deref().is_some_and(|root| root.contains('@'));
+        if (task.ancestors.is_some() || may_descend_from_root)
             && !self.0.signals.has(FeatureMark::Trees)
             && self.0.deps.catalog.check_tasks().is_ok()
         {

@@ -286,8 +286,8 @@ pub(super) static ROUTES: &[Route] = &[
         id: "cancelTask",
         target: Target::TaskVerb("cancel"),
         rpc: Some(of_method("Tasks", "cancel_tasks")),
-        description: "Cancels a task with its descendants in its namespace, and its spawned \
-                      children in any. Needs `Consume`, or a task token with `may_cancel`.",
+        description: "Cancels a task with its descendants, on the task queues from which the \
+                      caller may consume. Needs `Consume`, or a task token with `may_cancel`.",
         query: &[],
         headers: &[],
         request: Content::Json(schema::<task_json::CancelTaskRequest>),

@@ -233,7 +233,7 @@ pub(crate) struct ResultsResponse {
 #[serde(deny_unknown_fields)]
 pub(crate) struct CancelRequest {
     /// The root id that the tasks to cancel share. If it is the id of a task of this topic, that
-    /// task is cancelled too, and so are its descendants on the task queues of the namespace.
+    /// task is cancelled too, and so are its descendants where the caller may consume.
     pub root: String,
     pub reason: Option<String>,
 }
@@ -248,7 +248,7 @@ pub(crate) struct CancelTaskRequest {
 pub(crate) struct CancelResponse {
     /// The number of in-flight deliveries that the cancellation revoked from consumers.
     pub interrupted: u32,
-    /// Whether descendants of the task may go on in its namespace. Others are not searched.
+    /// Whether descendants of the task may go on, because not all could be found or cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
 }
