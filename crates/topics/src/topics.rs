@@ -16,6 +16,7 @@ mod handover;
 mod history;
 mod idle;
 mod leases;
+mod ownership;
 mod pending_spawns;
 mod pull;
 mod retries;

@@ -92,7 +92,21 @@ pub(super) async fn call(
         }
     }
     by_key.conclude(&mut response);
+    if let Some(id) = task_id.filter(|id| is_owner(deps, id)) {
+        if response.tasks.is_empty() {
+            deps.topics.confirm_ownership(&id.topic).await?;
+        } else if response.tasks.iter().any(super::outcome::needs_owner) {
+            // An operator still gets to see what this broker knows.
+            let doubt = deps.topics.confirm_ownership(&id.topic).await.err();
+            response.gaps.extend(doubt.map(|fault| fault.message));
+        }
+    }
     Ok(response)
+}
+
+/// Returns whether this broker's catalog says that it has the task's queue.
+fn is_owner(deps: &TaskDeps, id: &TaskId) -> bool {
+    deps.catalog.view().topic(&id.topic).is_some_and(|topic| topic.owner == deps.catalog.node())
 }
 
 fn selects(request: &ListTasksRequest, state: &str) -> bool {
@@ -133,9 +147,13 @@ pub(super) fn is_queue(role: TopicRole, topic: &Topic, log: &TopicLog) -> bool {
 pub(super) async fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
     super::deleted::check_not_expired(deps, id).await?;
     if deps.catalog.view().topic(&id.topic).is_some() {
+        let is_local = is_owner(deps, id);
         let ends = deps.partitions.locate(&id.topic, Position::Latest).await?;
         if ends.iter().any(|(_, offsets)| id.offset.0 < offsets.next) {
             return Ok(());
+        }
+        if is_local {
+            deps.topics.confirm_ownership(&id.topic).await?;
         }
     }
     Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list")))

@@ -97,6 +97,15 @@ pub(super) fn is_unknown(task: &Task) -> bool {
     task.is_expired && task.state == "discarded"
 }
 
+/// Returns whether a row reports an end that a former owner could have wrong. It goes on expiring
+/// tasks and leases by its clock, but cannot make up an ack.
+pub(super) fn needs_owner(task: &Task) -> bool {
+    match task.state.as_str() {
+        "done" => task.is_expired,
+        state => state == "blocked" || has_ended(state),
+    }
+}
+
 /// Changes a row for the clients of earlier releases, which raise `ResultExpired` only for `done`.
 pub(super) fn unknown_as_done(task: &mut Task) {
     if is_unknown(task) {

@@ -1,7 +1,7 @@
 //! Returns the results of tasks, and waits for them.
 
 use super::list::read_messages;
-use super::{history, row};
+use super::{history, outcome, row};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::{ReadBudget, Resource};
@@ -121,6 +121,9 @@ pub(super) async fn look_up(
         let messages = read_messages(&log, offsets, &budget).await?.into_iter().collect();
         let mut tasks =
             history::rows(deps, &name, topic, tasks, &messages, Detail::Full, &budget).await?;
+        if !unknown.is_empty() || tasks.iter().any(outcome::needs_owner) {
+            deps.topics.confirm_ownership(&name).await?;
+        }
         if !shows_answers {
             tasks.iter_mut().for_each(|task| withhold_answers(&mut task.events));
         }

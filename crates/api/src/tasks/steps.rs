@@ -106,6 +106,8 @@ pub(super) async fn read(
     deps.topics.inherit_steps(&topic, task.offset, &budget).await?;
     let query = LogQuery { task: task.offset, subscription, follow: None };
     let logs = deps.topics.task_logs(&topic, query, &budget).await?;
+    // A former owner lacks later entries, and a worker would run their steps again.
+    deps.topics.confirm_ownership(&task.topic).await?;
     let Some(head) = logs.heads.steps else {
         return Ok(ReadStepsResponse { is_expired: logs.is_expired, ..empty });
     };
@@ -115,6 +117,7 @@ pub(super) async fn read(
     let page = deps.topics.read_steps(topic.identity().id, head, request.after, &budget).await?;
     if page.has_gap {
         if matches!(logs.phase, TaskPhase::Finished(_)) {
+            deps.topics.confirm_ownership(&task.topic).await?;
             return Ok(ReadStepsResponse { is_expired: true, ..empty });
         }
         // The log may have been copied, and its old records removed, since its head was read.

@@ -34,6 +34,7 @@ impl Topics {
         let record =
             view.topic(name).ok_or_else(|| Fault::retry(format!("`{name}` was deleted")))?;
         if scan::issued_end(&self.log_of(name, record)?) <= task {
+            Box::pin(self.confirm_ownership(name)).await?;
             return Err(Fault::not_found(format!("task `{name}@{task}` does not exist")));
         }
         let known_len = follow.as_ref().map(|follow| follow.output_len);
@@ -47,6 +48,7 @@ impl Topics {
             .filter(|found| wanted.is_none() || found.subscription == wanted)
             .min_by_key(|found| found.status.rank);
         let Some(InspectedTask { subscription, status, .. }) = found else {
+            Box::pin(self.confirm_ownership(name)).await?;
             let wanted = wanted.map(|wanted| wanted.to_string()).unwrap_or_default();
             return Err(Fault::not_found(format!("topic `{name}` has no subscription `{wanted}`")));
         };

@@ -140,8 +140,8 @@ pub(super) fn lost() -> OutputEvent {
     event(EventId::Gap { skipped: 0 }, "gap")
 }
 
-pub(super) fn is_lost(event: &OutputEvent) -> bool {
-    event.kind == "gap" && *event == lost()
+pub(super) fn is_gap(event: &OutputEvent) -> bool {
+    event.kind == "gap"
 }
 
 pub(super) fn end(state: String, error_type: String) -> OutputEvent {

@@ -100,8 +100,9 @@ impl Read<'_> {
         loop {
             deleted::check_not_expired(self.deps, &self.task).await?;
             let (logs, events) = self.read_available().await?;
-            if events.first().is_some_and(events::is_lost) {
-                Box::pin(self.check_still_owner()).await?;
+            if events.first().is_some_and(events::is_gap) {
+                // The reader may only be ahead of a former owner's log.
+                Box::pin(self.deps.topics.confirm_ownership(&self.task.topic)).await?;
             }
             if !events.is_empty() {
                 return Ok(events);
@@ -148,18 +149,6 @@ impl Read<'_> {
             }
         };
         Ok((logs, events))
-    }
-
-    /// A broker that was paused may not know yet that its queue has failed over. The reader's
-    /// position is then not lost, but ahead of this broker's log.
-    async fn check_still_owner(&self) -> Result<(), Fault> {
-        let catalog = &self.deps.catalog;
-        catalog.catch_up().await;
-        let name = &self.task.topic;
-        if catalog.view().topic(name).is_some_and(|topic| topic.owner != catalog.node()) {
-            return Err(Fault::retry(format!("topic `{name}` has another owner; try again")));
-        }
-        Ok(())
     }
 
     fn read_budget(&self) -> ReadBudget {

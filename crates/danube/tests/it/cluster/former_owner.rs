@@ -1,0 +1,69 @@
+//! A broker that does not know of a failover gives no final answer from its outdated log.
+
+use super::faults::{Fault, Faults};
+use crate::tasks::{JOBS, ScriptedWorker};
+use crate::wire::{connect, within};
+use danube_sdk::NewMessage;
+use danube_wire::proto::task::tasks_client::TasksClient;
+use danube_wire::proto::task::{
+    GetResultsRequest, IssueTaskTokenRequest, ListTasksRequest, ReadOutputRequest, ReadStepsRequest,
+};
+use std::fmt::Debug;
+use tonic::{Code, Response, Status};
+
+/// Describes the answer to a call, unless that sends the caller to another broker.
+async fn final_answer<T: Debug>(
+    what: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Option<String> {
+    match within(what, call).await.map(Response::into_inner) {
+        Err(status) if status.code() == Code::Unavailable => None,
+        answer => Some(format!("{what}: {answer:?}")),
+    }
+}
+
+/// Unlike a paused broker that wakes, one that is cut off stays outdated for as long as it takes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
+    let (mut cluster, faults) = Faults::start(false);
+    // A broker soon misses its replicas, but sees a fence in shared storage only when it uploads.
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let former = cluster.owner(JOBS);
+    let others = [(former + 1) % 3, (former + 2) % 3];
+    cluster.avoid(former);
+    cluster.client(former).submit(JOBS, NewMessage::new("before")).await.expect("stored");
+    cluster.until_healthy();
+    faults.set(&cluster, former, Fault::PartitionedFrom(&others));
+    for other in others {
+        faults.set(&cluster, other, Fault::PartitionedFrom(&[former]));
+    }
+    cluster.until_declared_dead(former);
+    cluster.until("the queue has failed over", |cluster| cluster.owner(JOBS) != former);
+
+    let client = cluster.client(cluster.owner(JOBS));
+    let mut worker = ScriptedWorker::start(&client, JOBS).await;
+    let (running, _end) = worker.next().await;
+    running.emit("main", &["text"]).await.expect("stored");
+    let seen = client.output(running.id(), None).await.expect("read").pop().expect("an event");
+    let later = client.submit(JOBS, NewMessage::new("after")).await.expect("stored");
+
+    let channel = connect(&cluster.nodes[former].addresses().broker).await;
+    let tasks = || TasksClient::new(channel.clone());
+    let resumed = ReadOutputRequest { task: running.id(), after: seen.id, ..Default::default() };
+    let output = ReadOutputRequest { task: later.to_string(), ..Default::default() };
+    let steps = ReadStepsRequest { task: running.id(), ..Default::default() };
+    let offsets = vec![later.offset()];
+    let result = GetResultsRequest { topic: JOBS.to_owned(), offsets, ..Default::default() };
+    let state = ListTasksRequest { task: later.to_string(), ..Default::default() };
+    let token = IssueTaskTokenRequest { task: later.to_string(), ..Default::default() };
+    let answers = tokio::join!(
+        final_answer("resumed output", async { tasks().read_output(resumed).await }),
+        final_answer("a later task's output", async { tasks().read_output(output).await }),
+        final_answer("steps", async { tasks().read_steps(steps).await }),
+        final_answer("a result", async { tasks().get_results(result).await }),
+        final_answer("a state", async { tasks().list_tasks(state).await }),
+        final_answer("a token", async { tasks().issue_task_token(token).await }),
+    );
+    assert_eq!(answers, Default::default());
+}
