@@ -101,6 +101,8 @@ pub(crate) struct TopicState {
     pub unreplicated: Option<Box<Unreplicated>>,
     /// The retention policy. Nothing is deleted until it is set.
     pub retention: Option<Retention>,
+    /// The offset from which the retention policy deletes nothing. It is not stored.
+    pub hold: Option<u64>,
     /// The current subscriptions and their start offsets. Nothing is deleted until they are set.
     pub subscriptions: Option<SmallMap<SubscriptionId, Offset>>,
     /// Whether the journal or a checkpoint has any data of the topic.
@@ -112,7 +114,7 @@ pub(crate) struct TopicState {
 }
 
 // The log keeps one for each topic, loaded or not.
-const _: () = assert!(size_of::<Topic>() <= 600);
+const _: () = assert!(size_of::<Topic>() <= 616);
 
 impl Topic {
     pub(crate) fn new(id: TopicId, state: TopicState) -> Topic {

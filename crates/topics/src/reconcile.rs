@@ -45,6 +45,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         .store
         .set_min_offsets(with_first_offset.map(|(_, topic)| (topic.id, topic.first_offset)));
     for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
+        topics.hold_history(&view, name);
         let log = topics.deps.store.topic(topic.id, topic.epoch);
         let is_subscribed = topic.is_subscribed();
         let settings = topics.deps.catalog.settings(&view, name, topic);
@@ -188,6 +189,7 @@ impl ReconcilePass<'_> {
             Arc::clone(mover).start_sending(topic.id);
         }
         topics.begin_log(topic);
+        topics.hold_history(view, name);
         let previous = before.topic_by_id(topic.id).filter(|(_, earlier)| earlier.owner == node);
         if previous.is_none()
             && let Some(mover) = mover

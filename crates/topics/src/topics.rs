@@ -282,6 +282,7 @@ impl Topics {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
         self.begin_log(topic);
+        self.hold_history(&view, name);
         let (handle, actor_future) = TopicHandle::load(&self.deps, &view, name, topic);
         let deps = Arc::clone(&self.deps);
         let closing = Arc::clone(&self.closing);

@@ -27,7 +27,9 @@ impl RetainedOffsets {
         };
         let finished = AckedOffsets::new(progress(state));
         let mut cut = cut(&retention, &spans(state), &finished, now);
-        cut.keep_from = cut.keep_from.max(state.purged());
+        let hold = state.hold.unwrap_or(u64::MAX);
+        cut.keep_finished_from = cut.keep_finished_from.min(hold);
+        cut.keep_from = cut.keep_from.min(hold).max(state.purged());
         RetainedOffsets { cut, finished }
     }
 

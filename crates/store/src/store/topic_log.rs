@@ -151,6 +151,18 @@ impl TopicLog {
         self.topic.state.lock().retention = Some(retention);
     }
 
+    /// Keeps the retention policy from deleting any message that has not been
+    /// [released](Self::release_below). This is not stored, so repeat it after opening the log,
+    /// before [`set_retention`](Self::set_retention).
+    pub fn hold(&self) {
+        self.topic.state.lock().hold.get_or_insert(0);
+    }
+
+    /// Lets the retention policy delete the messages below `end`, and [holds](Self::hold) the rest.
+    pub fn release_below(&self, end: Offset) {
+        self.topic.state.lock().hold = Some(end.0);
+    }
+
     /// Sets where a write must be stored before it is acknowledged. Remote storage is confirmed
     /// through a [`WalReader`](crate::WalReader).
     pub fn set_persistence(&self, level: Persistence) {

@@ -5,6 +5,11 @@
 //! The link to a child's retry is archived with its publish, and a dead parent has its open
 //! children marked as awaited. The sweep adds the end of each such task from the history, and only
 //! then finishes the link or the mark, so a crash loses no outcome.
+//!
+//! Invariant: the history of a queue with such an archive deletes only what a sweep has passed.
+
+#[cfg(test)]
+mod tests;
 
 use super::step_sweep::{DueQueue, record};
 use super::{ArchiveBacklog, Topics};
@@ -131,16 +136,41 @@ impl Topics {
         target.append_copies(Copies { records, ..Copies::default() }).await
     }
 
+    /// Holds back the retention of a history for the sweep, if `name` is that history or the
+    /// archive that needs it. Call this before the log of `name` gets its retention policy.
+    pub(crate) fn hold_history(&self, view: &Catalog, name: &TopicName) {
+        if let Some((Companion::History | Companion::Retries, queue)) = Companion::of(name)
+            && view.companion(queue, Companion::Retries).is_some()
+            && let Some(history) = view.companion(queue, Companion::History)
+            && let Ok(log) = self.log_of(&Companion::History.topic(queue), history)
+        {
+            log.hold();
+        }
+    }
+
     pub(super) async fn tend_archives(
         &self,
         view: &Catalog,
         queue: &DueQueue<'_>,
     ) -> Result<(), Fault> {
+        let archived = self.archive_and_release(view, queue).await;
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::DeadSteps) {
             self.trim_dead_logs(view, queue, &log).await?;
         }
-        if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::Retries) {
-            self.archive_ends(queue, log).await?;
+        archived
+    }
+
+    /// Archives the awaited ends, and lets the history delete the records that it had before.
+    async fn archive_and_release(&self, view: &Catalog, queue: &DueQueue<'_>) -> Result<(), Fault> {
+        let companion = |kind| self.settled_companion(view, queue.topic.id, kind);
+        let Some(archive) = companion(Companion::Retries) else { return Ok(()) };
+        let history = companion(Companion::History).map(|log| (log.end(), log));
+        // A damaged archive must not make the history fill the disk.
+        if archive.damage().is_none() {
+            while self.archive_ends(queue, archive.clone()).await? > 0 {}
+        }
+        if let Some((end, history)) = history {
+            history.release_below(end);
         }
         Ok(())
     }
@@ -167,8 +197,10 @@ impl Topics {
         record(log, Vec::from_iter((log.bounds().start < cursor).then_some(purge))).await
     }
 
-    /// Archives the ends of the awaited tasks that have finished since the last sweep.
-    async fn archive_ends(&self, queue: &DueQueue<'_>, log: TopicLog) -> Result<(), Fault> {
+    /// Archives the ends of the awaited tasks that have finished since the last sweep. Returns the
+    /// number of marks that this has added, which need another pass.
+    async fn archive_ends(&self, queue: &DueQueue<'_>, log: TopicLog) -> Result<usize, Fault> {
+        let mut added = 0;
         let mut backlog = ArchiveBacklog::new(log);
         while let Some(records) = backlog.next_batch().await? {
             let mut finished = Vec::new();
@@ -186,15 +218,21 @@ impl Topics {
                     None => marks.extend(await_everywhere(queue.topic, task)),
                 }
             }
+            added += marks.len();
             self.archive(queue.topic.id, marks).await?;
-            self.copy_ends(queue, finished).await?;
+            added += self.copy_ends(queue, finished).await?;
             backlog.finish_batch_except(pending).await?;
         }
-        Ok(())
+        Ok(added)
     }
 
-    /// Copies the ends of these finished tasks, and awaits the originals of duplicates.
-    async fn copy_ends(&self, queue: &DueQueue<'_>, mut tasks: Vec<TaskKey>) -> Result<(), Fault> {
+    /// Copies the ends of these finished tasks, and awaits the originals of duplicates. Returns
+    /// the number of those.
+    async fn copy_ends(
+        &self,
+        queue: &DueQueue<'_>,
+        mut tasks: Vec<TaskKey>,
+    ) -> Result<usize, Fault> {
         // A task can be awaited twice, and a search gives its history only once.
         tasks.sort_unstable();
         tasks.dedup();
@@ -204,6 +242,7 @@ impl Topics {
             loaded.barrier().await?;
         }
         let holder = Holder::Namespace(queue.name.namespace());
+        let mut originals = 0;
         while !tasks.is_empty() {
             let mut search = HistorySearch::new(tasks.iter().copied(), Detail::Full);
             // The broker may have been stopped for longer than results are kept.
@@ -220,12 +259,13 @@ impl Topics {
                 let recorded = history.events.first().and_then(|last| last.duplicate_of);
                 // Each chain ends, because it leads to ever lower offsets.
                 let original = recorded.map(Offset).or_else(remembered).filter(|one| *one < task);
+                originals += usize::from(original.is_some());
                 ends.extend(original.map(|original| mark((original, subscription), AWAITED)));
                 ends.extend(ending((task, subscription), history));
                 false
             });
             self.archive(id, ends).await?;
         }
-        Ok(())
+        Ok(originals)
     }
 }

@@ -110,7 +110,7 @@ impl Topics {
         });
     }
 
-    async fn sweep_steps(&self, tick: u64) {
+    pub(super) async fn sweep_steps(&self, tick: u64) {
         let view = self.deps.catalog.view();
         let kinds = [Companion::Steps, Companion::Retries];
         let queues: BTreeSet<_> =
