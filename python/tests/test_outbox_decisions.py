@@ -1,12 +1,16 @@
 """The relay's decisions, against a model of a table and a broker."""
 
+import io
 import random
 import unittest
 from collections import Counter
+from contextlib import redirect_stderr
 
+from danube_tasks import _cli
+from danube_tasks.outbox._messages import message_of
 from danube_tasks.outbox._plan import Numbering, Polls, backoff_s
 from danube_tasks.outbox._progress import Answer, Failure, Progress, requests_of
-from danube_tasks.outbox._store import Batch, Stamp, Stored
+from danube_tasks.outbox._store import Batch, Row, Stamp, Stored
 
 INVALID, EXHAUSTED, PRECONDITION, UNAVAILABLE = 3, 8, 9, 14
 RATE_LIMIT = Failure(EXHAUSTED, "the topic is at its max_publish_rate")
@@ -124,3 +128,22 @@ class Decisions(unittest.TestCase):
         polls.found(1)
         polls.begin(1)
         self.assertEqual(polls.due, 1.1)
+
+
+class Hints(unittest.TestCase):
+    def test_only_a_valid_full_name_is_suggested(self) -> None:
+        row = Row(1, "ticket", None, "{}", b"", 0, None, None, None)
+        with self.assertRaisesRegex(ValueError, "write '/default/jobs'$"):
+            message_of("jobs", row, None)
+        for topic in "bad name", "", "a//b", "x" * 400:
+            with self.subTest(topic), self.assertRaisesRegex(ValueError, "write /namespace/topic, with letters"):
+                message_of(topic, row, None)
+
+    def test_a_module_is_not_taken_for_the_database(self) -> None:
+        for arguments in ["--outbox", "app.py"], ["mail", "--outbox", "app.tasks:send"], ["mail", "--outbox", "ann:secret@db"]:
+            with self.subTest(arguments), redirect_stderr(io.StringIO()) as output:
+                self.assertRaises(SystemExit, _cli._parser().parse_args, ["worker", *arguments])
+                self.assertIn("name the modules first", output.getvalue())
+                self.assertNotIn("secret", output.getvalue())
+        for database in [], ["postgresql://db/app"], ["dbname=app"]:
+            self.assertEqual(_cli._parser().parse_args(["worker", "app.py", "--outbox", *database]).outbox, "".join(database))

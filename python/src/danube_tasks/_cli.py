@@ -40,6 +40,15 @@ def _add_outbox_commands(parser: argparse.ArgumentParser) -> None:
     relay.add_argument("--force", action="store_true", help="take over another principal's batches, which may store them twice")
 
 
+def _outbox_url(text: str) -> str:
+    """Refuses a module that follows `--outbox`. The error does not repeat the text, which may have a password."""
+    if text and "://" not in text and "=" not in text:
+        raise argparse.ArgumentTypeError(
+            "its value is not a database URL; name the modules first, as in `worker app.py --outbox`"
+        )
+    return text
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="danube-tasks", description="Runs Python workers for the Danube message broker.")
     parser.add_argument("--version", action="version", version=f"danube-tasks {VERSION}")
@@ -49,7 +58,8 @@ def _parser() -> argparse.ArgumentParser:
     add("modules", nargs="+", metavar="MODULE", help="app.tasks or app/tasks.py; app.tasks:send selects one worker")
     _add_client_options(worker)
     add_worker_options(worker)
-    add("--outbox", nargs="?", const="", metavar="URL", help=f"also relay this database's outbox (no URL: ${_DATABASE_VARIABLE})")
+    relays = f"also relay this database's outbox (no URL: ${_DATABASE_VARIABLE})"
+    add("--outbox", nargs="?", const="", type=_outbox_url, metavar="URL", help=relays)
     _add_outbox_commands(commands.add_parser("outbox", help="relay and inspect the tasks that wait in PostgreSQL"))
     return parser
 

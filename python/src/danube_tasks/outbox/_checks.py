@@ -30,6 +30,7 @@ _RELAY_OVERHEAD = 256
 
 # The broker decides which other characters are letters.
 _PART = re.compile(r"[-.\w\x80-\U0010ffff]+")
+NAME_RULE = "/namespace/topic, with letters, digits, `_`, `-` and `.`"
 
 
 def _is_number(low: int, high: int) -> Callable[[str], bool]:
@@ -76,7 +77,7 @@ def check_topic(topic: str) -> None:
         raise Refused(f"the topic's name has more than {_TOPIC_LEN_MAX} bytes")
     parts = topic.split("/")[1:]
     if len(parts) < 2 or not all(_PART.fullmatch(part) and part not in (".", "..") for part in parts):
-        raise Refused(f"{topic!r} is not a topic name; write /namespace/topic, with letters, digits, `_`, `-` and `.`")
+        raise Refused(f"{topic!r} is not a topic name; write {NAME_RULE}")
     if any(len(part.encode()) > _PART_LEN_MAX for part in parts):
         raise Refused(f"topic {topic} has a part of more than {_PART_LEN_MAX} bytes")
 

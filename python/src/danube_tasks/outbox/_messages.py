@@ -5,11 +5,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._codec import JSON, content_type_of
+from .._errors import Refused
 from .._json import loads
 from .._message import PREFIX, topic_name
 from .._publisher import MESSAGE_LEN_MAX, set_encoded
 from .._schema import Schema
 from .._wire import Message
+from ._checks import NAME_RULE, check_topic
 from ._store import Row
 from ._table import TICKET_ATTRIBUTE
 
@@ -21,7 +23,7 @@ def message_of(topic: str, row: Row, schema: Schema | None) -> Any:
     """Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
     if not topic.startswith("/"):
         # Two spellings of a topic would share its sequence numbers.
-        raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {topic_name(topic[:300])!r}")
+        raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {_full_name_for(topic)}")
     if row.size > MESSAGE_LEN_MAX:
         raise ValueError(f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead")
     attributes = _attributes_of(row)
@@ -30,6 +32,15 @@ def message_of(topic: str, row: Row, schema: Schema | None) -> Any:
         is_json = content_type_of(attributes).partition(";")[0].strip().lower() == JSON
         set_encoded(message, schema.encode(_value_of(row)) if is_json else row.payload, schema)
     return message
+
+
+def _full_name_for(topic: str) -> str:
+    """Returns the full name, or the rule for names if that would be invalid too."""
+    try:
+        check_topic(topic_name(topic))
+    except Refused:
+        return NAME_RULE
+    return repr(topic_name(topic))
 
 
 def _attributes_of(row: Row) -> dict[str, str]:
