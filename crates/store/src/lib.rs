@@ -79,7 +79,7 @@ pub use shared::Appended;
 pub use shared::completion::{Completion, CompletionSink};
 pub use shared::health::DiskFailure;
 pub use ship::journal_snapshot::JournalSnapshot;
-pub use ship::rebuild::{JournalSuffix, LogRebuilder, RebuildError};
+pub use ship::rebuild::{JournalSuffix, LogRebuilder, RebuildError, UploadedTail};
 pub use ship::tip::UploadedTip;
 pub use ship::{ChunkTopic, WalChunk, WalReader};
 pub use store::Store;

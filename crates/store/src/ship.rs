@@ -6,8 +6,8 @@
 //! caller decides where and when to upload.
 //!
 //! Invariant: each frame is read once, in order, and does not change afterwards. Frames for the
-//! object store are synced locally first, and their journal files are held until the upload is
-//! confirmed.
+//! object store are synced locally before their upload is confirmed, and their journal files are
+//! held until then.
 
 use crate::compact::flush;
 use crate::error::{AppendError, MaintenanceError};
@@ -15,9 +15,9 @@ use crate::format::frame::{FrameKind, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader};
 use crate::read::FileCache;
 use crate::segment::scan::{FrameScanner, ScanResult};
-use crate::shared::SharedLog;
 use crate::shared::deferred::DeferredAckQueue;
 use crate::shared::journal_files::{UploadStart, WalDestination};
+use crate::shared::{SharedLog, WriterCommand};
 use danube_core::TopicId;
 use std::collections::HashMap;
 use std::io;
@@ -224,6 +224,48 @@ impl WalReader {
             }
             WalDestination::ObjectStore | WalDestination::WriteBuffer => written,
         };
+        self.next_chunk_below(end, number, id, bytes_max)
+    }
+
+    /// Like [`next_chunk`](Self::next_chunk), but waits for no fsync. The caller must count the
+    /// chunk as uploaded only after [`when_synced`](Self::when_synced) has succeeded for its end.
+    ///
+    /// # Errors
+    /// Returns [`MaintenanceError`] if the journal cannot be read.
+    pub fn next_chunk_unsynced(
+        &mut self,
+        number: u64,
+        id: u128,
+        bytes_max: usize,
+    ) -> Result<Option<WalChunk>, MaintenanceError> {
+        self.is_at_damage = false;
+        self.next_chunk_below(self.written_end(), number, id, bytes_max).or_else(|_| {
+            // The frames may have been lost with a failed sync. Syncing first rewrites them.
+            self.next_chunk(number, id, bytes_max)
+        })
+    }
+
+    /// Calls `done` once the frames below `end` are synced, or their sync has failed. Starts a sync
+    /// if none covers them. Drops `done` uncalled if the writer has exited.
+    pub fn when_synced(
+        &self,
+        end: u64,
+        done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
+    ) {
+        if self.shared.durability.durable_lsn() >= end {
+            return done(Ok(()));
+        }
+        let done = Box::new(|synced: Result<u64, AppendError>| done(synced.map(drop)));
+        drop(self.shared.commands.push_always(WriterCommand::SyncBelow { end, done }));
+    }
+
+    fn next_chunk_below(
+        &mut self,
+        end: u64,
+        number: u64,
+        id: u128,
+        bytes_max: usize,
+    ) -> Result<Option<WalChunk>, MaintenanceError> {
         loop {
             // Skip frames whose files have been sealed and have left the journal.
             self.tip.lsn = self.tip.lsn.max(self.shared.files.oldest_start().unwrap_or(end));

@@ -268,6 +268,11 @@ impl Store {
         self.end_at_open
     }
 
+    /// Returns whether a power loss may have erased unsynced frames at the end of the journal.
+    pub fn may_lack_tail(&self) -> bool {
+        self.shared.losses.tail_lost
+    }
+
     /// Returns the log sequence number below which all frames are fsynced, without causing an
     /// fsync. After a crash or power loss, [`end_at_open`](Self::end_at_open) is at least this.
     pub fn durable_end(&self) -> u64 {

@@ -4,7 +4,8 @@
 //! A group is one vectored write and at most one fsync. Writes that are acknowledged after the
 //! write come first, followed by those that wait for the fsync, so a failed fsync is undone by
 //! truncating the second part. Once a write of a topic waits for the fsync, its later writes in the
-//! group do too, which preserves order.
+//! group do too, which preserves order. A replicated write belongs to the first part even if it
+//! needs the fsync, because its acknowledgement waits for an upload that includes the fsync.
 //!
 //! Invariant: writes are acknowledged in order within a topic, and a write that is reported as
 //! failed consumes no offset and no log sequence number.
@@ -23,6 +24,7 @@ use crate::shared::{SharedLog, WritePayload, WriterCommand, complete};
 use crate::topic::cache::TailCache;
 use crate::topic::unreplicated::PendingBatch;
 use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
+use danube_core::intent::Persistence;
 use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,7 +69,7 @@ impl Writer {
     }
 
     fn process_commands(&mut self, commands: Vec<WriterCommand>) {
-        let mut plan = plan_commit(commands, &mut self.completions);
+        let mut plan = plan_commit(commands, self.journal.durable_lsn(), &mut self.completions);
         self.completions.deliver();
         let options = &self.shared.options;
         let overlap = options.overlap_syncs
@@ -189,7 +191,8 @@ impl Writer {
         }
 
         let started = self.shared.options.clock.elapsed();
-        if let Err(error) = self.journal.write(&self.group, !after_sync.is_empty(), start_tip.lsn) {
+        let will_sync = !after_sync.is_empty() || before_sync.iter().any(|write| write.needs_sync);
+        if let Err(error) = self.journal.write(&self.group, will_sync, start_tip.lsn) {
             self.tip = start_tip;
             self.record_failure(&error);
             let framed = before_sync.into_iter().chain(after_sync).collect();
@@ -199,9 +202,12 @@ impl Writer {
         self.shared.durability.set_written_lsn(early_tip.lsn);
         tombstones.into_iter().for_each(|frame| self.journal.track_unsynced(frame));
         self.publish_all(before_sync, false);
-        if after_sync.is_empty() {
+        if !will_sync {
             self.journal.sync_if_over_limit(self.tip.lsn);
             return self.record_flush_time(started);
+        }
+        if after_sync.is_empty() {
+            return self.sync_published(started);
         }
         let position = start + early_len;
         let bytes = self.group.len() - early_len;
@@ -240,7 +246,7 @@ impl Writer {
     /// Makes a written frame visible to readers and acknowledges it to the caller. If it is not
     /// `durable` yet, also keeps a copy in memory until it is fsynced.
     fn publish(&mut self, framed: FramedWrite, durable: bool) {
-        let FramedWrite { topic, mut work, batch, header, is_staged } = framed;
+        let FramedWrite { topic, mut work, batch, header, is_staged, needs_sync } = framed;
         if !durable {
             self.track_unsynced(header, &mut work, batch);
         }
@@ -253,7 +259,8 @@ impl Writer {
         let lsn = header.lsn;
         let epoch = Epoch(header.epoch);
         state.frames_end = lsn + 1;
-        let level = state.persistence;
+        // Only the upload waits for this write's fsync, even if the topic has changed meanwhile.
+        let level = if needs_sync && !durable { Persistence::Tier } else { state.persistence };
         let queue = self.shared.deferred_acks.queue_for(level).filter(|_| !is_staged);
         let mut remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });
         match work {

@@ -2,8 +2,10 @@
 //! frames with valid checksums and consecutive log sequence numbers are accepted.
 
 mod suffix;
+mod tail;
 
 pub use suffix::JournalSuffix;
+pub use tail::UploadedTail;
 
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OsDisk, ScratchDisk};
@@ -42,6 +44,39 @@ pub enum RebuildError {
     /// A local disk operation failed.
     #[error("{0}")]
     Disk(#[from] OpenError),
+}
+
+/// Reads and verifies the frames of a WAL chunk.
+struct ChunkFrames<'a> {
+    header: FileHeader,
+    chunk: &'a [u8],
+    /// Byte offset of the next frame.
+    at: usize,
+}
+
+impl<'a> ChunkFrames<'a> {
+    fn new(chunk: &'a [u8]) -> Result<ChunkFrames<'a>, RebuildError> {
+        let header = chunk.first_chunk().and_then(FileHeader::decode);
+        let header = header.filter(|header| header.version == FORMAT_VERSION);
+        let header = header.ok_or(RebuildError::Damaged(0))?;
+        Ok(ChunkFrames { header, chunk, at: FILE_HEADER_LEN })
+    }
+
+    /// Returns the next frame with its payload, or `None` at the end of the chunk.
+    fn read(&mut self) -> Result<Option<(FrameHeader, &'a [u8])>, RebuildError> {
+        if self.at >= self.chunk.len() {
+            return Ok(None);
+        }
+        let frame = self.chunk[self.at..].first_chunk();
+        let frame = frame.and_then(|bytes| FrameHeader::decode(bytes, self.header.sequence));
+        let frame = frame.ok_or(RebuildError::Damaged(self.at))?;
+        let from = self.at + FRAME_HEADER_LEN;
+        let payload = self.chunk.get(from..from + frame.payload_len as usize);
+        let payload = payload.filter(|payload| frame.matches_payload(payload));
+        let payload = payload.ok_or(RebuildError::Damaged(self.at))?;
+        self.at = from + payload.len();
+        Ok(Some((frame, payload)))
+    }
 }
 
 /// Writes a new log directory from a checkpoint and a sequence of WAL chunks.
@@ -118,23 +153,10 @@ impl LogRebuilder {
     /// Returns [`RebuildError`] for a corrupt chunk, a gap or a disk failure. The frames before the
     /// error are kept.
     pub fn append_chunk(&mut self, chunk: &[u8]) -> Result<(), RebuildError> {
-        let header = chunk.first_chunk().and_then(FileHeader::decode);
-        let header = header.filter(|header| header.version == FORMAT_VERSION);
-        let header = header.ok_or(RebuildError::Damaged(0))?;
-        self.incarnation = self.incarnation.max(header.incarnation);
-        let mut at = FILE_HEADER_LEN;
-        let number = self.file(&header)?;
-        while at < chunk.len() {
-            let damaged = RebuildError::Damaged(at);
-            let frame = chunk[at..].first_chunk();
-            let frame = frame.and_then(|bytes| FrameHeader::decode(bytes, header.sequence));
-            let Some(frame) = frame else { return Err(damaged) };
-            let from = at + FRAME_HEADER_LEN;
-            let payload = chunk.get(from..from + frame.payload_len as usize);
-            let Some(payload) = payload.filter(|payload| frame.matches_payload(payload)) else {
-                return Err(damaged);
-            };
-            at = from + payload.len();
+        let mut frames = ChunkFrames::new(chunk)?;
+        self.incarnation = self.incarnation.max(frames.header.incarnation);
+        let number = self.file(&frames.header)?;
+        while let Some((frame, payload)) = frames.read()? {
             if frame.lsn < self.tip.lsn {
                 continue;
             }

@@ -20,6 +20,7 @@ mod power;
 mod queue;
 mod read_memory;
 mod repair;
+mod replicated;
 mod retention;
 mod rotation;
 mod sealed;

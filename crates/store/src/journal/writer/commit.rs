@@ -5,7 +5,7 @@
 //! visible before that frame. Any failure is therefore undone by one truncation.
 
 use super::framed::{FramedWrite, roll_back};
-use super::sorted::{can_overlap, check_write, prefetch};
+use super::sorted::{can_overlap, check_write, is_replicated_during_sync, prefetch};
 use super::{Writer, frame_len};
 use crate::error::AppendError;
 use crate::format::frame::JournalTip;
@@ -84,7 +84,8 @@ impl Writer {
     }
 
     /// Frames and writes `commands` as part of `pending`. A duplicate or invalid write goes back to
-    /// the queue with all that follow it, because its result may depend on an unfinished sync.
+    /// the queue with all that follow it, because its result may depend on an unfinished sync. So
+    /// does a replicated write, whose upload would have to wait for two syncs.
     fn extend_commit(
         &mut self,
         pending: &mut PendingCommit,
@@ -99,6 +100,7 @@ impl Writer {
         let mut commands = commands.into_iter();
         while let Some(WriterCommand::Write(write)) = commands.as_slice().first()
             && check_write(write).is_ok()
+            && !is_replicated_during_sync(write)
             && let Ok(placement) = self.place(write)
             && let Some(WriterCommand::Write(write)) = commands.next()
         {
@@ -113,14 +115,28 @@ impl Writer {
         Ok(())
     }
 
-    /// Publishes the synced `commit`, whose frames end before `next_lsn`.
-    fn publish_commit(&mut self, commit: PendingCommit, next_lsn: u64) {
+    /// Syncs a group whose writes are all published. The replicas may have its frames, so after a
+    /// failure they keep their numbers and are rewritten.
+    pub(super) fn sync_published(&mut self, started: Duration) {
+        match self.sync(0) {
+            Ok(()) => self.record_commit(started),
+            Err(error) => self.record_failure(&error),
+        }
+    }
+
+    /// Records a sync that writes have waited for.
+    fn record_commit(&self, started: Duration) {
         self.shared.counters.syncs.fetch_add(1, Relaxed);
         if self.shared.durability.record_wait_for_sync() {
             self.shared.wake.notify();
         }
-        self.record_flush_time(commit.started);
+        self.record_flush_time(started);
         self.shared.durability.set_durable_lsn(self.journal.durable_lsn());
+    }
+
+    /// Publishes the synced `commit`, whose frames end before `next_lsn`.
+    fn publish_commit(&mut self, commit: PendingCommit, next_lsn: u64) {
+        self.record_commit(commit.started);
         self.shared.durability.set_written_lsn(next_lsn);
         self.publish_all(commit.writes, true);
     }

@@ -25,6 +25,8 @@ pub(super) struct FramedWrite {
     pub batch: BatchLocation,
     pub header: FrameHeader,
     pub is_staged: bool,
+    /// Whether the write may be acknowledged only after an fsync.
+    pub needs_sync: bool,
 }
 
 /// The place of an append in its topic.
@@ -178,7 +180,7 @@ impl Writer {
                 self.group.push_payload(header, payload, file)
             }
         };
-        FramedWrite { topic, work, batch, header, is_staged }
+        FramedWrite { topic, work, batch, header, is_staged, needs_sync: synced_mode }
     }
 }
 

@@ -34,7 +34,9 @@ fn fail_closed(commands: Vec<WriterCommand>) {
             WriterCommand::Confirm(request) => {
                 completions.add(Some(request.done), Err(AppendError::Closed));
             }
-            WriterCommand::Sync(done) => complete(Some(done), Err(AppendError::Closed)),
+            WriterCommand::Sync(done) | WriterCommand::SyncBelow { done, .. } => {
+                complete(Some(done), Err(AppendError::Closed));
+            }
             WriterCommand::Barrier(done) => completions.add(Some(done), Ok(())),
             WriterCommand::DeleteTopic(_) | WriterCommand::Roll | WriterCommand::SyncSoon => {}
         }

@@ -8,8 +8,10 @@ use crate::journal::space::WritePriority;
 use crate::shared::completion::Completions;
 use crate::shared::{
     ConfirmRequest, LogCallback, OpenProducerRequest, WritePayload, WriteRequest, WriterCommand,
+    complete,
 };
 use crate::topic::Topic;
+use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
 use std::collections::HashSet;
@@ -24,7 +26,8 @@ const OFFSET_MAX: u64 = u64::MAX - (1 << 40);
 pub(super) struct CommitPlan {
     /// Deleted topics that need a tombstone frame.
     pub deleted: Vec<Arc<Topic>>,
-    /// Writes that are acknowledged without waiting for an fsync.
+    /// Writes that are published before the fsync. Those that need one are
+    /// [replicated during it](is_replicated_during_sync).
     pub before_sync: Vec<WriteRequest>,
     /// Writes that are acknowledged after the fsync.
     pub after_sync: Vec<WriteRequest>,
@@ -39,7 +42,7 @@ pub(super) struct CommitPlan {
     pub sync_soon: bool,
     /// Callbacks of explicit sync requests.
     pub syncs: Vec<LogCallback<u64, AppendError>>,
-    /// Number of messages that were put in `before_sync`.
+    /// Number of messages that are acknowledged without waiting for an fsync.
     pub early_messages: u64,
     /// Total size in bytes of the writes' frames, by priority.
     bytes: [u64; WritePriority::ALL.len()],
@@ -84,9 +87,11 @@ impl CommitPlan {
     }
 }
 
-/// Partitions `commands` for a group commit and rejects invalid writes.
+/// Partitions `commands` for a group commit and rejects invalid writes. The frames below
+/// `durable_lsn` are synced.
 pub(super) fn plan_commit(
     commands: Vec<WriterCommand>,
+    durable_lsn: u64,
     completions: &mut Completions,
 ) -> CommitPlan {
     commands.iter().for_each(prefetch);
@@ -101,7 +106,12 @@ pub(super) fn plan_commit(
             WriterCommand::Barrier(done) => completions.add(Some(done), Ok(())),
             WriterCommand::Open(open) => plan.opens.push(open),
             WriterCommand::Confirm(request) => plan.confirms.push(request),
-            WriterCommand::Sync(done) => plan.syncs.push(done),
+            WriterCommand::SyncBelow { end, done } if end <= durable_lsn => {
+                complete(Some(done), Ok(durable_lsn));
+            }
+            WriterCommand::Sync(done) | WriterCommand::SyncBelow { done, .. } => {
+                plan.syncs.push(done);
+            }
             WriterCommand::Write(write) => {
                 if let Err(error) = check_write(&write) {
                     write.work.fail(error, completions);
@@ -110,11 +120,12 @@ pub(super) fn plan_commit(
                 plan.bytes[WritePriority::of(&write.work) as usize] +=
                     frame_len(&write.work) as u64;
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
-                let late =
-                    write.sync == WalSyncMode::FsyncBatch || affected_topics(&write).any(waits);
+                let needs_sync = write.sync == WalSyncMode::FsyncBatch;
+                let late = (needs_sync && !is_replicated_during_sync(&write))
+                    || affected_topics(&write).any(waits);
                 if late {
                     waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
-                } else {
+                } else if !needs_sync {
                     plan.early_messages += records(&write.work);
                 }
                 let part = if late { &mut plan.after_sync } else { &mut plan.before_sync };
@@ -153,6 +164,16 @@ pub(super) fn can_overlap(write: &WriteRequest) -> bool {
             write.work,
             WritePayload::Append { imported: None, .. } | WritePayload::Record { .. }
         )
+}
+
+/// Returns whether `write` is published before its fsync, so that the replicas store it meanwhile.
+/// Its acknowledgement and its consumers wait for the upload, which completes only after the fsync.
+pub(super) fn is_replicated_during_sync(write: &WriteRequest) -> bool {
+    if write.is_staged || !can_overlap(write) {
+        return false;
+    }
+    let state = write.topic.state.lock();
+    state.unreplicated.is_some() && state.persistence == Persistence::Tier
 }
 
 /// Checks that all topics of `write` accept writes at its epoch.
