@@ -2,11 +2,14 @@
 //! back in time, or is damaged, with that log.
 //!
 //! If remote storage cannot be read now, the broker starts, and the uploader repeats the comparison
-//! before any write that depends on remote storage is acknowledged.
+//! before any write that depends on remote storage is acknowledged. After a power loss, a broker
+//! with replicas waits for them instead.
 
 mod replace;
+mod tail;
 
 pub(crate) use replace::{ReplaceError, Replacement};
+pub(crate) use tail::wait_for_replicas;
 
 use crate::error::StartError;
 use danube_broker_node::storage::{self, Destination, StorageRoot};

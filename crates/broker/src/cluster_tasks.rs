@@ -49,9 +49,13 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         &options.data_dir,
         &options.log_dir(),
     );
+    let must_fail_over = {
+        let availability = Arc::clone(availability);
+        move || availability.must_fail_over()
+    };
     for task in [
         space.run().boxed(),
-        failure_detector::run(catalog.clone(), Arc::clone(availability)).boxed(),
+        failure_detector::run(catalog.clone(), must_fail_over).boxed(),
         evacuation::run(
             catalog.clone(),
             Arc::clone(&parts.storage),

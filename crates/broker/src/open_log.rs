@@ -1,6 +1,6 @@
 //! Opens a starting broker's log. `danube_protocol::startup` decides whether it may be used.
 
-use crate::catch_up::{RemoteLog, ReplaceError, Replacement};
+use crate::catch_up::{RemoteLog, ReplaceError, Replacement, wait_for_replicas};
 use crate::error::StartError;
 use crate::options::BrokerOptions;
 use crate::start_commit::{RETRY_DELAY, commit};
@@ -10,7 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::{AcceptLog, Change, Outcome, StartIncarnation};
 use danube_core::{Fault, Incarnation};
 use danube_meta::Meta;
-use danube_protocol::startup::{Effect, Event, Evidence, Refusal, Startup, holds_messages};
+use danube_protocol::startup::{self, Effect, Event, Evidence, Refusal, Startup, holds_messages};
 use danube_replica::Replicas;
 use danube_store::disk::OsDisk;
 use danube_store::started::{self, StartMarker};
@@ -61,7 +61,12 @@ pub(crate) async fn open(
             (Err(error), Some(why)) => progress(format!(
                 "waiting for the replicas of the log ({why}), which may repair this: {error}"
             )),
-            (opened, _) => return opened,
+            (Err(error), None) => return Err(error),
+            (Ok(Some(opened)), _) => return Ok(opened),
+            (Ok(None), _) => {
+                wait_for_replicas(options, meta, replicas, progress).await;
+                continue;
+            }
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -72,14 +77,14 @@ fn is_accepted(dir: &Path) -> bool {
 }
 
 /// Makes one attempt. `unreadable` says why the remote log cannot be read, and is set if that
-/// happens later.
+/// happens later. Returns `None` if the log must wait for its replicas.
 async fn open_with(
     options: &BrokerOptions,
     meta: &Meta,
     remote: Option<RemoteLog>,
     unreadable: &mut Option<String>,
     progress: &mut (impl FnMut(String) + Send),
-) -> Result<OpenedLog, StartError> {
+) -> Result<Option<OpenedLog>, StartError> {
     let dir = options.log_dir();
     let view = meta.view();
     let recorded_start = view.log_opened_by(meta.node());
@@ -108,6 +113,7 @@ async fn open_with(
         is_remote_unreadable: unreadable.is_some(),
         is_repaired,
         is_superseded: remote.as_ref().is_some_and(|remote| remote.is_of_later_start),
+        is_replicated: startup::has_replicas(&view, meta.node()),
     };
     let (mut startup, mut effect) = Startup::start(evidence);
     if accepts_loss {
@@ -122,6 +128,8 @@ async fn open_with(
     let is_sole_writer = !meta.node().is_alone() && recorded_start.0 > 0;
     let remote_start = remote.as_ref().map_or(0, |remote| remote.end().last_start.0);
     let remote = || remote.as_ref().expect("the decision rests on a remote log");
+    // Keeps the journal unsealed, since only its files show a power loss to the next attempt.
+    let mut _journal_hold = None;
     let mut opened = None;
     let mut error = mismatch.map(StartError::from);
     loop {
@@ -161,6 +169,7 @@ async fn open_with(
                 let disk = TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current());
                 let disk = Arc::new(disk);
                 let store = open_store(options, &dir, incarnation, &disk, progress);
+                _journal_hold = store.as_ref().ok().map(Store::wal_reader);
                 let damage = match (&store, unused_copy.filter(|_| is_complete)) {
                     (Ok(store), Some(copy)) => copy.find_local_damage(meta, store, &dir).await,
                     (
@@ -194,12 +203,14 @@ async fn open_with(
                     continue;
                 }
                 let end = store.end_at_open();
+                let may_lack_tail = store.may_lack_tail();
                 opened = Some(OpenedLog { store, disk, incarnation, accepts_loss });
                 let resumed_at = location.as_ref().map_or(Ok(end), |location| {
                     danube_tier::record_local_end(location, &dir, end, is_sole_writer)
                 });
-                Event::Opened { end, resumed_at: resumed_at.map_err(not_written)? }
+                Event::Opened { end, resumed_at: resumed_at.map_err(not_written)?, may_lack_tail }
             }
+            Effect::FetchTail { end } => remote().fetch_tail(&dir, end, || opened = None).await?,
             Effect::Finish { overrides_remote } => {
                 let opened: OpenedLog = opened.expect("the log was opened first");
                 if overrides_remote && !accepts_loss {
@@ -219,7 +230,7 @@ async fn open_with(
                 if accepts_loss || is_repaired {
                     let _ = std::fs::remove_file(dir.join(danube_tier::DAMAGED_FILE));
                 }
-                return Ok(opened);
+                return Ok(Some(opened));
             }
             Effect::Refuse(Refusal::Mismatch | Refusal::NotReplaced) => {
                 return Err(error.expect("the cause was recorded"));
@@ -227,6 +238,7 @@ async fn open_with(
             Effect::Refuse(Refusal::Diverged) => return Err(remote().diverged(&dir)),
             Effect::Refuse(Refusal::Superseded) => return Err(remote().superseded(&dir)),
             Effect::Refuse(Refusal::RepairUnchecked) => return Err(repair_unchecked(&dir)),
+            Effect::Refuse(Refusal::TailUnchecked) => return Ok(None),
             Effect::Refuse(Refusal::Behind) => return Err(behind_catalog(&dir)),
         };
         effect = startup.on(event);

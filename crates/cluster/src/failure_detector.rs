@@ -2,23 +2,23 @@
 //!
 //! Invariant: a new leader declares no broker dead before it has had time to hear from it.
 
-use danube_broker_node::{Availability, CatalogClient, mark_alive};
+use danube_broker_node::{CatalogClient, mark_alive};
 use danube_catalog::change::{LoseBroker, Outcome, RemoveBroker};
 use danube_core::{Fault, NodeId};
 use danube_protocol::detector::{CHECK_INTERVAL, Effect, Event, FailureDetector, Liveness};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// Runs the failure detector. Never returns.
-pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
+/// Runs the failure detector. Never returns. `must_fail_over` tells whether this broker cannot
+/// serve its topics.
+pub async fn run(catalog: CatalogClient, must_fail_over: impl Fn() -> bool) {
     let mut detector = FailureDetector::new(catalog.node());
     let mut removed_since = BTreeMap::new();
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let must_fail_over = availability.must_fail_over();
+        let must_fail_over = must_fail_over();
         if let Err(fault) = check(&mut detector, &mut removed_since, &catalog, must_fail_over).await
         {
             tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");

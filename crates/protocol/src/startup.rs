@@ -3,6 +3,10 @@
 //!
 //! Invariant: a log that is known to lack acknowledged frames is opened only if an operator has
 //! accepted the loss. That consent never overrides a remote log that could not be read.
+//!
+//! Replicas store a WAL chunk while the owner syncs it, so a power loss can leave them one chunk
+//! ahead. The owner writes nothing before it has that tail, because it would give other frames the
+//! same numbers.
 
 use danube_catalog::{Catalog, is_audit_topic};
 use danube_core::{Incarnation, NodeId};
@@ -16,6 +20,12 @@ pub fn holds_messages(view: &Catalog, node: NodeId) -> bool {
                 && !topic.is_stateless()
                 && !is_audit_topic(name)
         })
+}
+
+/// Returns whether `node`'s log has replicas, and no operator has declared its disk lost. A group
+/// that has lost its majority for good counts, since it is formed again from a remaining replica.
+pub fn has_replicas(view: &Catalog, node: NodeId) -> bool {
+    view.replicates() && view.replica_set(node).is_some() && !view.is_lost(node)
 }
 
 /// What a starting broker has found out about its log before opening it.
@@ -43,6 +53,8 @@ pub struct Evidence {
     /// Whether a later start of a standalone broker wrote that log. That start may still be
     /// running, so its log is never fenced from here.
     pub is_superseded: bool,
+    /// Whether the remote log is in replicas, which may be ahead: see [`has_replicas`].
+    pub is_replicated: bool,
 }
 
 impl Evidence {
@@ -72,6 +84,11 @@ pub enum Effect {
     Open {
         accept: Option<Incarnation>,
     },
+    /// Fence the remote log. If its last WAL chunk continues the open log from `end`, and nothing
+    /// shows that the chunk was ever synced here, close the log and append the missing frames.
+    FetchTail {
+        end: u64,
+    },
     /// Start serving. With `overrides_remote`, the local log replaces what earlier starts have
     /// uploaded, however far that reaches.
     Finish {
@@ -96,11 +113,20 @@ pub enum Event {
     /// local log is used as it is. Sent only before any replacement.
     JournalDamaged,
     /// The log ends at `end`. It ended at `resumed_at` when it was first opened without having been
-    /// compared with remote storage.
+    /// compared with remote storage. With `may_lack_tail`, a power loss may have shortened it.
     Opened {
         end: u64,
         resumed_at: u64,
+        may_lack_tail: bool,
     },
+    /// The log is closed and has the tail. It no longer counts as resumed at its earlier end.
+    TailAppended,
+    /// There is no tail to append. The log is still open, and ends at `end`.
+    NoTail {
+        end: u64,
+    },
+    /// A request to the replicas failed.
+    TailInterrupted,
 }
 
 /// Why a broker does not start.
@@ -118,6 +144,9 @@ pub enum Refusal {
     Superseded,
     /// The log was repaired, and the remote one cannot be read. An upload would overwrite it.
     RepairUnchecked,
+    /// The replicas may have a tail that the log lacks, and cannot be read. Start again once they
+    /// can.
+    TailUnchecked,
 }
 
 /// One start of a broker, up to the moment when its log is usable.
@@ -125,6 +154,7 @@ pub enum Refusal {
 pub struct Startup {
     evidence: Evidence,
     has_tried_replacing: bool,
+    has_sought_tail: bool,
     is_replaced: bool,
     /// Whether the local log may be used if it cannot be replaced.
     may_keep_local: bool,
@@ -138,6 +168,7 @@ impl Startup {
         let mut startup = Startup {
             evidence,
             has_tried_replacing: false,
+            has_sought_tail: false,
             is_replaced: false,
             may_keep_local: evidence.accepts_loss,
         };
@@ -175,7 +206,6 @@ impl Startup {
 
     /// Handles the result of the last effect.
     pub fn on(&mut self, event: Event) -> Effect {
-        let Evidence { accepts_loss, recorded_end, remote, .. } = self.evidence;
         match event {
             Event::Replaced { last_start } => {
                 self.is_replaced = true;
@@ -187,32 +217,63 @@ impl Startup {
                 self.replace(0)
             }
             Event::ReplaceFailed if self.may_keep_local => {
-                self.may_keep_local = accepts_loss;
+                self.may_keep_local = self.evidence.accepts_loss;
                 self.open()
             }
             Event::ReplaceFailed | Event::ReplaceInterrupted => {
                 Effect::Refuse(Refusal::NotReplaced)
             }
             Event::Opened { .. } if self.is_replaced => Effect::Finish { overrides_remote: true },
-            Event::Opened { end, resumed_at } => {
-                let ahead = remote.filter(|remote| remote.end > resumed_at);
-                // Without topics, what a broker writes is only bookkeeping.
-                let has_diverged = end > resumed_at && self.evidence.holds_messages;
-                match ahead {
-                    Some(_) if accepts_loss && !has_diverged && !self.has_tried_replacing => {
-                        self.replace(resumed_at)
-                    }
-                    _ if accepts_loss => {
-                        Effect::Finish { overrides_remote: !self.evidence.is_remote_unreadable }
-                    }
-                    Some(_) if has_diverged => Effect::Refuse(Refusal::Diverged),
-                    Some(remote) if remote.end >= recorded_end || end > resumed_at => {
-                        self.replace(resumed_at)
-                    }
-                    _ if end < recorded_end => Effect::Refuse(Refusal::Behind),
-                    _ => Effect::Finish { overrides_remote: false },
-                }
+            Event::Opened { end, resumed_at, may_lack_tail } => {
+                let sought = (end == resumed_at).then(|| self.seek_tail(end, may_lack_tail));
+                sought.flatten().unwrap_or_else(|| self.compare(end, resumed_at))
             }
+            Event::TailAppended => self.open(),
+            Event::NoTail { end } => self.compare(end, end),
+            Event::TailInterrupted => Effect::Refuse(Refusal::TailUnchecked),
+        }
+    }
+
+    /// Returns what to do first if the replicas may have frames that the log was still syncing when
+    /// its last start ended. Nothing has been written to it since.
+    fn seek_tail(&mut self, end: u64, may_lack_tail: bool) -> Option<Effect> {
+        let evidence = self.evidence;
+        // A log that ends before the catalog's record has lost frames that were synced.
+        let is_outdated = end < evidence.recorded_end;
+        if !evidence.is_replicated || evidence.accepts_loss || is_outdated || self.has_sought_tail {
+            return None;
+        }
+        self.has_sought_tail = true;
+        let Some(remote) = evidence.remote else {
+            // Even without topics: a log that was written to first could begin no generation.
+            let must_wait = evidence.is_remote_unreadable && may_lack_tail;
+            return must_wait.then_some(Effect::Refuse(Refusal::TailUnchecked));
+        };
+        // After a power loss, the last chunk may still be on its way until the log is fenced.
+        let may_be_ahead = may_lack_tail || remote.end > end;
+        let is_same_history = Some(remote.last_start) <= evidence.local_start;
+        (may_be_ahead && is_same_history).then_some(Effect::FetchTail { end })
+    }
+
+    /// Decides about an open log, by its end and those of the remote log and the catalog's record.
+    fn compare(&mut self, end: u64, resumed_at: u64) -> Effect {
+        let Evidence { accepts_loss, recorded_end, remote, .. } = self.evidence;
+        let ahead = remote.filter(|remote| remote.end > resumed_at);
+        // Without topics, what a broker writes is only bookkeeping.
+        let has_diverged = end > resumed_at && self.evidence.holds_messages;
+        match ahead {
+            Some(_) if accepts_loss && !has_diverged && !self.has_tried_replacing => {
+                self.replace(resumed_at)
+            }
+            _ if accepts_loss => {
+                Effect::Finish { overrides_remote: !self.evidence.is_remote_unreadable }
+            }
+            Some(_) if has_diverged => Effect::Refuse(Refusal::Diverged),
+            Some(remote) if remote.end >= recorded_end || end > resumed_at => {
+                self.replace(resumed_at)
+            }
+            _ if end < recorded_end => Effect::Refuse(Refusal::Behind),
+            _ => Effect::Finish { overrides_remote: false },
         }
     }
 
@@ -247,14 +308,19 @@ mod tests {
             is_remote_unreadable: false,
             is_repaired: false,
             is_superseded: false,
+            is_replicated: false,
             remote: remote_end.map(|end| RemoteEnd { end, last_start: start }),
         }
+    }
+
+    fn opened_at(end: u64, may_lack_tail: bool) -> Event {
+        Event::Opened { end, resumed_at: end, may_lack_tail }
     }
 
     /// Returns the decision about such a log that ends at 10.
     fn decide(recorded_end: u64, remote_end: Option<u64>, accepts_loss: bool) -> Effect {
         let (mut startup, _) = Startup::start(evidence(recorded_end, remote_end, accepts_loss));
-        startup.on(Event::Opened { end: 10, resumed_at: 10 })
+        startup.on(opened_at(10, false))
     }
 
     #[test]
@@ -273,7 +339,7 @@ mod tests {
     #[test]
     fn accepting_a_loss_does_not_override_a_remote_log_that_was_not_read() {
         let unreadable = Evidence { is_remote_unreadable: true, ..evidence(20, None, true) };
-        let opened = Event::Opened { end: 10, resumed_at: 10 };
+        let opened = opened_at(10, false);
         assert_eq!(
             Startup::start(unreadable).0.on(opened),
             Effect::Finish { overrides_remote: false }
@@ -307,5 +373,41 @@ mod tests {
     fn accepting_a_loss_still_recovers_what_remote_storage_has() {
         assert_eq!(decide(20, Some(15), true), Effect::Replace { min_end: 10 });
         assert_eq!(decide(20, None, true), Effect::Finish { overrides_remote: true });
+    }
+
+    fn replicated(recorded_end: u64, remote_end: Option<u64>) -> Evidence {
+        Evidence { is_replicated: true, ..evidence(recorded_end, remote_end, false) }
+    }
+
+    #[test]
+    fn a_tail_that_only_the_replicas_have_is_appended_without_accepting_a_loss() {
+        let (mut startup, _) = Startup::start(replicated(8, Some(12)));
+        assert_eq!(startup.on(opened_at(10, true)), Effect::FetchTail { end: 10 });
+        assert_eq!(startup.on(Event::TailAppended), Effect::Open { accept: None });
+        assert_eq!(startup.on(opened_at(12, true)), Effect::Finish { overrides_remote: false });
+    }
+
+    #[test]
+    fn a_log_that_lacks_more_than_a_tail_is_replaced() {
+        let (mut startup, _) = Startup::start(replicated(8, Some(12)));
+        assert_eq!(startup.on(opened_at(10, false)), Effect::FetchTail { end: 10 });
+        assert_eq!(startup.on(Event::NoTail { end: 10 }), Effect::Replace { min_end: 10 });
+        let (mut startup, _) = Startup::start(replicated(12, Some(12)));
+        assert_eq!(startup.on(opened_at(10, true)), Effect::Replace { min_end: 12 });
+    }
+
+    #[test]
+    fn only_a_power_loss_makes_a_start_wait_for_its_replicas() {
+        let unreadable = Evidence { is_remote_unreadable: true, ..replicated(8, None) };
+        let after = |evidence, event| Startup::start(evidence).0.on(event);
+        let serve = Effect::Finish { overrides_remote: false };
+        assert_eq!(after(unreadable, opened_at(10, true)), Effect::Refuse(Refusal::TailUnchecked));
+        assert_eq!(after(unreadable, opened_at(10, false)), serve);
+        let idle = Evidence { holds_messages: false, ..unreadable };
+        assert_eq!(after(idle, opened_at(10, true)), Effect::Refuse(Refusal::TailUnchecked));
+        let shared_storage = Evidence { is_replicated: false, ..unreadable };
+        assert_eq!(after(shared_storage, opened_at(10, true)), serve);
+        let accepted = Evidence { accepts_loss: true, ..unreadable };
+        assert_eq!(after(accepted, opened_at(10, true)), serve);
     }
 }

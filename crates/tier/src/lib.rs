@@ -57,8 +57,8 @@ pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, monitor_replicas, op
 pub use objects::OBJECT_VERSION;
 pub use owner::{
     LogOwner, OWNER_FILE, OwnershipError, RESTORED_FILE, accept_local_log, begin_generation,
-    check_never_begun, fence_log, forget_claims, is_given_up, log_owner, record_local_end,
-    uncompared_end,
+    check_never_begun, fence_log, fetch_tail, forget_claims, forget_local_end, is_given_up,
+    log_owner, record_local_end, uncompared_end,
 };
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};

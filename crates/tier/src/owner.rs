@@ -14,7 +14,8 @@ use crate::objects::{
 };
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
-use crate::survey::remote_log_end;
+use crate::survey::{remote_log_end, unsynced_chunk};
+use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
 use futures::future::BoxFuture;
@@ -231,6 +232,18 @@ pub async fn fence_log(store: &RemoteStore) -> Result<(), Error> {
     Ok(())
 }
 
+/// Fences the owner's log in `store`, and returns its last WAL chunk if that may have been uploaded
+/// during a sync that never completed. The local log ends at `local_end`.
+///
+/// # Errors
+/// Returns the first object store error.
+pub async fn fetch_tail(store: &RemoteStore, local_end: u64) -> Result<Option<Bytes>, Error> {
+    if let Some(generation) = newest_generation(store).await? {
+        fence_generation(store, generation).await?;
+    }
+    unsynced_chunk(store, local_end).await
+}
+
 /// Which disk began the newest generation of a remote log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogOwner {
@@ -286,6 +299,14 @@ pub fn record_local_end(
         owned.write(dir)?;
     }
     Ok(owned.resumed_at.unwrap_or(end))
+}
+
+/// Undoes [`record_local_end`] for a log that has not been written to since.
+///
+/// # Errors
+/// Fails if the ownership file cannot be written.
+pub fn forget_local_end(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
+    OwnershipFile { resumed_at: None, ..OwnershipFile::read(dir, location) }.write(dir)
 }
 
 /// Returns the end that [`record_local_end`] recorded, while the log at `location` may still be
@@ -371,8 +392,8 @@ pub async fn begin_generation(
             return Err(taken_error(store, location, generation).await);
         };
         fence_generation(store, generation).await?;
-        // Frames are synced to the disk before they are uploaded, so only a disk that went back in
-        // time can be behind. A new generation would replace the frames that it lacks.
+        // A start fetches a tail that was uploaded but not synced, so a disk that is still behind
+        // went back in time. A new generation would replace the frames that it lacks.
         if let Some(local_end) = owned.resumed_at
             && remote_log_end(store).await?.is_some_and(|remote| {
                 remote.end > local_end && owned.replaces_before <= Some(remote.last_start)

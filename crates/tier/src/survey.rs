@@ -4,6 +4,7 @@ use crate::committed::{find_end, read_marker};
 use crate::objects::{HEADER_BYTES, is_empty, log_object_path};
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
+use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_store::{UploadedTip, WalChunk};
 use futures::StreamExt;
@@ -34,14 +35,14 @@ pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>,
     let mut generation = newest.as_ref().map(|(generation, ..)| *generation);
     if let Some((generation, _, checkpoint)) = &newest {
         tips.extend(UploadedTip::of_checkpoint(&checkpoint.checkpoint));
-        tips.extend(last_chunk(store, *generation, checkpoint.from).await?);
+        tips.extend(last_tip(store, *generation, checkpoint.from).await?);
     }
     // The marker also shows how far lost objects reached, and a generation whose checkpoint is
     // lost.
     if let Some(marker) = marker.filter(|marker| Some(marker.generation) >= generation) {
         tips.push(UploadedTip { end: marker.end, last_start: Incarnation(0) });
         if Some(marker.generation) > generation {
-            tips.extend(last_chunk(store, marker.generation, marker.objects.max(1)).await?);
+            tips.extend(last_tip(store, marker.generation, marker.objects.max(1)).await?);
             generation.get_or_insert(marker.generation);
         }
     }
@@ -56,11 +57,36 @@ pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>,
     }))
 }
 
-async fn last_chunk(
+/// Returns the last WAL chunk of the fenced log in `store`, unless the log shows that its owner had
+/// synced frames from `local_end` on.
+pub(crate) async fn unsynced_chunk(
+    store: &RemoteStore,
+    local_end: u64,
+) -> Result<Option<Bytes>, Error> {
+    let Some((generation, _, checkpoint)) = newest_checkpoint(store).await? else {
+        return Ok(None);
+    };
+    let marked_end = read_marker(store).await?.map(|marker| marker.end);
+    let sealed_end = UploadedTip::of_checkpoint(&checkpoint.checkpoint).map(|tip| tip.end);
+    if marked_end.max(sealed_end) > Some(local_end) {
+        return Ok(None);
+    }
+    last_chunk(store, generation, checkpoint.from).await
+}
+
+async fn last_tip(
     store: &RemoteStore,
     generation: u64,
     from: u64,
 ) -> Result<Option<UploadedTip>, Error> {
+    Ok(last_chunk(store, generation, from).await?.and_then(|chunk| UploadedTip::of_chunk(&chunk)))
+}
+
+async fn last_chunk(
+    store: &RemoteStore,
+    generation: u64,
+    from: u64,
+) -> Result<Option<Bytes>, Error> {
     let numbers = from..find_end(store, generation, from).await?.next;
     let chunks = futures::stream::iter(numbers.rev()).map(|number| async move {
         let at = log_object_path(generation, number);
@@ -74,7 +100,7 @@ async fn last_chunk(
     let mut chunks = chunks.buffered(CONCURRENT_READS);
     while let Some(found) = chunks.next().await {
         if let Some(at) = found? {
-            return Ok(UploadedTip::of_chunk(&store.get(&at).await?.bytes().await?));
+            return Ok(Some(store.get(&at).await?.bytes().await?));
         }
     }
     Ok(None)

@@ -51,10 +51,18 @@ pub enum Bug {
     NeverDetects,
     /// A broker that cannot upload keeps its topics.
     NeverEvacuates,
+    /// A chunk counts as uploaded before its local sync has finished.
+    AcknowledgesBeforeSync,
+    /// A chunk leaves before its sync although other objects are in flight.
+    UploadsSeveralUnsynced,
+    /// A failed sync gives the numbers of its frames to later ones, and the upload goes on.
+    ReusesNumbersAfterFailedSync,
+    /// After a power loss, a broker starts although its replicas cannot be read.
+    StartsWithoutReplicas,
 }
 
 impl Bug {
-    pub const ALL: [Bug; 24] = [
+    pub const ALL: [Bug; 28] = [
         Bug::RegistersBeforeBeginning,
         Bug::NeverRegisters,
         Bug::KeepsLostTopics,
@@ -79,5 +87,9 @@ impl Bug {
         Bug::TrustsRepair,
         Bug::NeverDetects,
         Bug::NeverEvacuates,
+        Bug::AcknowledgesBeforeSync,
+        Bug::UploadsSeveralUnsynced,
+        Bug::ReusesNumbersAfterFailedSync,
+        Bug::StartsWithoutReplicas,
     ];
 }

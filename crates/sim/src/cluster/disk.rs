@@ -1,4 +1,4 @@
-//! A broker's disk. Every write is durable at once; the store's own simulation covers power loss.
+//! A broker's disk. Only the last frames of its log can be unsynced; all else is durable at once.
 
 use danube_core::{Incarnation, Offset, TopicId};
 
@@ -48,6 +48,10 @@ pub(super) struct Disk {
     /// How much of its cluster's history the catalog replica has applied.
     pub applied: usize,
     pub frames: Vec<Frame>,
+    /// How many of the last frames are not synced.
+    pub unsynced: usize,
+    /// Whether the journal shows a power loss since the last complete start.
+    pub may_lack_tail: bool,
     /// The start that last opened the log.
     pub started: Option<Incarnation>,
     /// The last start that wrote to the journal, even if it did not complete.
@@ -58,6 +62,19 @@ pub(super) struct Disk {
     /// The broker's own record of how far its uploads were confirmed.
     pub confirmed_end: u64,
     pub ownership: Ownership,
+}
+
+impl Disk {
+    /// Returns the log sequence number below which all frames are synced.
+    pub fn synced_end(&self) -> usize {
+        self.frames.len() - self.unsynced
+    }
+
+    /// Drops the unsynced frames, except for the first `kept` of them.
+    pub fn drop_unsynced(&mut self, kept: usize) {
+        self.frames.truncate(self.synced_end() + kept);
+        self.unsynced = 0;
+    }
 }
 
 /// The file that records which generations of the remote log this disk began.

@@ -47,6 +47,7 @@ fn end_faults(world: &World) {
         [down_until, isolated_until, store_down_until, disk_stalled_until]
             .iter()
             .for_each(|until| until.set(0));
+        machine.syncs_fail_until.set(0);
         machine.wrong_mount.set((SHARED_STORE, 0));
         machine.lifeline.borrow().iter().for_each(|process| process.paused_until.set(0));
     }

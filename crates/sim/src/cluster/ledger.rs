@@ -102,7 +102,7 @@ pub(super) fn excuse_rolled_back(world: &World, frames: &[Frame]) {
     });
 }
 
-fn contains(frames: &[Frame], id: MessageId) -> bool {
+pub(super) fn contains(frames: &[Frame], id: MessageId) -> bool {
     frames.iter().any(|frame| matches!(frame, Frame::Message { id: held, .. } if *held == id))
 }
 

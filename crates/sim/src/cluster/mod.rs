@@ -3,7 +3,8 @@
 //! The brokers run the real state machines of `danube-protocol`, the real catalog, and the real
 //! upload tracker and fencer. Modelled are Raft (as one committed history per cluster), the disk,
 //! the object store and the code that carries out effects. There is no write buffer, no segment
-//! adoption and no consumer.
+//! adoption and no consumer. In a third of the histories the object store stands for replicas,
+//! which get a chunk during its local sync. Only those have power losses and failed syncs.
 //!
 //! A history has two phases. In the first, producers publish while the operator breaks things. In
 //! the second, all faults end, and the operator follows the advice of the errors that remain. The

@@ -40,6 +40,27 @@ enum Action {
     RestoreCluster,
     ForceRecovery,
     ForceMove,
+    LosePower,
+    AllLosePower,
+    FailSyncs,
+}
+
+impl Action {
+    /// Returns whether the cluster may need an operator afterwards.
+    fn destroys_data(self) -> bool {
+        matches!(
+            self,
+            Action::PutSnapshotBack
+                | Action::CloneDisk
+                | Action::ReplaceDisk
+                | Action::DeleteObject
+                | Action::PutRemoteLogBack
+                | Action::RepairDisk
+                | Action::RestoreCluster
+                | Action::ForceRecovery
+                | Action::ForceMove
+        )
+    }
 }
 
 /// The actions with their weights. Each history uses about half of them, so that rare combinations
@@ -71,6 +92,10 @@ const ACTIONS: [(Action, usize); 24] = [
     (Action::ForceMove, 1),
 ];
 
+/// The further actions of a history with replicas.
+const REPLICA_ACTIONS: [(Action, usize); 3] =
+    [(Action::LosePower, 6), (Action::AllLosePower, 2), (Action::FailSyncs, 4)];
+
 struct Operator {
     world: Rc<World>,
     snapshots: Vec<Disk>,
@@ -83,8 +108,7 @@ pub(super) async fn run(world: Rc<World>) {
     world.spawn(workload::produce(world.clone(), end));
     world.ambushes_until.set(if world.one_in(3) { end - 8_000 } else { 0 });
     world.spawn(health::watch(world.clone()));
-    let enabled = ACTIONS.into_iter().filter(|_| world.one_in(2));
-    let actions: Vec<Action> = enabled.flat_map(|(action, weight)| vec![action; weight]).collect();
+    let actions = choose_actions(&world);
     let gap = world.pick(&[700, 3_000, 3_000, 9_000, 30_000]).expect("there are gaps");
     let mut operator = Operator { world: world.clone(), snapshots: Vec::new() };
     while world.now() < end {
@@ -96,6 +120,20 @@ pub(super) async fn run(world: Rc<World>) {
         }
     }
     healing::run(&world).await;
+}
+
+/// Returns the actions of one history, each as often as its weight.
+fn choose_actions(world: &World) -> Vec<Action> {
+    let mut enabled: Vec<_> = ACTIONS.into_iter().filter(|_| world.one_in(2)).collect();
+    if world.has_replicas {
+        // Only a history that destroys nothing shows that a power loss needs no operator.
+        let may_destroy = world.one_in(2);
+        enabled.retain(|(action, _)| {
+            *action != Action::LoseMount && (may_destroy || !action.destroys_data())
+        });
+        enabled.extend(REPLICA_ACTIONS.into_iter().filter(|_| !world.one_in(4)));
+    }
+    enabled.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect()
 }
 
 /// Starts three brokers whose catalog names the shared storage, and creates topics on them.
@@ -132,6 +170,11 @@ impl Operator {
         match action {
             Action::Crash => machine.crash(until),
             Action::CrashAll => members(world).iter().for_each(|machine| machine.crash(until)),
+            Action::LosePower => world.lose_power(machine, until),
+            Action::AllLosePower => {
+                members(world).iter().for_each(|machine| world.lose_power(machine, until));
+            }
+            Action::FailSyncs => machine.syncs_fail_until.set(until),
             Action::Pause => machine.lifeline.borrow().iter().for_each(|process| {
                 process.paused_until.set(process.paused_until.get().max(until));
             }),
@@ -227,6 +270,11 @@ impl Operator {
         else {
             return;
         };
+        let mut snapshot = snapshot.clone();
+        if world.has_replicas && world.one_in(2) {
+            // It was taken below the page cache.
+            world.cut_power(&mut snapshot);
+        }
         machine.crash(world.now());
         world.has_destroyed_data.set(true);
         // The catalog knows the log's end as of a moment ago. Only a loss after that may be silent.
@@ -241,7 +289,7 @@ impl Operator {
             "snapshot put back",
             format_args!("{kept} of {} frames are kept", now.frames.len()),
         );
-        machine.disk.replace(snapshot.clone());
+        machine.disk.replace(snapshot);
     }
 
     /// Deletes an object whose existence the store has recorded. Nothing can show the loss of one

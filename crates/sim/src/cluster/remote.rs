@@ -164,6 +164,23 @@ impl RemoteLog {
         restored
     }
 
+    /// Returns the frames of the last chunk from `local_end` on, unless they do not begin there, or
+    /// the log shows that its owner had synced them. A chunk behind a fence counts too.
+    pub fn unsynced_frames(&self, local_end: u64) -> Option<Vec<Frame>> {
+        let (&generation, checkpoint) = self.checkpoints.last_key_value()?;
+        let marked_end = self.marker.map_or(0, |marker| marker.end);
+        let objects =
+            self.objects.range((generation, 1)..(generation, self.find_end(generation).1));
+        let (frames, end) = objects.rev().find_map(|(_, object)| match &object.body {
+            Body::Chunk { frames, end, .. } => Some((frames, *end)),
+            _ => None,
+        })?;
+        let begin = end - frames.len() as u64;
+        let synced_end = begin.max(marked_end).max(checkpoint.frames.len() as u64);
+        let is_continuation = (synced_end..end).contains(&local_end);
+        is_continuation.then(|| frames[(local_end - begin) as usize..].to_vec())
+    }
+
     /// Returns whether an object that a restore needs has been lost.
     pub fn has_lost_object(&self) -> bool {
         self.lacks_checkpoint()

@@ -74,6 +74,9 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
     if level == Persistence::WalShipped && u128::from(exposed_ms) > UPLOAD_LAG_MAX.as_millis() {
         world.fail("the upload lag is bounded", format!("{at} is {exposed_ms} ms behind"));
     }
+    if broker.is_unsynced(id) {
+        world.fail("an acknowledged message is synced", format!("{at} may lose message {id}"));
+    }
     record_acknowledgement(&broker, id, offset);
     if level == Persistence::Tier && broker.is_current() {
         let held = broker.messages(topic.id);

@@ -35,6 +35,7 @@ pub(super) struct Machine {
     pub isolated_until: Cell<u64>,
     pub store_down_until: Cell<u64>,
     pub disk_stalled_until: Cell<u64>,
+    pub syncs_fail_until: Cell<u64>,
     /// The object store that the configured path leads to, and until when.
     pub wrong_mount: Cell<(usize, u64)>,
 }
@@ -72,6 +73,8 @@ impl Machine {
 
 pub(super) struct World {
     pub scheduler: Scheduler,
+    /// Whether the object store stands for replicas, which get a chunk during its local sync.
+    pub has_replicas: bool,
     pub machines: RefCell<Vec<Rc<Machine>>>,
     pub clusters: RefCell<Vec<Cluster>>,
     pub stores: RefCell<Vec<Store>>,
@@ -99,6 +102,7 @@ impl World {
     pub fn new(seed: u64, bug: Option<Bug>, is_traced: bool) -> Rc<World> {
         Rc::new(World {
             scheduler: Scheduler::new(),
+            has_replicas: seed.is_multiple_of(3),
             machines: RefCell::default(),
             clusters: RefCell::default(),
             stores: RefCell::new(vec![Store::default()]),
@@ -158,6 +162,20 @@ impl World {
             self.ledger.borrow_mut().has_split_storage = true;
             self.has_destroyed_data.set(true);
         }
+    }
+
+    /// Leaves `disk` as a power loss does.
+    pub fn cut_power(&self, disk: &mut Disk) {
+        let kept = if self.one_in(3) { self.below(disk.unsynced as u64 + 1) } else { 0 };
+        self.note("power lost", format_args!("{kept} of {} unsynced frames stay", disk.unsynced));
+        disk.drop_unsynced(kept as usize);
+        disk.may_lack_tail = true;
+    }
+
+    /// Takes the power from a machine until the given time.
+    pub fn lose_power(&self, machine: &Machine, until: u64) {
+        machine.crash(until);
+        self.cut_power(&mut machine.disk.borrow_mut());
     }
 
     pub fn has(&self, bug: Bug) -> bool {

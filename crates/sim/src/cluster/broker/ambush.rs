@@ -34,6 +34,21 @@ impl Broker {
         }
     }
 
+    /// May cut the power while the replicas have a chunk that is not synced here, and keep them out
+    /// of reach for the next start. Returns whether it did.
+    pub(super) fn ambush_sync(&self, end: usize) -> bool {
+        let world = &self.world;
+        let strikes = self.synced_end() < end && world.one_in(6) && self.is_ambushed();
+        if strikes {
+            let longest = if world.one_in(2) { 300 } else { 4_000 };
+            world.lose_power(&self.machine, world.now() + world.below(longest));
+            if world.one_in(2) {
+                self.machine.store_down_until.set(world.now() + world.below(8_000));
+            }
+        }
+        strikes
+    }
+
     /// May delay a successor's claim, and declare the owner dead again in case it has returned.
     pub(super) async fn ambush_claim(&self, owner: NodeId) {
         if self.is_ambushed() {

@@ -85,7 +85,7 @@ impl Broker {
     pub(super) async fn record_log_end(self: Rc<Self>) {
         loop {
             self.world.sleep(RECORD_INTERVAL_MS).await;
-            let end = self.log_end() as u64;
+            let end = self.synced_end() as u64;
             let view = self.view();
             let uploaded = Some(self.upload.end.get() as u64)
                 .filter(|uploaded| *uploaded > view.uploaded_end_of(self.node));

@@ -4,6 +4,7 @@
 mod ambush;
 mod catalog;
 mod failover;
+mod journal;
 mod liveness;
 mod moves;
 mod start;
@@ -181,7 +182,11 @@ impl Broker {
             self.world.sleep(self.world.below(10)).await;
             self.wait_for_disk().await;
             let offset = end_of(&self.messages(topic.id)).max(topic.first_offset);
-            self.append(log, &[(offset, id)])?;
+            if self.world.has_replicas && topic.persistence() == Persistence::Tier {
+                self.append_unsynced(log, &[(offset, id)])?;
+            } else {
+                self.append(log, &[(offset, id)])?;
+            }
             let is_fenced = || !self.is_valid(log) && !self.world.has(Bug::KeepsLostTopics);
             (!waits || self.wait_for_upload(u64::MAX / 2, is_fenced).await).then_some(offset)
         };
@@ -225,29 +230,6 @@ impl Broker {
     fn empty_log(&self, id: TopicId, epoch: Epoch) -> TopicLog {
         self.delete_topic(id);
         self.open_topic(id, epoch)
-    }
-
-    fn append(&self, log: TopicLog, messages: &[(Offset, MessageId)]) -> Option<()> {
-        self.is_valid(log).then(|| {
-            for &(offset, id) in messages {
-                self.write(Frame::Message { topic: log.id, offset, id });
-            }
-        })
-    }
-
-    fn write(&self, frame: Frame) {
-        self.written_at.borrow_mut().insert(self.log_end(), self.world.now());
-        self.machine.disk.borrow_mut().frames.push(frame);
-    }
-
-    fn log_end(&self) -> usize {
-        self.machine.disk.borrow().frames.len()
-    }
-
-    async fn wait_for_disk(&self) {
-        while self.is_disk_stalled() {
-            self.world.sleep(250).await;
-        }
     }
 
     /// Waits until the topic's admitted writes have completed.

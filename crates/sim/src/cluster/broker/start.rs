@@ -8,7 +8,9 @@ use crate::cluster::remote::RemoteLog;
 use crate::cluster::world::{Machine, World};
 use danube_catalog::change::{AcceptLog, OpenLog, Outcome, StartIncarnation};
 use danube_core::Incarnation;
-use danube_protocol::startup::{Effect, Event, Evidence, RemoteEnd, Startup, holds_messages};
+use danube_protocol::startup::{
+    Effect, Event, Evidence, Refusal, RemoteEnd, Startup, holds_messages,
+};
 use std::rc::Rc;
 
 /// How long a service manager waits before it restarts a broker that did not start.
@@ -85,6 +87,7 @@ impl Broker {
             remote: remote.unwrap_or_default(),
             is_remote_unreadable: remote.is_err(),
             is_repaired: disk.is_repaired && !self.world.has(Bug::TrustsRepair),
+            is_replicated: self.world.has_replicas,
         }
     }
 
@@ -124,14 +127,23 @@ impl Broker {
                         return None;
                     };
                     opened = Some(incarnation);
-                    self.machine.disk.borrow_mut().written_by = opened;
-                    let end = self.log_end() as u64;
-                    let ownership = &mut self.machine.disk.borrow_mut().ownership;
+                    let mut disk = self.machine.disk.borrow_mut();
+                    disk.written_by = opened;
+                    disk.unsynced = 0;
+                    let end = disk.frames.len() as u64;
+                    let skips_wait =
+                        self.world.has(Bug::StartsWithoutReplicas) && evidence.is_remote_unreadable;
+                    let may_lack_tail = disk.may_lack_tail && !skips_wait;
+                    let ownership = &mut disk.ownership;
                     if evidence.recorded_start.0 > 0 && !self.world.has(Bug::TrustsDisk) {
                         ownership.overrides_claims = true;
                         ownership.resumed_at.get_or_insert(end);
                     }
-                    Event::Opened { end, resumed_at: ownership.resumed_at.unwrap_or(end) }
+                    let resumed_at = ownership.resumed_at.unwrap_or(end);
+                    Event::Opened { end, resumed_at, may_lack_tail }
+                }
+                Effect::FetchTail { end } => {
+                    self.fetch_tail(end).await.unwrap_or(Event::TailInterrupted)
                 }
                 Effect::Finish { overrides_remote } => {
                     if overrides_remote {
@@ -143,19 +155,35 @@ impl Broker {
                         ownership.replaces_before = opened.max(after_remote);
                         ownership.overrides_claims |= evidence.accepts_loss;
                     }
-                    self.machine.disk.borrow_mut().is_repaired = false;
+                    let mut disk = self.machine.disk.borrow_mut();
+                    disk.is_repaired = false;
+                    disk.may_lack_tail = false;
                     return opened;
                 }
                 Effect::Refuse(refusal) => {
                     let name = self.name();
-                    self.world
-                        .note("start refused", format_args!("{name} {refusal:?} {evidence:?}"));
+                    let waits = refusal == Refusal::TailUnchecked;
+                    let event = if waits { "start waits" } else { "start refused" };
+                    self.world.note(event, format_args!("{name} {refusal:?} {evidence:?}"));
                     self.machine.refusal.set(Some(refusal));
                     return None;
                 }
             };
             effect = startup.on(event);
         }
+    }
+
+    /// Appends the frames that the replicas stored during a sync that never completed.
+    async fn fetch_tail(&self, end: u64) -> Result<Event, StoreError> {
+        self.store.fence_log(self.node).await?;
+        let Some(tail) = self.store.read(self.node, |log| log.unsynced_frames(end)).await? else {
+            return Ok(Event::NoTail { end });
+        };
+        self.world.note("tail fetched", format_args!("{} from {end}: {tail:?}", self.name()));
+        let mut disk = self.machine.disk.borrow_mut();
+        disk.ownership.resumed_at = None;
+        disk.frames.extend(tail);
+        Ok(Event::TailAppended)
     }
 
     /// Replaces the local log with the one in remote storage, and the local frames that continue
@@ -182,8 +210,12 @@ impl Broker {
             return Ok(Event::ReplaceFailed);
         }
         self.world.note("log replaced", format_args!("{} up to {}", self.name(), frames.len()));
+        if !self.world.has_destroyed_data.get() {
+            self.world.fail("an intact log is kept", format!("{} replaces its log", self.name()));
+        }
         let last_start = end.last_start.max(evidence.recorded_start);
         disk.frames = frames;
+        disk.unsynced = 0;
         disk.written_by = disk.written_by.max(Some(end.last_start));
         disk.is_repaired = false;
         disk.confirmed_end = disk.confirmed_end.min(disk.frames.len() as u64);

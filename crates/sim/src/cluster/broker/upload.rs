@@ -16,6 +16,7 @@ use danube_protocol::session::{
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -74,12 +75,21 @@ fn refused(refusal: claim::Refusal) -> FailureKind {
 }
 
 /// The upload of one log generation.
+#[derive(Default)]
 struct Generation {
     number: u64,
     tracker: RefCell<UploadTracker>,
     /// For each object that is not committed: the end of its frames, and the time that it covers.
     in_flight: RefCell<BTreeMap<u64, (usize, Option<u64>)>>,
     is_abandoned: Cell<bool>,
+    has_failed_sync: Cell<bool>,
+}
+
+impl Generation {
+    fn abandon_after_failed_sync(&self) {
+        self.has_failed_sync.set(true);
+        self.is_abandoned.set(true);
+    }
 }
 
 impl Broker {
@@ -111,7 +121,7 @@ impl Broker {
         self.upload.safe_at.set(None);
     }
 
-    fn fail_pending_writes(&self) {
+    pub(super) fn fail_pending_writes(&self) {
         self.upload.failures.set(self.upload.failures.get() + 1);
     }
 
@@ -277,14 +287,17 @@ impl Broker {
             is_failing: false,
             is_advancing: false,
         });
-        let frames = self.machine.disk.borrow().frames.clone();
+        if self.sync(self.log_end()).await.is_err() {
+            self.fail_pending_writes();
+            return FailureKind::Transient;
+        }
+        let frames = self.machine.disk.borrow().frames[..self.synced_end()].to_vec();
         let mut sent_end = frames.len();
         let catalog = StoredCatalog { at: world.now(), catalog: self.view() };
         let checkpoint = Checkpoint { frames, start, catalog };
         let put = |log: &mut RemoteLog| drop(log.checkpoints.insert(number, checkpoint.clone()));
         while self.store.write(self.node, number, put).await.is_err() {}
-        let (tracker, in_flight, is_abandoned) = Default::default();
-        let generation = Rc::new(Generation { number, tracker, in_flight, is_abandoned });
+        let generation = Rc::new(Generation { number, ..Generation::default() });
         self.spawn(self.clone().maintain(generation.clone()));
         let mut uploaded_view = None::<Rc<Catalog>>;
         let mut due_at = 0;
@@ -292,15 +305,22 @@ impl Broker {
             let is_due = world.now() >= due_at || self.upload.wanted_end.get() > sent_end;
             let has_capacity = || generation.tracker.borrow().has_capacity();
             if is_due && has_capacity() {
-                let view = self.view();
                 let now = world.now();
+                let end = self.log_end();
+                if !self.may_send_unsynced(&generation) && self.sync(end).await.is_err() {
+                    generation.abandon_after_failed_sync();
+                    break;
+                }
+                let view = self.view();
                 if uploaded_view.as_ref().is_none_or(|last| self.affects_own_topics(last, &view)) {
-                    let body = Body::Catalog(StoredCatalog { at: now, catalog: view.clone() });
+                    let catalog = StoredCatalog { at: world.now(), catalog: view.clone() };
+                    let body = Body::Catalog(catalog);
                     self.send(&generation, body, sent_end, None);
                     uploaded_view = Some(view);
                 }
                 if has_capacity() {
-                    self.send_frames(&generation, &mut sent_end);
+                    self.send_frames(&generation, sent_end..end, now);
+                    sent_end = sent_end.max(end);
                     due_at = now + UPLOAD_INTERVAL_MS;
                 }
             }
@@ -310,26 +330,44 @@ impl Broker {
         match stop_reason {
             Some(UploadStop::Fenced) => FailureKind::Fenced,
             Some(UploadStop::Foreign(_)) => FailureKind::Permanent,
+            None if generation.has_failed_sync.get() => {
+                self.fail_pending_writes();
+                FailureKind::Transient
+            }
             None => FailureKind::ObjectLost,
         }
+    }
+
+    /// Returns whether the next chunk may leave during its sync.
+    fn may_send_unsynced(&self, generation: &Generation) -> bool {
+        let is_restorable = generation.tracker.borrow().stored() > 0;
+        let is_alone = generation.in_flight.borrow().is_empty();
+        self.world.has_replicas
+            && is_restorable
+            && (is_alone || self.world.has(Bug::UploadsSeveralUnsynced))
     }
 
     fn affects_own_topics(&self, before: &Catalog, after: &Catalog) -> bool {
         !after.is_unchanged_since(before) && affects_topics_of(self.node, before, after)
     }
 
-    fn send_frames(self: &Rc<Self>, generation: &Rc<Generation>, sent_end: &mut usize) {
-        let frames = self.machine.disk.borrow().frames[*sent_end..].to_vec();
-        let now = self.world.now();
-        *sent_end += frames.len();
+    /// Sends the frames `range`, which ended the log at the time `read_at`.
+    fn send_frames(
+        self: &Rc<Self>,
+        generation: &Rc<Generation>,
+        range: Range<usize>,
+        read_at: u64,
+    ) {
+        let end = range.end;
+        let frames = self.machine.disk.borrow().frames.get(range).unwrap_or_default().to_vec();
         if frames.is_empty() {
             match generation.in_flight.borrow_mut().values_mut().next_back() {
-                Some((_, covers)) => *covers = Some(now),
-                None => self.upload.safe_at.set(Some(now)),
+                Some((_, covers)) => *covers = Some(read_at),
+                None => self.upload.safe_at.set(Some(read_at)),
             }
         } else {
-            let body = Body::Chunk { frames, end: *sent_end as u64, start: self.incarnation() };
-            self.send(generation, body, *sent_end, Some(now));
+            let body = Body::Chunk { frames, end: end as u64, start: self.incarnation() };
+            self.send(generation, body, end, Some(read_at));
         }
     }
 
@@ -353,11 +391,14 @@ impl Broker {
         object: Object,
         mut request: Option<ObjectRequest>,
     ) {
-        let Generation { number: within, tracker, in_flight, is_abandoned } = &*generation;
+        let Generation { number: within, tracker, in_flight, is_abandoned, .. } = &*generation;
         while let Some(next) = request.filter(|_| !is_abandoned.get()) {
             request = match next {
                 ObjectRequest::Create(number) => {
                     let outcome = self.store.create(self.node, *within, number, &object).await;
+                    if !self.finish_sync(&object).await {
+                        return generation.abandon_after_failed_sync();
+                    }
                     tracker.borrow_mut().on_create(number, outcome)
                 }
                 ObjectRequest::Read(number) => {
@@ -380,6 +421,15 @@ impl Broker {
             self.upload.advanced_at.set(self.world.now());
             self.upload.safe_at.set(covers.or(self.upload.safe_at.get()));
         }
+    }
+
+    /// Holds the response for `object` back until its frames are synced. Returns `false` if they
+    /// are not.
+    async fn finish_sync(&self, object: &Object) -> bool {
+        let Body::Chunk { end, .. } = object.body else { return true };
+        let end = end as usize;
+        self.world.has(Bug::AcknowledgesBeforeSync)
+            || (!self.ambush_sync(end) && self.sync(end).await.is_ok())
     }
 
     /// Updates the marker, and abandons the generation if one of its objects is lost.

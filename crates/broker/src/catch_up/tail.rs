@@ -1,0 +1,82 @@
+//! Fetches the frames that the replicas stored during a local sync that never completed.
+
+use super::{RemoteLog, SURVEY_TIMEOUT};
+use crate::error::StartError;
+use crate::options::BrokerOptions;
+use crate::start_commit::RETRY_DELAY;
+use danube_broker_cluster::{failure_detector, replication};
+use danube_broker_node::CatalogClient;
+use danube_meta::Meta;
+use danube_protocol::startup::{Event, has_replicas};
+use danube_replica::Replicas;
+use danube_store::UploadedTail;
+use std::path::Path;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// How long a broker waits for its replicas before it declares itself dead, so that it is given no
+/// topics.
+const ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl RemoteLog {
+    /// Appends this log's tail to the local one in `dir`, which ends at `end`. Calls `close` to
+    /// close that log first, and only if there is a tail.
+    pub(crate) async fn fetch_tail(
+        &self,
+        dir: &Path,
+        end: u64,
+        close: impl FnOnce(),
+    ) -> Result<Event, StartError> {
+        let fetch = danube_tier::fetch_tail(&self.store, end);
+        let Ok(Ok(chunk)) = tokio::time::timeout(SURVEY_TIMEOUT, fetch).await else {
+            return Ok(Event::TailInterrupted);
+        };
+        let Some(tail) = chunk.as_deref().and_then(|chunk| UploadedTail::find(chunk, end)) else {
+            return Ok(Event::NoTail { end });
+        };
+        close();
+        // In this order, a crash cannot make the tail look like writes of this start.
+        danube_tier::forget_local_end(&self.location, dir)
+            .map_err(|error| StartError::Options(error.to_string()))?;
+        tail.append_to(dir)?;
+        tracing::info!(from = end, "fetched the last writes of the log from its replicas");
+        Ok(Event::TailAppended)
+    }
+}
+
+/// Waits until the replicas of this broker's log can be read, or the log has none any more.
+///
+/// This broker may lead the catalog meanwhile, so it detects failures. Replicas on lost brokers
+/// could otherwise never be given up, and the topics of those brokers would not fail over.
+pub(crate) async fn wait_for_replicas(
+    options: &BrokerOptions,
+    meta: &Meta,
+    replicas: Option<&Replicas>,
+    progress: &mut (impl FnMut(String) + Send),
+) {
+    let catalog = CatalogClient::new(meta.clone(), true, options.defaults());
+    let mut tasks = JoinSet::new();
+    if options.cluster.as_ref().is_some_and(|cluster| cluster.recovery.seeds_are_survivors) {
+        tasks.spawn(replication::give_up_lost_brokers(catalog.clone()));
+    }
+    let begun = Instant::now();
+    tasks.spawn(failure_detector::run(catalog.clone(), move || {
+        // Only an open log may cancel the failovers of a broker that is declared dead.
+        catalog.view().is_declared_dead(catalog.node()) || begun.elapsed() >= ALIVE_TIMEOUT
+    }));
+    let dir = options.log_dir();
+    loop {
+        progress(format!(
+            "waiting for a majority of the log's replicas, which may have the last writes before \
+             a power loss. Start their brokers, or remove those that are lost for good. To start \
+             without those writes, stop this broker and run `danube doctor --accept-lost-log {}`",
+            dir.display()
+        ));
+        tokio::time::sleep(RETRY_DELAY).await;
+        let has_replicas = has_replicas(&meta.view(), meta.node());
+        if !has_replicas || RemoteLog::find(meta, replicas, &dir).await.is_ok() {
+            return tasks.shutdown().await;
+        }
+    }
+}
