@@ -32,7 +32,7 @@ use crate::remote_checkpoint::{self, UploadedCheckpoint};
 use crate::remote_store::RemoteStore;
 use crate::scrub::{ScrubStop, Scrubber};
 use checkpointer::{CheckpointStep, Checkpointer, PendingStep, TakenCheckpoint};
-use chunk_queue::{ChunkQueue, JournalRead};
+use chunk_queue::{ChunkQueue, JournalRead, ReadRequest};
 use danube_store::{LogSnapshotter, MaintenanceError, WalReader};
 use object_writer::{ObjectWriter, UploadResponse};
 use replay::ReplayWindow;
@@ -43,7 +43,7 @@ use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 use timing::{UploadTiming, upload_interval};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, sleep_until};
 
@@ -70,6 +70,9 @@ const MARKER_WAIT: Duration = Duration::from_secs(2);
 /// Log objects are committed in order, and a catalog snapshot precedes the first chunk that needs
 /// it. No write is acknowledged and no progress is published unless the log is restorable: a
 /// checkpoint of this generation is uploaded, and so is an object that was written after it.
+///
+/// A chunk is committed only once it is synced locally too. Replicas get it during that sync if no
+/// other object is in flight, so only the last object of a restorable log can be ahead of the disk.
 ///
 /// # Failure
 /// Failed uploads are retried without limit, and progress stalls meanwhile. An [`UploadError`] ends
@@ -286,8 +289,11 @@ impl LogUploader {
     ) -> Result<(WalReader, usize), UploadError> {
         let number = self.objects.next_number();
         let id = committed::write_id(self.objects.stored());
-        let confirms = self.restorability.is_confirming();
-        let (wal_reader, read) = self.chunks.read(wal_reader, number, id, confirms).await;
+        let forces_snapshot = self.restorability.is_confirming();
+        let may_be_unsynced =
+            self.mode.is_replicas() && self.is_restorable() && !self.objects.has_in_flight();
+        let request = ReadRequest { number, id, forces_snapshot, may_be_unsynced };
+        let (wal_reader, read) = self.chunks.read(wal_reader, request).await;
         let JournalRead { mark, chunk, catalog_snapshot } = read;
         let chunk = chunk.map_err(|error| match error {
             MaintenanceError::Io { path, error, .. }
@@ -308,7 +314,12 @@ impl LogUploader {
         self.restorability.on_chunk(chunk.begin, chunk.end);
         self.costs.add(&chunk.topics);
         let len = chunk.bytes.len();
-        self.chunks.push_chunk(id, chunk, mark);
+        let sync = may_be_unsynced.then(|| {
+            let (tx, rx) = oneshot::channel();
+            wal_reader.when_synced(chunk.end, move |synced| drop(tx.send(synced)));
+            rx
+        });
+        self.chunks.push_chunk(id, chunk, mark, sync);
         Ok((wal_reader, len))
     }
 

@@ -133,6 +133,13 @@ impl Node {
         self.stderr.lock().expect("a reader never panics").clone()
     }
 
+    /// Returns a function that reads [`stderr`](Node::stderr), also during a restart.
+    #[cfg(target_os = "linux")]
+    pub fn stderr_reader(&self) -> impl Fn() -> String + use<> {
+        let stderr = Arc::clone(&self.stderr);
+        move || stderr.lock().expect("a reader never panics").clone()
+    }
+
     /// Sends a signal and does not wait.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);

@@ -4,10 +4,11 @@ use crate::objects::{ObjectKind, encode_object, random_write_id};
 use crate::pacing::{JournalMark, UnreadMarks};
 use crate::progress::CatalogSnapshotFn;
 use danube_core::upload::WriteId;
-use danube_store::{MaintenanceError, WalChunk, WalReader};
+use danube_store::{AppendError, MaintenanceError, WalChunk, WalReader};
 use object_store::PutPayload;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The part of the journal that a WAL chunk holds.
@@ -21,6 +22,21 @@ pub(super) struct ChunkSpan {
     pub bytes_before: u64,
 }
 
+/// Receives the result of the local sync of a WAL chunk that was read before it.
+pub(super) type PendingSync = oneshot::Receiver<Result<(), AppendError>>;
+
+/// What to read from the journal.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReadRequest {
+    /// The object number and the write id for the chunk's header.
+    pub number: u64,
+    pub id: WriteId,
+    /// Whether to take a catalog snapshot even if the catalog has not changed.
+    pub forces_snapshot: bool,
+    /// Whether the chunk may have frames that are not synced yet.
+    pub may_be_unsynced: bool,
+}
+
 /// A log object whose upload has not started yet.
 pub(super) struct QueuedObject {
     pub id: WriteId,
@@ -29,6 +45,8 @@ pub(super) struct QueuedObject {
     pub span: Option<ChunkSpan>,
     /// Once this object is committed, everything written before this mark is in the object store.
     pub covers_until: Option<JournalMark>,
+    /// The sync that must succeed before the object counts as stored.
+    pub sync: Option<PendingSync>,
 }
 
 /// The result of one read of the journal.
@@ -77,25 +95,28 @@ impl ChunkQueue {
         self.queue.is_empty()
     }
 
-    /// Reads the next chunk on a blocking thread, with `number` and `id` in its header. Also takes
-    /// a catalog snapshot if the catalog has changed or `force_snapshot` is set. Queues neither.
+    /// Reads the next chunk on a blocking thread. Also takes a catalog snapshot if the catalog has
+    /// changed. Queues neither.
     pub(super) async fn read(
         &self,
         mut wal_reader: WalReader,
-        number: u64,
-        id: WriteId,
-        force_snapshot: bool,
+        request: ReadRequest,
     ) -> (WalReader, JournalRead) {
+        let ReadRequest { number, id, forces_snapshot, may_be_unsynced } = request;
         let now = Instant::now();
         let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
         let journaled = wal_reader.bytes_journaled();
         let mark = JournalMark { at: now, end: wal_reader.written_end(), bytes: journaled };
         let chunk_bytes = self.chunk_bytes;
         let read = tokio::task::spawn_blocking(move || {
-            let chunk = wal_reader.next_chunk(number, id.0, chunk_bytes);
+            let chunk = if may_be_unsynced {
+                wal_reader.next_chunk_unsynced(number, id.0, chunk_bytes)
+            } else {
+                wal_reader.next_chunk(number, id.0, chunk_bytes)
+            };
             // Take the catalog snapshot after reading the chunk and store it before the chunk, so
             // that it covers every topic in the chunk.
-            let catalog_snapshot = catalog_snapshot(force_snapshot);
+            let catalog_snapshot = catalog_snapshot(forces_snapshot);
             (wal_reader, JournalRead { mark, chunk, catalog_snapshot })
         });
         // The blocking task is never cancelled.
@@ -105,11 +126,23 @@ impl ChunkQueue {
     pub(super) fn push_catalog_snapshot(&mut self, catalog_snapshot: &[u8]) {
         let id = random_write_id();
         let payload = encode_object(ObjectKind::CatalogSnapshot, id, catalog_snapshot).into();
-        self.queue.push_back(QueuedObject { id, payload, span: None, covers_until: None });
+        self.queue.push_back(QueuedObject {
+            id,
+            payload,
+            span: None,
+            covers_until: None,
+            sync: None,
+        });
     }
 
     /// Queues a chunk that was read after `mark` was taken.
-    pub(super) fn push_chunk(&mut self, id: WriteId, chunk: WalChunk, mark: JournalMark) {
+    pub(super) fn push_chunk(
+        &mut self,
+        id: WriteId,
+        chunk: WalChunk,
+        mark: JournalMark,
+        sync: Option<PendingSync>,
+    ) {
         let WalChunk { bytes, begin, end, .. } = chunk;
         let bytes_before = self.bytes_chunked;
         let covers_until = self.marks.on_chunk(mark, end);
@@ -121,7 +154,7 @@ impl ChunkQueue {
             mark.bytes.min(bytes_before + bytes.len() as u64)
         };
         let span = Some(ChunkSpan { begin, end, bytes_before });
-        self.queue.push_back(QueuedObject { id, payload: bytes.into(), span, covers_until });
+        self.queue.push_back(QueuedObject { id, payload: bytes.into(), span, covers_until, sync });
     }
 
     pub(super) fn pop(&mut self) -> Option<QueuedObject> {

@@ -1,6 +1,6 @@
 //! The errors that stop the uploader.
 
-use danube_store::MaintenanceError;
+use danube_store::{AppendError, MaintenanceError};
 use object_store::path::Path;
 
 /// Why the uploader has stopped.
@@ -15,6 +15,8 @@ pub enum UploadError {
     Foreign(Path),
     #[error("failed to read the journal for upload: {0}")]
     Journal(#[from] MaintenanceError),
+    #[error("the journal failed to sync during its upload: {0}")]
+    NotSynced(AppendError),
     /// An object of this generation is lost. The caller repairs that by beginning a new generation.
     #[error("{0}")]
     Lost(String),

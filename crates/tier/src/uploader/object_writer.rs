@@ -1,13 +1,14 @@
 //! Creates a generation's numbered log objects, and sends the requests that the state machine in
 //! `danube-core` asks for until each is committed.
 
-use super::chunk_queue::QueuedObject;
+use super::chunk_queue::{PendingSync, QueuedObject};
 use super::error::UploadError;
 use crate::fence_record::FenceWatch;
 use crate::objects::{RETRY_DELAY, create, generation_prefix, identify_object, log_object_path};
 use crate::pacing::JournalMark;
 use crate::remote_store::RemoteStore;
 use danube_core::upload::{CreateOutcome, ObjectContent, ObjectRequest, UploadStop, UploadTracker};
+use danube_store::AppendError;
 use object_store::PutPayload;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,8 @@ pub(super) enum UploadResponse {
     Found(u64, Option<ObjectContent>),
     /// The generation is recorded as fenced, whatever the response was.
     Fenced,
+    /// The object's frames could not be synced locally, whatever the response was.
+    NotSynced(AppendError),
 }
 
 /// A log object whose upload has started.
@@ -82,13 +85,13 @@ impl ObjectWriter {
 
     /// Starts to upload `object` under the [next number](Self::next_number).
     pub(super) fn start_upload(&mut self, object: QueuedObject) {
-        let QueuedObject { id, payload, span, covers_until } = object;
+        let QueuedObject { id, payload, span, covers_until, sync } = object;
         let number = self.sequencer.next();
         let end = span.map(|span| span.end);
         self.in_flight
             .insert(number, InFlightObject { payload, end, covers_until, started: Instant::now() });
         let request = self.sequencer.start_upload(id);
-        self.spawn_request(request, Duration::ZERO);
+        self.spawn_request(request, Duration::ZERO, sync);
     }
 
     /// Waits for a response. Returns `None` at once if no request is in flight. Cancel safe.
@@ -114,8 +117,9 @@ impl ObjectWriter {
             UploadResponse::Fenced => {
                 return Err(UploadError::Fenced(generation_prefix(self.generation)));
             }
+            UploadResponse::NotSynced(error) => return Err(UploadError::NotSynced(error)),
         };
-        self.spawn_request(request, delay);
+        self.spawn_request(request, delay, None);
         match self.sequencer.stop_reason() {
             Some(UploadStop::Fenced) => {
                 return Err(UploadError::Fenced(generation_prefix(self.generation)));
@@ -129,7 +133,14 @@ impl ObjectWriter {
         Ok(std::mem::replace(&mut self.in_flight, uncommitted))
     }
 
-    fn spawn_request(&mut self, request: Option<ObjectRequest>, after: Duration) {
+    /// Sends `request`, and holds its response back until `sync` has succeeded. An object is
+    /// committed only after a response of its own, so a committed chunk is on the local disk.
+    fn spawn_request(
+        &mut self,
+        request: Option<ObjectRequest>,
+        after: Duration,
+        sync: Option<PendingSync>,
+    ) {
         let Some(request) = request else { return };
         let (ObjectRequest::Create(number) | ObjectRequest::Read(number)) = request;
         let Some(InFlightObject { payload, .. }) = self.in_flight.get(&number) else { return };
@@ -143,13 +154,18 @@ impl ObjectWriter {
                 tokio::time::sleep(after).await;
             }
             let response = async {
-                match request {
+                let response = match request {
                     ObjectRequest::Create(_) => {
                         UploadResponse::Created(number, create(&store, &at, payload).await)
                     }
                     ObjectRequest::Read(_) => {
                         UploadResponse::Found(number, identify_object(&store, &at).await)
                     }
+                };
+                let Some(sync) = sync else { return response };
+                match sync.await.unwrap_or(Err(AppendError::Closed)) {
+                    Ok(()) => response,
+                    Err(error) => UploadResponse::NotSynced(error),
                 }
             };
             fence_watch.unless_fenced(response).await.unwrap_or(UploadResponse::Fenced)

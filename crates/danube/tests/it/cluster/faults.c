@@ -22,7 +22,7 @@
 #include <unistd.h>
 
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
-enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2 };
+enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
 
 static volatile struct {
     int64_t clock_s, stalled, seed, bytes_per_s, sync_delay_ms, drops_old, peers[PEERS];
@@ -82,9 +82,12 @@ int fsync(int file) {
 
 int fdatasync(int file) {
     REAL(fdatasync);
+    static _Atomic int has_failed;
     char thread[16] = "";
     if (faults->stalled) prctl(PR_GET_NAME, thread);
     while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(10000);
+    if (faults->stalled == LOG_FAILS && strstr(thread, "journal")) return errno = EIO, -1;
+    if (faults->stalled == LOG_FAILS_ONCE && !strcmp(thread, "journal-writer") && !has_failed++) return errno = EIO, -1;
     if (faults->sync_delay_ms) usleep(faults->sync_delay_ms * 1000);
     keep_synced_copy(file);
     return real(file);

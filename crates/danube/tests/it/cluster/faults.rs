@@ -22,6 +22,10 @@ pub(super) enum Fault<'a> {
     Clock(i64),
     /// Every fsync of the journal blocks.
     LogStalls,
+    /// Every fsync of the journal fails, also one that was blocked.
+    LogFails,
+    /// The same for one fsync in the life of the process.
+    LogFailsOnce,
     /// Every fsync blocks, including those of the catalog.
     DiskStalls,
     /// Traffic that the broker sends to the listed brokers is silently dropped.
@@ -103,6 +107,8 @@ impl Faults {
             Fault::Clock(seconds) => ([seconds, 0, 0, 0, 0, 0], &[]),
             Fault::LogStalls => ([0, 1, 0, 0, 0, 0], &[]),
             Fault::DiskStalls => ([0, 2, 0, 0, 0, 0], &[]),
+            Fault::LogFails => ([0, 3, 0, 0, 0, 0], &[]),
+            Fault::LogFailsOnce => ([0, 4, 0, 0, 0, 0], &[]),
             Fault::PartitionedFrom(peers) => ([0; 6], peers),
             Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], &others),
             Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),

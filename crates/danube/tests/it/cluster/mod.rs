@@ -51,6 +51,8 @@ mod tasks;
 #[cfg(target_os = "linux")]
 mod traffic;
 #[cfg(target_os = "linux")]
+mod unsynced_tail;
+#[cfg(target_os = "linux")]
 mod upgrade;
 
 use crate::harness::{Node, Run, danube};
