@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -179,6 +179,14 @@ pub trait DiskFile: Send + Sync {
     /// # Errors
     /// Returns the underlying I/O error.
     fn len(&self) -> io::Result<u64>;
+
+    /// Returns the number of hard links to the file. The default suits a disk without them.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error.
+    fn link_count(&self) -> io::Result<u64> {
+        Ok(1)
+    }
 
     /// Returns whether the file is empty.
     ///
@@ -392,6 +400,10 @@ impl DiskFile for File {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
+    }
+
+    fn link_count(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.nlink())
     }
 }
 

@@ -59,7 +59,7 @@ impl BlankFile {
         let file_bytes_max = shared.tuned.file_bytes_max();
         let reserve = reserve_bytes(options);
         let bytes = bytes + FILE_HEADER_LEN as u64;
-        let spare = shared.space.take_spare();
+        let spare = shared.space.take_spare(&**disk);
         if let Some(spare) = spare {
             match reuse(shared, &spare, bytes, temporary) {
                 Ok(blank) => return Ok(blank),

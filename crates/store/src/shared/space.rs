@@ -1,6 +1,8 @@
 //! Whether the disk is full, and the files that take space without holding data.
 
+use crate::disk::Disk;
 use parking_lot::Mutex;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -59,9 +61,17 @@ impl DiskSpace {
         self.spares.lock().extend(paths);
     }
 
-    /// Takes the most recently added spare file.
-    pub(crate) fn take_spare(&self) -> Option<PathBuf> {
-        self.spares.lock().pop()
+    /// Takes the most recently added spare file that may be overwritten. One with another hard
+    /// link, as from this broker's replica, stays until that link is gone. Blocks on the disk.
+    pub(crate) fn take_spare(&self, disk: &dyn Disk) -> Option<PathBuf> {
+        let is_free = |path: &PathBuf| match disk.open(path).and_then(|file| file.link_count()) {
+            Ok(links) => links <= 1,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let free = self.spares().into_iter().rfind(is_free)?;
+        let mut spares = self.spares.lock();
+        let position = spares.iter().position(|path| *path == free)?;
+        Some(spares.remove(position))
     }
 
     /// Takes all spare files but the first `keep`. The caller deletes them.

@@ -77,6 +77,27 @@ fn an_incomplete_spare_is_not_used() {
 }
 
 #[test]
+fn a_spare_is_not_overwritten_while_it_has_another_hard_link() {
+    let dir = tempfile::tempdir().expect("directory");
+    let spare = spare_path(dir.path(), 7);
+    let link = dir.path().join("link");
+    let content = vec![b's'; 64 << 10];
+    fs::write(&spare, &content).expect("is written");
+    fs::hard_link(&spare, &link).expect("links");
+    let store = open_with_spares(dir.path());
+    let log = topic(&store, 1);
+    put_each(&log, 0..1, WalSyncMode::OsCacheFlush);
+    assert!(fs::read(&link).expect("is read") == content);
+
+    fs::remove_file(&link).expect("is removed");
+    store.rotate();
+    store.wait_idle();
+    put_each(&log, 1..2, WalSyncMode::OsCacheFlush);
+    assert!(!spare.exists(), "the spare is used");
+    assert_eq!(texts(&log), expected(0..2));
+}
+
+#[test]
 fn files_are_recycled_after_the_file_size_changes() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_with_spares(dir.path());
