@@ -2,13 +2,19 @@
 //!
 //! Each block of a file has its own checksum, so that a range can be verified without the rest. A
 //! file that fails a check counts as missing, and the `maintenance` module fetches it again.
+//!
+//! The replica of a broker's own log replaces such files with hard links to that log's segments.
 
-use crate::storage::record::{self, damaged, is_damage, unless_missing};
+mod linking;
+mod segment;
+
+use crate::storage::record::{self, damaged, is_damage, is_unreadable, unless_missing};
 use crate::storage::{ReplicaDir, blocking};
 use bytes::Bytes;
 use danube_wire::peer::Blob;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use parking_lot::{Mutex, RwLock};
+use segment::LinkedSegment;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -28,9 +34,30 @@ static WRITES: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Blobs {
     dir: ReplicaDir,
-    /// For each blob that has a file, whether that file has passed every checksum check so far.
-    files: Mutex<HashMap<Blob, bool>>,
+    files: Mutex<HashMap<Blob, BlobFile>>,
+    /// Read-locked while a blob is stored or deleted, and write-locked while a link replaces blobs.
+    changing: RwLock<()>,
+    /// Whether segments may still be linked. Locked for as long as one is being linked.
+    may_link: Arc<tokio::sync::Mutex<bool>>,
     threads: Arc<Semaphore>,
+}
+
+/// The file that has a blob's content.
+struct BlobFile {
+    /// Whether it has passed every checksum check so far.
+    is_intact: bool,
+    /// `None` if the blob has a file of its own.
+    segment: Option<Arc<LinkedSegment>>,
+}
+
+impl BlobFile {
+    fn own() -> BlobFile {
+        BlobFile { is_intact: true, segment: None }
+    }
+
+    fn linked(segment: &Arc<LinkedSegment>) -> BlobFile {
+        BlobFile { is_intact: true, segment: Some(Arc::clone(segment)) }
+    }
 }
 
 fn parse_name(path: &Path) -> Option<Blob> {
@@ -50,23 +77,46 @@ fn block_checksum(blob: &Blob, number: usize, block: &[u8]) -> [u8; CHECKSUM_BYT
 }
 
 impl Blobs {
-    /// Indexes the blob files in `dir`, and deletes the files of interrupted writes. Blocks on the
-    /// disk.
+    /// Indexes the blob files in `dir`, and deletes the files of interrupted writes and of links
+    /// whose layout is damaged. Blocks on the disk.
     pub(crate) fn open(dir: ReplicaDir) -> io::Result<Arc<Blobs>> {
-        let mut files = HashMap::new();
         dir.disk.make_dir(&dir.blobs())?;
+        let mut others = HashSet::new();
+        let mut files = HashMap::new();
         for path in dir.disk.list(&dir.blobs())? {
             match parse_name(&path) {
-                Some(blob) => _ = files.insert(blob, true),
-                None => _ = dir.disk.remove(&path),
+                Some(blob) => _ = files.insert(blob, BlobFile::own()),
+                None => _ = others.insert(path),
             }
+        }
+        let layouts = others.iter().filter(|path| segment::is_layout(path));
+        for path in Vec::from_iter(layouts.cloned()) {
+            let segment = match LinkedSegment::load(&*dir.disk, &path) {
+                Err(error) if is_damage(&error) || is_unreadable(&error) => continue,
+                loaded => Arc::new(loaded?),
+            };
+            // A blob's own file takes precedence, since it may have replaced a damaged range.
+            let blobs = Vec::from_iter(segment.blobs().filter(|blob| !files.contains_key(blob)));
+            if !blobs.is_empty() && others.remove(&segment.link_path()) {
+                others.remove(&path);
+                files.extend(blobs.into_iter().map(|blob| (blob, BlobFile::linked(&segment))));
+            }
+        }
+        for path in others {
+            let _ = dir.disk.remove(&path);
         }
         dir.disk.sync_dir(&dir.blobs())?;
         Ok(Arc::new(Blobs {
             dir,
             files: Mutex::new(files),
+            changing: RwLock::default(),
+            may_link: Arc::new(tokio::sync::Mutex::new(true)),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
         }))
+    }
+
+    fn temporary_path(&self) -> PathBuf {
+        self.dir.blobs().join(format!("{}.new", WRITES.fetch_add(1, Relaxed)))
     }
 
     fn path(&self, Blob { epoch, index, len, checksum }: &Blob) -> PathBuf {
@@ -74,7 +124,7 @@ impl Blobs {
     }
 
     pub(crate) fn has(&self, blob: &Blob) -> bool {
-        self.files.lock().get(blob) == Some(&true)
+        self.files.lock().get(blob).is_some_and(|file| file.is_intact)
     }
 
     /// Returns whether the blob has a file, even a damaged one.
@@ -83,7 +133,7 @@ impl Blobs {
     }
 
     pub(crate) fn is_damaged(&self, blob: &Blob) -> bool {
-        self.files.lock().get(blob) == Some(&false)
+        self.files.lock().get(blob).is_some_and(|file| !file.is_intact)
     }
 
     /// Returns the blobs that have a file, oldest first.
@@ -123,16 +173,16 @@ impl Blobs {
                 .collect();
             let slices = blocks().zip(&checksums).flat_map(|(block, checksum)| [block, checksum]);
             let mut slices: Vec<_> = slices.map(IoSlice::new).collect();
-            let temporary = blobs.dir.blobs().join(format!("{}.new", WRITES.fetch_add(1, Relaxed)));
+            let temporary = blobs.temporary_path();
+            let _changing = blobs.changing.read();
             record::write_through(&*blobs.dir.disk, &temporary, &blobs.path(&blob), &mut slices)?;
-            blobs.files.lock().insert(blob, true);
-            Ok(())
+            blobs.record_own_file(blob)
         })
         .await
     }
 
     /// Stores a blob as a hard link to the file of `source`, a blob with the same content in
-    /// another replica on this broker.
+    /// another replica on this broker. Fails if `source` has no file of its own.
     pub(crate) async fn link(
         self: &Arc<Self>,
         blob: Blob,
@@ -141,12 +191,29 @@ impl Blobs {
     ) -> io::Result<()> {
         let from = other.has(source).then(|| other.path(source)).ok_or(io::ErrorKind::NotFound)?;
         self.run(move |blobs| {
+            let _changing = blobs.changing.read();
             blobs.dir.disk.link(&from, &blobs.path(&blob))?;
             blobs.dir.disk.sync_dir(&blobs.dir.blobs())?;
-            blobs.files.lock().insert(blob, true);
-            Ok(())
+            blobs.record_own_file(blob)
         })
         .await
+    }
+
+    fn record_own_file(&self, blob: Blob) -> io::Result<()> {
+        let previous = self.files.lock().insert(blob, BlobFile::own());
+        let segment = previous.and_then(|file| file.segment);
+        segment.map_or(Ok(()), |segment| self.delete_if_unused(&segment))
+    }
+
+    fn segment_of(&self, blob: &Blob) -> Option<Arc<LinkedSegment>> {
+        self.files.lock().get(blob)?.segment.clone()
+    }
+
+    fn delete_if_unused(&self, segment: &LinkedSegment) -> io::Result<()> {
+        if segment.blobs().any(|blob| self.segment_of(&blob).is_some()) {
+            return Ok(());
+        }
+        segment.delete(&*self.dir.disk)
     }
 
     /// Reads and verifies a range of a blob.
@@ -158,21 +225,33 @@ impl Blobs {
         if !self.has_file(&blob) || range.start > range.end || range.end > blob.len as usize {
             return Err(io::Error::other("it does not have that part of the object"));
         }
-        self.run(move |blobs| {
-            blobs.read_blocks(&blob, range).inspect_err(|error| {
-                if let Some(is_intact) =
-                    blobs.files.lock().get_mut(&blob).filter(|is_intact| **is_intact)
-                {
+        self.run(move |blobs| blobs.read_file(&blob, range)).await
+    }
+
+    /// Reads from the file that has the blob, and marks the blob as damaged if that fails.
+    fn read_file(&self, blob: &Blob, range: Range<usize>) -> io::Result<Bytes> {
+        loop {
+            let segment = self.segment_of(blob);
+            let read = match &segment {
+                Some(segment) => segment.read(&*self.dir.disk, blob, range.clone()),
+                None => self.read_blocks(blob, range.clone()),
+            };
+            let Err(error) = read else { return read };
+            match self.files.lock().get_mut(blob) {
+                // The blob has moved to another file during the read.
+                Some(file) if file.segment != segment => continue,
+                Some(file) if file.is_intact => {
                     tracing::warn!(
                         %error,
-                        is_corrupt = is_damage(error),
+                        is_corrupt = is_damage(&error),
                         "cannot read a replica's file; fetching it from another broker"
                     );
-                    *is_intact = false;
+                    file.is_intact = false;
                 }
-            })
-        })
-        .await
+                _ => {}
+            }
+            return Err(error);
+        }
     }
 
     fn read_blocks(&self, blob: &Blob, range: Range<usize>) -> io::Result<Bytes> {
@@ -199,8 +278,12 @@ impl Blobs {
     }
 
     pub(crate) async fn delete(self: &Arc<Self>, blob: Blob) -> io::Result<()> {
-        self.files.lock().remove(&blob);
-        self.run(move |blobs| unless_missing(blobs.dir.disk.remove(&blobs.path(&blob))).map(drop))
-            .await
+        self.run(move |blobs| {
+            let _changing = blobs.changing.read();
+            let segment = blobs.files.lock().remove(&blob).and_then(|file| file.segment);
+            unless_missing(blobs.dir.disk.remove(&blobs.path(&blob)))?;
+            segment.map_or(Ok(()), |segment| blobs.delete_if_unused(&segment))
+        })
+        .await
     }
 }

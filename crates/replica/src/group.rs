@@ -34,6 +34,7 @@ pub struct ReplicaCounters {
 pub struct ReplicaUsage {
     /// The broker whose log this replica is a copy of.
     pub owner: NodeId,
+    /// Includes the segments that the replica shares with this broker's own log.
     pub disk_bytes: u64,
 }
 

@@ -16,6 +16,7 @@ use danube_wire::peer::{ReplicaRequest, ReplicaResponse};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use std::collections::BTreeSet;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -94,6 +95,18 @@ impl Replicas {
         self.client(self.groups.options.node, None)
             .copy_from(&self.client(owner, None), from, to, false)
             .await
+    }
+
+    /// Replaces the copy of `object` in this broker's replica of its own log with a hard link to
+    /// `segment`, the log's file with the same content. The log must not overwrite a linked file.
+    /// Returns `false` if it is linked already, or if the replica does not know the object yet.
+    ///
+    /// # Errors
+    /// `InvalidData` if `segment` is damaged, or the error of the disk. The replica keeps its copy.
+    pub async fn link_segment(&self, object: &str, segment: PathBuf) -> io::Result<bool> {
+        let Ok(replica) = self.groups.replica(self.groups.options.node) else { return Ok(false) };
+        let blobs = replica.index.read().get(object).map(|object| object.blobs.clone());
+        replica.blobs.link_segment(segment, blobs.unwrap_or_default()).await
     }
 
     /// Returns the health of the replicas of this broker's log, or `None` if the log is not

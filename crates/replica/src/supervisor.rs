@@ -173,6 +173,7 @@ impl Supervisor {
         };
         self.withdraw("its replica is restarting".to_owned());
         replica.storage.close().await;
+        replica.blobs.stop_linking().await;
         let _ = replica.raft.shutdown().await;
         if replica.diverged.is_cancelled() {
             set_aside::move_files(&self.groups, self.owner, replica.storage.id()).await?;

@@ -71,6 +71,7 @@ pub use stored_catalog::{StoredCatalog, newest_catalog_snapshot, record_recoveri
 pub use survey::{RemoteLogEnd, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;
+pub use tiered_disk::linking::SegmentLinker;
 pub use tiered_disk::retention::LocalRetention;
 pub use uploader::{
     LogUploader, OffloadOptions, ScrubOptions, UploadError, UploadMode, UploaderOptions,

@@ -8,6 +8,7 @@
 //! reported as an I/O error, never as corruption.
 
 mod cache;
+pub(crate) mod linking;
 mod repair;
 pub(crate) mod retention;
 mod stub;

@@ -159,7 +159,7 @@ impl LogUploader {
         uploader
     }
 
-    fn start_offloading(&self, OffloadOptions { disk, retention }: OffloadOptions) {
+    fn start_offloading(&self, OffloadOptions { disk, retention, linker }: OffloadOptions) {
         disk.set_remote_store(self.store.clone());
         disk.set_segment_finder(|store, number| {
             Box::pin(remote_checkpoint::find_segment(store, number))
@@ -167,6 +167,10 @@ impl LogUploader {
         if self.mode.is_replicas() {
             let files = self.checkpointer.watch_files();
             tokio::spawn(Arc::clone(&disk).run_repair(self.store.clone(), files));
+        }
+        if let Some(linker) = linker {
+            let files = self.checkpointer.watch_files();
+            tokio::spawn(Arc::clone(&disk).run_linking(self.store.clone(), linker, files));
         }
         tokio::spawn(disk.run_retention(self.checkpointer.watch_files(), retention));
     }

@@ -517,7 +517,7 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
             watch::channel(LocalRetention { bytes_max: Some(100_000), since: None });
         let uploader_options = UploaderOptions {
             checkpoint_interval_bytes: 200_000,
-            offload: Some(OffloadOptions { disk: Arc::clone(&disk), retention }),
+            offload: Some(OffloadOptions { disk: Arc::clone(&disk), retention, linker: None }),
             ..UploaderOptions::default()
         };
         let uploader = LogUploader::new(
@@ -586,7 +586,7 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
         .expect("this broker owns the log");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let (retention_tx, retention) = watch::channel(LocalRetention::default());
-    let offload = Some(OffloadOptions { disk: Arc::clone(&disk), retention });
+    let offload = Some(OffloadOptions { disk: Arc::clone(&disk), retention, linker: None });
     let uploader_options = UploaderOptions { offload, ..UploaderOptions::default() };
     let uploader =
         LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx, uploader_options);

@@ -391,6 +391,7 @@ impl UploadSupervisor {
             offload: self.shared.disk.get().map(|disk| OffloadOptions {
                 disk: Arc::clone(disk),
                 retention: self.retention.clone(),
+                linker: self.segment_linker().filter(|_| location.is_none()),
             }),
             ..UploaderOptions::default()
         };

@@ -110,4 +110,8 @@ impl DiskFile for ReservedFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
+
+    fn link_count(&self) -> io::Result<u64> {
+        self.file.link_count()
+    }
 }

@@ -263,4 +263,9 @@ impl DiskFile for MemoryFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk.device()?.content.inodes[self.inode].0.len() as u64)
     }
+
+    fn link_count(&self) -> io::Result<u64> {
+        let device = self.disk.device()?;
+        Ok(device.content.names.values().filter(|inode| **inode == self.inode).count() as u64)
+    }
 }

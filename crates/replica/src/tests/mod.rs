@@ -4,6 +4,7 @@ mod disk;
 mod format;
 mod full_disks;
 mod histories;
+mod linked_segments;
 mod network;
 mod progress;
 mod repairs;

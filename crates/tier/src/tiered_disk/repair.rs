@@ -50,7 +50,8 @@ impl TieredDisk {
         }
     }
 
-    async fn repair(
+    /// Rewrites the blocks of `segment` that differ from its replicas.
+    pub(super) async fn repair(
         self: &Arc<Self>,
         store: &RemoteStore,
         segment: &UploadedSegment,

@@ -4,6 +4,7 @@ use crate::local_damage::ProtectedTopics;
 use crate::location::RemoteBackend;
 use crate::monitored::RemoteStoreHealth;
 use crate::tiered_disk::TieredDisk;
+use crate::tiered_disk::linking::SegmentLinker;
 use crate::tiered_disk::retention::LocalRetention;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,4 +84,6 @@ pub struct ScrubOptions {
 pub struct OffloadOptions {
     pub disk: Arc<TieredDisk>,
     pub retention: watch::Receiver<LocalRetention>,
+    /// Set if the store has a replica on this broker, which can share the files of `disk`.
+    pub linker: Option<SegmentLinker>,
 }

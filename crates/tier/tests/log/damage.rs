@@ -89,6 +89,7 @@ impl Owner {
             offload: Some(OffloadOptions {
                 disk: Arc::clone(&self.disk),
                 retention: self.retention.subscribe(),
+                linker: None,
             }),
             ..UploaderOptions::default()
         };

@@ -9,6 +9,7 @@ use danube_sdk::Position;
 use danube_wire::proto::stream::position::At;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +23,13 @@ pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
         .collect();
     files.sort();
     files
+}
+
+/// Returns the size of the files below `dirs`. A file with several hard links counts once.
+fn bytes_below(dirs: &[&Path]) -> u64 {
+    let files = dirs.iter().flat_map(|dir| files_below(dir)).flat_map(|path| path.metadata());
+    let lens: HashMap<u64, u64> = files.map(|file| (file.ino(), file.len())).collect();
+    lens.values().sum()
 }
 
 /// Flips a bit of a file or truncates it, at `position` modulo its length without trailing zeros.
@@ -76,6 +84,18 @@ impl Cluster {
 
     pub(super) fn replica_dir(&self, at: usize, owner: usize) -> PathBuf {
         self.nodes[at].data_dir().join(format!("replicas/{}", self.ids[owner]))
+    }
+
+    /// Waits until the segments of 45 large messages are in their owner's replica, and take no
+    /// space there beside its log.
+    fn until_segments_are_kept_once(&self) {
+        self.until("the owner keeps its segments once", |cluster| {
+            let owner = cluster.owner(JOBS);
+            let log = cluster.nodes[owner].data_dir().join("wal");
+            let blobs = cluster.replica_dir(owner, owner).join("blobs");
+            bytes_below(&[&blobs]) > 35 * LARGE_BYTES as u64
+                && bytes_below(&[&log, &blobs]) < bytes_below(&[&log]) + LARGE_BYTES as u64
+        });
     }
 
     pub(super) async fn publish_large(&self, numbers: std::ops::Range<usize>) {
@@ -166,7 +186,11 @@ async fn the_scrub_repairs_segments_blobs_and_raft_logs_of_running_brokers() {
             files_below(dir).into_iter().filter(|path| path.to_str().unwrap().contains(part)),
         )
     };
-    cluster.until("the segments are replicated", |_| matching(&one, "blobs/1-").len() >= 4);
+    cluster.until("the segments are replicated", |_| {
+        matching(&one, "blobs/1-").len() >= 4 && matching(&two, "blobs/1-").len() >= 4
+    });
+    // The damage to the segment then hits the owner's replica too, so only `two` has it intact.
+    cluster.until_segments_are_kept_once();
     let files = [
         matching(&cluster.nodes[owner].data_dir().join("wal"), ".log").remove(0),
         matching(&one, "blobs/1-").remove(0),
@@ -186,7 +210,32 @@ async fn the_scrub_repairs_segments_blobs_and_raft_logs_of_running_brokers() {
                 .zip(&intact)
                 .all(|(path, bytes)| std::fs::read(path).is_ok_and(|found| found == *bytes))
     });
+    cluster.until_segments_are_kept_once();
     cluster.lose_disk(owner);
+    cluster.consume_large("history", 0..45).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_owner_keeps_a_segment_once_and_reads_it_without_its_replicas() {
+    let (mut cluster, owner, _) = with_replicated_segment().await;
+    cluster.kill_all();
+    // As in a data directory that was copied without its hard links.
+    let copy = cluster.nodes[owner].data_dir().join("copy");
+    for path in files_below(&cluster.replica_dir(owner, owner).join("blobs")) {
+        std::fs::copy(&path, &copy).unwrap();
+        std::fs::rename(&copy, &path).unwrap();
+    }
+    cluster.restart_all();
+    cluster.until_healthy();
+    cluster.until_segments_are_kept_once();
+
+    let owner = cluster.owner(JOBS);
+    cluster.ok("cluster replication --disable --force");
+    cluster.until("the replicas are deleted", |cluster| {
+        (0..3).all(|at| !cluster.replica_dir(at, owner).exists())
+    });
+    cluster.nodes[owner].kill();
+    cluster.nodes[owner].restart();
     cluster.consume_large("history", 0..45).await;
 }
 
@@ -246,7 +295,7 @@ async fn a_damaged_topic_is_not_made_replicated() {
     damage_file(journal.unwrap(), 250_000, false);
     // From now on the broker may find the damage at any time, and then refuses that topic.
     cluster.publish_large_to(&filler, 5..45).await;
-    let blobs = cluster.replica_dir(owner, owner).join("blobs");
+    let blobs = cluster.replica_dir((owner + 1) % 3, owner).join("blobs");
     cluster.until("the segments are replicated", |_| files_below(&blobs).len() >= 4);
     // The restart empties the cache, so that the next read finds the damage.
     cluster.nodes[owner].kill();
@@ -287,8 +336,7 @@ async fn an_owner_without_a_checkpoint_rebuilds_its_log_even_if_that_is_offloade
 pub(super) async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
     let (cluster, owner) = Cluster::replicated("audit_log");
     cluster.publish_large(0..45).await;
-    let blobs = cluster.replica_dir(owner, owner).join("blobs");
-    cluster.until("the segments are replicated", |_| files_below(&blobs).len() >= 4);
+    cluster.until_segments_are_kept_once();
     let mut files = files_below(&cluster.nodes[owner].data_dir().join("wal"));
     files.retain(|path| path.extension().is_some_and(|end| end == "log"));
     (cluster, owner, files.remove(0))

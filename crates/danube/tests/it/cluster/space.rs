@@ -165,7 +165,12 @@ async fn a_backlog_that_fills_three_disks_refuses_publishes_and_nothing_else() {
         c.publish_until_full(&cluster)
     );
     assert!(refusals.0.contains("disk of broker") && refusals.0.contains("purge"), "{refusals:?}");
-    cluster.until_status_says("has a full disk");
+    // A broker frees space when it links a segment, which can be after the last refusal.
+    let begun = Instant::now();
+    while !cluster.ctl("cluster status").stdout.contains("has a full disk") {
+        assert!(begun.elapsed() < TIMEOUT, "no broker reports a full disk");
+        a.publish_until_full(&cluster).await;
+    }
     let stored = [&a, &b, &c].map(|queue| queue.acknowledged.len() * MESSAGE_BYTES);
     assert!(stored.iter().sum::<usize>() > (DISK_MIB << 20) / 3, "{stored:?}");
 

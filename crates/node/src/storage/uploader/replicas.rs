@@ -7,7 +7,7 @@ use danube_catalog::{Catalog, ReplicaSet, Topic};
 use danube_meta::Meta;
 use danube_protocol::admission::UploadPhase;
 use danube_protocol::session::Interruption;
-use danube_tier::{CatalogSnapshotFn, RemoteStore, UploadError, UploadProgress};
+use danube_tier::{CatalogSnapshotFn, RemoteStore, SegmentLinker, UploadError, UploadProgress};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,15 @@ const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const DAMAGE_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 impl UploadSupervisor {
+    /// Returns the function that links a segment into this broker's replica of its own log.
+    pub(super) fn segment_linker(&self) -> Option<SegmentLinker> {
+        let replicas = self.shared.replicas()?.clone();
+        Some(Arc::new(move |object, segment| {
+            let replicas = replicas.clone();
+            Box::pin(async move { replicas.link_segment(&object, segment).await })
+        }))
+    }
+
     /// Waits until a broker that still serves its topics reaches neither a majority of its replicas
     /// nor the catalog leader.
     pub(super) async fn until_isolated(&self) {
