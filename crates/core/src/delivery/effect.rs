@@ -32,6 +32,9 @@ pub enum EngineEffect {
         /// cancelled.
         ticket: u64,
     },
+    /// The preceding delivery has the [offered lease](super::LeaseOffer) that was journaled with
+    /// its message, so the broker may send it without waiting for a write.
+    LeaseIsDurable { consumer: ConsumerId, offset: Offset },
     /// The broker must not send a message that is still in a consumer's send queue, because it was
     /// acked, nacked or invalidated by a seek. The entry counts against the queue's capacity until
     /// the broker skips it and reports it in a `Drained` event.

@@ -6,6 +6,7 @@
 //! Invariant: no event makes the engine panic, and an event that does not fit the current state is
 //! ignored.
 
+use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
 use super::task_log::{LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
@@ -254,6 +255,10 @@ pub enum EngineEvent {
     /// The broker has cancelled every entry of the send queues, so those messages are ready again.
     /// It must first report all that it has sent with `Drained`, in the same batch of events.
     Withdrawn,
+    /// A message has been stored with an [offered lease](super::LeaseOffer), and both are durable.
+    OfferWritten(Box<TakenOffer>),
+    /// The journal may have an offered lease on this offset, which must not be granted.
+    OfferEnded { offset: Offset },
     /// A delivery has not reached its consumer. It is no attempt, and the task has not started.
     Returned { offset: Offset, attempt: AttemptId },
     /// The topic has had a task with an expiry time. From now on the log is read even without a

@@ -254,6 +254,13 @@ impl FairDispatcher {
         (self.now < at).then(|| KeyLimit::Rate { in_ms: at.0 - self.now.0 })
     }
 
+    /// Returns whether a fairness key has neither a concurrency limit nor a rate limit.
+    pub fn is_unlimited(&self, key: &str) -> bool {
+        let requested = self.key_ids.get(key).map(|id| self.queues[*id as usize].requested_limits);
+        let limits = self.policy.limits(key).or(requested.unwrap_or_default());
+        limits.concurrency.is_none() && limits.rate.is_none()
+    }
+
     fn list(&mut self, slots: &Slots, id: SlotId) -> &mut SlotList {
         &mut self.queues[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
     }

@@ -109,6 +109,11 @@ impl DeliveryEngine {
         out.push(EngineEffect::Fetch { from, max });
     }
 
+    /// Returns whether the limits on read-ahead would let new messages be fetched.
+    pub(super) fn would_fetch(&self) -> bool {
+        self.fetch_capacity() >= self.fetch_len_min() && self.should_fetch()
+    }
+
     fn fetch_len_min(&self) -> u32 {
         if self.config.is_state_limited {
             return 1;

@@ -262,18 +262,30 @@ impl ConsumerSet {
         self.active
     }
 
-    fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
+    /// Returns the consumer that a `Shared` subscription would [pick](Self::pick) next.
+    pub(super) fn peek_in_turn(
+        &self,
+        has_capacity: impl Fn(ConsumerId) -> bool,
+    ) -> Option<ConsumerId> {
+        self.in_turn().map(|(_, consumer)| consumer).find(|consumer| has_capacity(*consumer))
+    }
+
+    /// Returns the connected consumers with their positions, in the order of the round-robin.
+    fn in_turn(&self) -> impl Iterator<Item = (u64, ConsumerId)> {
         let start = self.served.map_or(0, |position| position.saturating_add(1));
-        let mut turn =
-            self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
-        let Some((_, first)) = turn.clone().next() else { return ConsumerPick::NoConsumer };
-        match turn.find(|(_, consumer)| has_capacity(**consumer)) {
-            Some((position, consumer)) => {
-                self.served = Some(*position);
-                ConsumerPick::To(*consumer)
-            }
-            None => ConsumerPick::Full(*first),
+        let turn = self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
+        turn.map(|(position, consumer)| (*position, *consumer))
+    }
+
+    fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
+        let free = self.in_turn().find(|(_, consumer)| has_capacity(*consumer));
+        if let Some((position, consumer)) = free {
+            self.served = Some(position);
+            return ConsumerPick::To(consumer);
         }
+        self.in_turn()
+            .next()
+            .map_or(ConsumerPick::NoConsumer, |(_, first)| ConsumerPick::Full(first))
     }
 
     /// Returns the connected consumer that owns `key`. Consumers with a matching filter take

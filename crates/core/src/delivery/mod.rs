@@ -19,7 +19,7 @@
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
-//!   [`lease_token`].
+//!   [`lease_token`], [`lease_offer`].
 //! - Durable steps and output: [`task_log`].
 //! - Tasks that kill their workers: [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
@@ -47,6 +47,7 @@ pub mod history;
 mod index;
 mod late_receipt;
 mod lease;
+mod lease_offer;
 mod lease_receipt;
 mod lease_token;
 mod list;
@@ -91,6 +92,7 @@ pub use failing::FailingMessage;
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
 pub use lease::RECONNECT_GRACE_MS_MAX;
+pub use lease_offer::{LeaseOffer, TakenOffer, WaitingPull};
 pub use lease_receipt::LeaseReceipt;
 pub use lease_token::LeaseToken;
 pub use members::{ConsumerPick, ConsumerSet, ExclusiveConflict};
@@ -255,6 +257,8 @@ pub struct DeliveryEngine {
     lease_epoch: u32,
     /// The value of `lease_epoch` just after the start or the last seek.
     seek_lease_epoch: u32,
+    /// The lease that a publish has journaled for a message that has not been dispatched.
+    written_offer: Option<Box<TakenOffer>>,
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
@@ -322,6 +326,7 @@ impl DeliveryEngine {
             rewound_end: Offset(0),
             lease_epoch: 0,
             seek_lease_epoch: 0,
+            written_offer: None,
             uses_leases: false,
             death_is_recent_until: Tick(0),
             reports_attempts: false,
@@ -426,6 +431,8 @@ impl DeliveryEngine {
             EngineEvent::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
             EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
             EngineEvent::Abandoned { consumer } => self.on_abandoned(consumer),
+            EngineEvent::OfferWritten(taken) => self.on_offer_written(taken, out),
+            EngineEvent::OfferEnded { offset } => self.on_offer_ended(offset, out),
             EngineEvent::Held { offset, token } => self.on_held(offset, token, out),
             EngineEvent::Authenticated { consumer, token } => {
                 self.on_authenticated(consumer, token, out)
@@ -618,6 +625,8 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let number = self.streams.number(consumer).expect("the dispatcher picks only open streams");
+        let is_durable = self.written_offer.is_some()
+            && self.grant_offered_lease(now, id, consumer, out).is_some();
         self.tickets += 1;
         self.rate.take(1);
         let ticket = self.tickets;
@@ -632,7 +641,9 @@ impl DeliveryEngine {
             if stream.concurrency.is_some() || (self.uses_leases && stream.prefetched.is_some()) {
                 stream.unrenewed_leases.remove(&self.slots.get(id).offset);
                 let isolates_suspects = stream.isolates_suspects;
-                self.grant_lease(now, id, out);
+                if !is_durable {
+                    self.grant_lease(now, id, out);
+                }
                 if isolates_suspects {
                     let slot = self.slots.get(id);
                     self.isolate_if_suspect(now, slot.offset, slot.attempts.saturating_add(1), out);
@@ -643,6 +654,9 @@ impl DeliveryEngine {
         let offset = slot.offset;
         let attempt = slot.attempts.saturating_add(1);
         out.push(EngineEffect::Deliver { consumer, offset, attempt, ticket });
+        if is_durable {
+            out.push(EngineEffect::LeaseIsDurable { consumer, offset });
+        }
         self.evict_sent(id, out);
     }
 

@@ -97,6 +97,14 @@ impl DeliveryEngine {
         queue.lease_ms_max.min(queue.lease_total_ms_max).max(self.config.policy.ack_timeout_ms)
     }
 
+    /// Returns the length of the leases that a pull gets.
+    pub(super) fn pulled_lease_ms(&self, demand: PullDemand) -> u64 {
+        match demand.lease_ms {
+            0 => self.config.policy.ack_timeout_ms,
+            asked_ms => asked_ms.min(self.pulled_lease_ms_max()),
+        }
+    }
+
     /// Leases a message to the pull of this step, with the rest of its batch.
     pub(super) fn deliver_pulled(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let batch_len = self.pull.messages;
@@ -139,11 +147,8 @@ impl DeliveryEngine {
     /// Leases one message. Its attempt starts at once.
     fn lease_to_pull(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let consumer = ConsumerId::PULL;
-        let timeout_ms = self.config.policy.ack_timeout_ms;
-        let lease_ms = match self.pull.lease_ms {
-            0 => timeout_ms,
-            asked_ms => asked_ms.min(self.pulled_lease_ms_max()),
-        };
+        let lease_ms = self.pulled_lease_ms(self.pull);
+        let offered_age_ms = self.grant_offered_lease(now, id, consumer, out);
         let slot = self.slots.get_mut(id);
         let offset = slot.offset;
         let attempt = slot.attempts.saturating_add(1);
@@ -151,11 +156,13 @@ impl DeliveryEngine {
         slot.attempts = attempt;
         slot.held_ms = saturating_ms(lease_ms);
         slot.was_dispatched = true;
-        let until = now.after_ms(lease_ms);
+        let until = now.after_ms(lease_ms - offered_age_ms.unwrap_or(0));
         self.rate.take(1);
         self.transition(id, SlotState::InFlight { stream: PULLED, until });
-        let holder = AttemptId { number: attempt, consumer, epoch: self.lease_epoch };
-        self.record_lease(id, holder, self.wall(now), self.wall(until), out);
+        if offered_age_ms.is_none() {
+            let holder = AttemptId { number: attempt, consumer, epoch: self.lease_epoch };
+            self.record_lease(id, holder, self.wall(now), self.wall(until), out);
+        }
         if self.pull.isolates_suspects {
             self.isolate_if_suspect(now, offset, attempt, out);
         }
@@ -163,6 +170,9 @@ impl DeliveryEngine {
             out.push(EngineEffect::Note(DeliveryNotice::Redelivery(offset)));
         }
         out.push(EngineEffect::Deliver { consumer, offset, attempt, ticket: 0 });
+        if offered_age_ms.is_some() {
+            out.push(EngineEffect::LeaseIsDurable { consumer, offset });
+        }
         self.note_attempt(id, AttemptNotice::Started, out);
         self.evict_sent(id, out);
         self.set_pull_demand(PullDemand {

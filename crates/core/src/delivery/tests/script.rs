@@ -410,6 +410,7 @@ impl ScriptRunner {
             EngineEffect::Note(DeliveryNotice::Gap { first, end }) => format!("gap:{first}..{end}"),
             EngineEffect::Note(_)
             | EngineEffect::History(_)
+            | EngineEffect::LeaseIsDurable { .. }
             | EngineEffect::Release { .. }
             | EngineEffect::Revoke { .. } => {
                 return;

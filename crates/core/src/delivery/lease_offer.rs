@@ -1,0 +1,192 @@
+//! Offers of the next task's lease, which let a publish journal that lease with its message.
+//!
+//! An offer predicts a delivery, and reserves nothing. The message is read and dispatched like any
+//! other. If that leads to the offered lease, the delivery needs no write of its own. Otherwise the
+//! journaled lease is ended without counting an attempt.
+//!
+//! The driver must:
+//! - let a publish take an offer only after it has submitted all earlier records;
+//! - complete no fetch while a publish may still journal an offer, or has not completed;
+//! - follow a journaled offer with [`OfferWritten`] or [`OfferEnded`], and send the latter if
+//!   [`written_offer`](DeliveryEngine::written_offer) remains after the read and the waiting pulls.
+//!
+//! Invariant: apart from one offered lease, the journal has exactly the engine's progress.
+//!
+//! [`OfferWritten`]: super::EngineEvent::OfferWritten
+//! [`OfferEnded`]: super::EngineEvent::OfferEnded
+
+use super::dispatcher::Dispatcher;
+use super::lease_token::LeaseToken;
+use super::records::{Lease, TaskStep};
+use super::slot::SlotId;
+use super::{DeliveryEngine, EngineEffect, ProgressStep, PullDemand};
+use crate::ids::{ConsumerId, Offset, Tick, WallMs};
+use crate::policy::SubscriptionType;
+use crate::task::TaskOptions;
+use std::sync::Arc;
+
+/// The lease that the engine expects to grant on the next message that it reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseOffer {
+    pub offset: Offset,
+    pub consumer: ConsumerId,
+    pub token: Option<LeaseToken>,
+    /// A seek changes it, and so outdates the offer.
+    epoch: u32,
+    /// The length of a pulled lease. The lease of a stream is journaled without an end.
+    pulled_ms: Option<u64>,
+    /// A send queue is released in order, so no other delivery may come in between.
+    last_ticket: u64,
+    is_fair: bool,
+}
+
+/// The oldest pull that waits for a message.
+#[derive(Debug, Clone, Copy)]
+pub struct WaitingPull {
+    pub demand: PullDemand,
+    pub token: Option<LeaseToken>,
+}
+
+/// An offer that a publish has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TakenOffer {
+    pub offer: LeaseOffer,
+    /// When the lease begins.
+    pub since: WallMs,
+}
+
+impl LeaseOffer {
+    /// Returns whether a message may take the offer. A restart would restore its lease without
+    /// reading it, so nothing in it may delay, limit, cancel or drop the task.
+    pub fn accepts(&self, task: Option<&TaskOptions>, fairness_key: &str) -> bool {
+        let is_plain = |task: &TaskOptions| {
+            !task.reorders && !task.is_retry && task.lineage().next().is_none()
+        };
+        task.is_none_or(is_plain) && (!self.is_fair || fairness_key.is_empty())
+    }
+}
+
+impl TakenOffer {
+    /// Returns the steps to journal atomically with the message.
+    pub fn steps(&self) -> impl Iterator<Item = ProgressStep> + use<> {
+        let LeaseOffer { offset, consumer, token, epoch, pulled_ms, .. } = self.offer;
+        let since = self.since;
+        let until = WallMs(pulled_ms.map_or(0, |ms| since.0.saturating_add(ms)));
+        let key = Arc::default();
+        let lease = Lease { consumer, attempt: 1, epoch, since, until, key, root: None };
+        let held = token.map(|token| TaskStep::Held(offset, token));
+        std::iter::once(TaskStep::Leased(offset, lease)).chain(held).map(ProgressStep::from)
+    }
+}
+
+impl DeliveryEngine {
+    /// Returns the lease that the next unread message would get, if a worker or `pull` waits for it
+    /// and nothing else would have to be journaled.
+    pub fn lease_offer(&self, pull: impl FnOnce() -> Option<WaitingPull>) -> Option<LeaseOffer> {
+        let has_workers =
+            self.progress.tasks().outcomes.scope.is_some_and(|scope| scope.has_workers);
+        if !has_workers || !self.would_dispatch_at_once() {
+            return None;
+        }
+        let offset = self.progress.first_unfinished(self.reader.next());
+        let has_capacity = |id| self.streams.of(id).is_some_and(|stream| stream.has_capacity());
+        match self.members.peek_in_turn(has_capacity) {
+            Some(consumer) => self.offer_to_stream(offset, consumer),
+            None => pull()
+                .filter(|pull| self.may_lease_more(pull.demand.leases_max))
+                .map(|pull| self.offer_to_pull(offset, pull)),
+        }
+    }
+
+    /// Returns the offer whose lease is journaled, and has been neither granted nor ended.
+    pub fn written_offer(&self) -> Option<&LeaseOffer> {
+        self.written_offer.as_ref().map(|taken| &taken.offer)
+    }
+
+    /// Returns whether only the lack of a consumer could hold up a new plain message.
+    fn would_dispatch_at_once(&self) -> bool {
+        let counts = self.slots.counts();
+        counts.ready == 0
+            && counts.blocked == 0
+            && self.config.kind == SubscriptionType::Shared
+            && !self.config.is_paused
+            && !self.rate.is_limited()
+            && self.has_window()
+            && self.would_fetch()
+            && match &self.dispatcher {
+                Dispatcher::Fair(dispatcher) => dispatcher.is_unlimited(""),
+                Dispatcher::InOrder(_) | Dispatcher::PerKey(_) => true,
+            }
+    }
+
+    fn offer_to_stream(&self, offset: Offset, consumer: ConsumerId) -> Option<LeaseOffer> {
+        let worker = self.streams.of(consumer).filter(|stream| stream.concurrency.is_some())?;
+        Some(self.offer(offset, consumer, worker.token))
+    }
+
+    fn offer_to_pull(&self, offset: Offset, pull: WaitingPull) -> LeaseOffer {
+        let pulled_ms = Some(self.pulled_lease_ms(pull.demand));
+        LeaseOffer { pulled_ms, ..self.offer(offset, ConsumerId::PULL, pull.token) }
+    }
+
+    fn offer(&self, offset: Offset, consumer: ConsumerId, token: Option<LeaseToken>) -> LeaseOffer {
+        LeaseOffer {
+            offset,
+            consumer,
+            token,
+            epoch: self.lease_epoch,
+            pulled_ms: None,
+            last_ticket: self.tickets,
+            is_fair: self.is_fair(),
+        }
+    }
+
+    pub(super) fn on_offer_written(&mut self, taken: Box<TakenOffer>, out: &mut Vec<EngineEffect>) {
+        if let Some(unused) = self.written_offer.replace(taken) {
+            self.end_offered_lease(unused.offer.offset, out);
+        }
+    }
+
+    pub(super) fn on_offer_ended(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
+        self.written_offer.take_if(|taken| taken.offer.offset == offset);
+        self.end_offered_lease(offset, out);
+    }
+
+    fn end_offered_lease(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
+        // The record of a lease or an attempt has replaced it already.
+        if self.lease(offset).is_none() && self.progress.attempts(offset).is_none() {
+            self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
+        }
+    }
+
+    /// Grants the offered lease of a message that is about to go to `consumer`, and returns its age
+    /// in milliseconds. Ends that lease instead if it is not the one that the delivery needs.
+    pub(super) fn grant_offered_lease(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        consumer: ConsumerId,
+        out: &mut Vec<EngineEffect>,
+    ) -> Option<u64> {
+        let slots = &self.slots;
+        let taken =
+            self.written_offer.take_if(|taken| taken.offer.offset == slots.get(id).offset)?;
+        let LeaseOffer { offset, token, pulled_ms, .. } = taken.offer;
+        let needed = match consumer {
+            // The driver compares the token of a pull.
+            ConsumerId::PULL => {
+                Some(self.offer_to_pull(offset, WaitingPull { demand: self.pull, token }))
+            }
+            _ => self.offer_to_stream(offset, consumer),
+        };
+        let age_ms = self.wall(now).0.saturating_sub(taken.since.0);
+        // Workers renew a lease after a third of its length, and must be in time.
+        let has_time_left = pulled_ms.is_none_or(|ms| age_ms <= ms / 2);
+        if needed != Some(taken.offer) || self.slots.get(id).attempts > 0 || !has_time_left {
+            self.end_offered_lease(offset, out);
+            return None;
+        }
+        taken.steps().for_each(|step| self.progress.apply(&step));
+        Some(age_ms)
+    }
+}
