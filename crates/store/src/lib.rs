@@ -83,7 +83,7 @@ pub use ship::rebuild::{JournalSuffix, LogRebuilder, RebuildError, UploadedTail}
 pub use ship::tip::UploadedTip;
 pub use ship::{ChunkTopic, WalChunk, WalReader};
 pub use store::Store;
-pub use store::topic_log::append::{PendingAppends, WriterWakeup};
+pub use store::topic_log::append::{ConditionalProgress, PendingAppends, WriterWakeup};
 pub use store::topic_log::copy::ImportError;
 pub use store::topic_log::lost_tail::LostTail;
 pub use store::topic_log::spans::StoredSpan;

@@ -127,6 +127,16 @@ pub(crate) struct AttachedProgressWrite {
     /// The topic epoch of the caller's handle, for fencing.
     pub epoch: Epoch,
     pub records: Vec<ProgressRecord>,
+    /// Set if the append may be written without this progress, which is then its only one.
+    pub condition: Option<Box<ProgressCondition>>,
+}
+
+/// When an append is written with its [conditional progress](crate::ConditionalProgress).
+pub(crate) struct ProgressCondition {
+    pub first: Offset,
+    pub claim: Box<dyn FnOnce() -> bool + Send>,
+    /// The batch to write otherwise.
+    pub plain: RecordBatch,
 }
 
 /// The payload of a [`WriteRequest`] and its completion callback.

@@ -3,7 +3,7 @@
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
-use crate::{PendingAppends, RecordBatchBuilder};
+use crate::{ConditionalProgress, PendingAppends, RecordBatchBuilder};
 use danube_core::sequence::BatchOrigin;
 use danube_core::{ProducerId, Retention};
 use std::sync::Arc;
@@ -170,4 +170,49 @@ fn producer_sequences_survive_compaction_and_failed_syncs() {
     let log = topic(&store, 1);
     assert_eq!(texts(&log), ["a", "b", "c"], "compacted by now");
     assert_eq!(log.sequences().last(PRODUCER), Some((12, Offset(2))));
+}
+
+#[test]
+fn conditional_progress_is_stored_only_with_a_new_batch_at_its_offset_that_claims_it() {
+    let dir = tempfile::tempdir().expect("directory");
+    let store = open(dir.path());
+    let log = topic(&store, 1);
+    open_producer(&log, PRODUCER);
+    // Each append tries to record a delivery of offset 0 for a subscription of its own.
+    let append = |subscription: u32, sequence: u64, first: u64, is_claimed: bool| {
+        let after = sequence - 1;
+        let origin = BatchOrigin { producer: PRODUCER, epoch: 1, after, first_sequence: sequence };
+        let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
+        batch.push(|out| out.extend_from_slice(subscription.to_string().as_bytes()));
+        let step = ProgressStep::Delivered { offset: Offset(0), attempt: 1 };
+        let progress = ConditionalProgress {
+            first: Offset(first),
+            records: vec![ProgressRecord { subscription: SubscriptionId(subscription), step }],
+            claim: Box::new(move || is_claimed),
+        };
+        let (tx, rx) = mpsc::sync_channel(1);
+        log.append_batch_with(
+            batch.build().expect("has a record"),
+            Some(progress),
+            WalSyncMode::FsyncBatch,
+            &mut PendingAppends::default(),
+            move |outcome| tx.send(outcome).expect("the receiver is alive"),
+        );
+        wait(&rx).expect("appends").first.0
+    };
+    assert_eq!(append(1, 1, 0, true), 0);
+    assert_eq!(append(2, 1, 0, true), 0, "a duplicate");
+    assert_eq!(append(3, 1, 1, true), 0, "a duplicate");
+    assert_eq!(append(4, 2, 0, true), 1, "another offset");
+    assert_eq!(append(5, 3, 2, false), 2, "not claimed");
+    assert_eq!(append(6, 4, 3, true), 3);
+    let check = |store: &Store| {
+        let log = topic(store, 1);
+        assert_eq!(texts(&log), ["1", "4", "5", "6"]);
+        assert_eq!(Vec::from_iter(log.subscriptions().into_keys()), [1, 6].map(SubscriptionId));
+        assert_eq!(log.sequences().last(PRODUCER), Some((4, Offset(3))));
+    };
+    check(&store);
+    drop(store);
+    check(&open(dir.path()));
 }

@@ -11,7 +11,7 @@ use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind};
 use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::Appended;
 use crate::shared::completion::{Completions, WriteCallback};
-use crate::shared::{AttachedProgressWrite, WritePayload, WriteRequest};
+use crate::shared::{AttachedProgressWrite, ProgressCondition, WritePayload, WriteRequest};
 use crate::topic::Topic;
 use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
@@ -140,6 +140,7 @@ impl Writer {
     ) -> FramedWrite {
         let Placement { first, offset_gap, time } = placement;
         let WriteRequest { topic, epoch, sync, is_staged, mut work } = write;
+        drop_unclaimed_progress(&mut work, first);
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
@@ -184,6 +185,19 @@ impl Writer {
     }
 }
 
+/// Removes the conditional progress of an append at offset `first`, unless its conditions hold.
+fn drop_unclaimed_progress(work: &mut WritePayload, first: u64) {
+    if let WritePayload::Append { batch, attached, .. } = work
+        && let Some(condition) = attached.first_mut().and_then(|own| own.condition.take())
+    {
+        let ProgressCondition { first: expected, claim, plain } = *condition;
+        if expected.0 != first || !claim() {
+            *batch = plain;
+            attached.clear();
+        }
+    }
+}
+
 /// The topic whose persistence level decides when a frame of several topics is acknowledged.
 pub(super) struct StrongestTopic<'a> {
     pub topic: &'a Arc<Topic>,
@@ -199,7 +213,7 @@ pub(super) fn apply_attached_progress(
     mut level: Persistence,
 ) -> Option<StrongestTopic<'_>> {
     let mut strongest = None;
-    for AttachedProgressWrite { topic, epoch, records } in attached {
+    for AttachedProgressWrite { topic, epoch, records, .. } in attached {
         let mut state = topic.state.lock();
         if state.deleted {
             continue;

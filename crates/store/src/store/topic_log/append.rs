@@ -12,18 +12,28 @@ use crate::shared::Appended;
 use crate::shared::completion::{CompletionSink, WriteCallback};
 use crate::shared::queue::{LoneTicket, Refused};
 use crate::shared::{
-    AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, SharedLog, WritePayload,
-    WriteRequest, WriterCommand,
+    AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, ProgressCondition, SharedLog,
+    WritePayload, WriteRequest, WriterCommand,
 };
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::{BatchOrigin, OpenedProducer};
-use danube_core::{ProducerId, WalSyncMode};
+use danube_core::{Offset, ProducerId, WalSyncMode};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 /// Size in bytes of the largest frame that a caller may write on its own thread.
 const LONE_FRAME_BYTES: usize = 16 << 10;
+
+/// Progress of a topic that concerns the messages with which it is appended.
+pub struct ConditionalProgress {
+    /// The offset that the first message must get.
+    pub first: Offset,
+    pub records: Vec<ProgressRecord>,
+    /// Has the last word, on the writer's thread, if the batch is new and begins at `first`. Every
+    /// write that is submitted after this call follows the batch in the journal.
+    pub claim: Box<dyn FnOnce() -> bool + Send>,
+}
 
 impl TopicLog {
     /// Returns a handle whose writes, producer opens and barriers complete through `sink`. A
@@ -73,7 +83,23 @@ impl TopicLog {
         appends: &mut PendingAppends,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
-        let attached = Vec::new();
+        self.append_batch_with(batch, None, sync, appends, done);
+    }
+
+    /// Like [`append_batch`](Self::append_batch), and stores `progress` in the same frame if its
+    /// conditions hold. The batch is appended either way.
+    pub fn append_batch_with(
+        &self,
+        mut batch: RecordBatch,
+        progress: Option<ConditionalProgress>,
+        sync: WalSyncMode,
+        appends: &mut PendingAppends,
+        done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
+    ) {
+        let mut attached = Vec::new();
+        if let Some(progress) = progress {
+            attached.extend(self.attach(&mut batch, progress));
+        }
         let work = WritePayload::Append {
             batch,
             imported: None,
@@ -83,6 +109,24 @@ impl TopicLog {
         if let Some(write) = self.command(work, sync) {
             self.queue(write, appends);
         }
+    }
+
+    /// Replaces `batch` with one that has `progress`, unless that would be too large.
+    fn attach(
+        &self,
+        batch: &mut RecordBatch,
+        progress: ConditionalProgress,
+    ) -> Option<AttachedProgressWrite> {
+        let ConditionalProgress { first, records, claim } = progress;
+        let own = AttachedProgress { topic: self.id(), epoch: self.epoch.0, records };
+        let mut extras = FrameExtras { origin: batch.origin().copied(), attached: vec![own] };
+        let encoded = self.encode_batch(&extras, &Vec::from_iter(batch.records())).ok()?;
+        self.check_size(FRAME_HEADER_LEN + encoded.byte_len()).ok()?;
+        let records = extras.attached.pop()?.records;
+        let plain = std::mem::replace(batch, encoded);
+        let condition = Some(Box::new(ProgressCondition { first, claim, plain }));
+        let topic = Arc::clone(&self.topic);
+        Some(AttachedProgressWrite { topic, epoch: self.epoch, records, condition })
     }
 
     /// Like [`append_batch`](Self::append_batch), but completes as soon as the records are written
@@ -223,6 +267,7 @@ impl TopicLog {
                 topic: log.topic,
                 epoch: log.epoch,
                 records,
+                condition: None,
             })
             .collect();
         let done = Some(self.callback(done));
