@@ -2,6 +2,7 @@
 
 mod confirmations;
 mod lone_write;
+mod offered_leases;
 mod results;
 
 use crate::options::BrokerOptions;

@@ -236,6 +236,7 @@ impl TopicActor {
             self.expire(subscription);
         }
         self.dispatch.flush(now);
+        self.dispatch.offer_lease(now);
         self.measure(now);
     }
 

@@ -172,6 +172,9 @@ pub(super) trait Dispatch: Send {
     /// Submits the output that was batched during the current actor turn.
     fn flush(&mut self, now: Tick);
 
+    /// Lets the next publish journal the lease of a waiting worker. Call it after the flush.
+    fn offer_lease(&mut self, _now: Tick) {}
+
     /// Returns when [`Dispatch::advance`] must next be called if no event occurs first.
     fn next_deadline(&self) -> Option<Tick>;
 

@@ -26,6 +26,7 @@ mod message;
 mod message_rules;
 mod ownership;
 mod pacing;
+mod posted_offer;
 mod producers;
 mod publish;
 mod pull;

@@ -3,7 +3,8 @@
 //!
 //! Once an append is as durable as the topic requires, a completion task runs its callback.
 //! The callback responds to the producer and schedules the actor, which then sees the new
-//! end of the log. Only non-reliable topics receive messages through the mailbox.
+//! end of the log. Only non-reliable topics receive messages through the mailbox. If a worker is
+//! waiting, the append also journals the [lease that the actor has offered](super::posted_offer).
 //!
 //! Invariant: a publish is never acknowledged before the log has acknowledged it.
 
@@ -273,8 +274,13 @@ impl TopicHandle {
             // The wait covers only what has been written when the log acknowledges.
             sync = sync.max(WalSyncMode::OsCacheFlush);
         }
-        log.append_batch(batch, sync, appends, move |result| {
+        let offer = (sync != WalSyncMode::Async).then(|| shared.signals.offer.take(&batch));
+        let (lease, offer) = offer.flatten().unzip();
+        log.append_batch_with(batch, lease, sync, appends, move |result| {
             let shared = &pinned.0;
+            if let Some(offer) = offer {
+                offer.complete(result.is_ok());
+            }
             let async_first = result
                 .as_ref()
                 .ok()

@@ -14,8 +14,9 @@ use danube_core::name::ConsumerName;
 use danube_core::{Fault, SubscriptionName};
 use danube_wire::record::Record;
 use std::future::poll_fn;
-use std::sync::Arc;
-use std::task::Poll;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
 /// The name of the consumer that all pulls of a subscription are.
@@ -48,6 +49,8 @@ pub(crate) struct PullCall {
     /// Gets `None` if there is no message. A pull of 0 messages gets an empty batch if there is
     /// one.
     pub(super) reply: Reply<Option<PulledBatch>>,
+    /// Shows other threads whether `reply` is still awaited.
+    pub(super) caller: Weak<()>,
 }
 
 pub struct PulledMessage {
@@ -76,7 +79,18 @@ impl Drop for PulledBatch {
 }
 
 /// The response to a pull. The channel closes if the actor stops or the subscription is removed.
-pub(crate) type PendingPull = oneshot::Receiver<Result<Option<PulledBatch>, Fault>>;
+pub(crate) struct PendingPull {
+    response: oneshot::Receiver<Result<Option<PulledBatch>, Fault>>,
+    _caller: Arc<()>,
+}
+
+impl Future for PendingPull {
+    type Output = Result<Result<Option<PulledBatch>, Fault>, oneshot::error::RecvError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.response).poll(cx)
+    }
+}
 
 impl TopicHandle {
     pub(crate) async fn begin_pull(
@@ -91,10 +105,13 @@ impl TopicHandle {
             Some(origin) => (Some(origin.holder), origin.token, origin.worker, origin.puller),
             None => (None, None, None, None),
         };
-        let call = PullCall { holder, token, worker, puller, leaves: false, demand, waits, reply };
+        let awaited = Arc::new(());
+        let caller = Arc::downgrade(&awaited);
+        let call =
+            PullCall { holder, token, worker, puller, leaves: false, demand, waits, reply, caller };
         let call = TaskCall::Pull { subscription, call };
         self.send(TopicMessage::Tasks(Box::new(call))).await?;
-        Ok(response)
+        Ok(PendingPull { response, _caller: awaited })
     }
 
     /// Reports that `worker` will not pull again.
@@ -118,6 +135,7 @@ impl TopicHandle {
             demand,
             waits: false,
             reply,
+            caller: Weak::new(),
         };
         self.send(TopicMessage::Tasks(Box::new(TaskCall::Pull { subscription, call }))).await?;
         response.await.unwrap_or(Ok(None)).map(drop)

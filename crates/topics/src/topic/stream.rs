@@ -9,6 +9,7 @@
 
 use super::FeatureMark;
 use super::ownership::OwnershipCheck;
+use super::posted_offer::OfferSlot;
 use super::ready_queue::ReadyQueueSlot;
 use crate::Few;
 use danube_broker_access::peer::Connection;
@@ -145,6 +146,8 @@ pub(super) struct ActorSignals {
     wakes_on_append: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
     pub(super) ready_slot: ReadyQueueSlot,
+    /// The lease that the next publish may journal with its message.
+    pub(super) offer: OfferSlot,
     /// Wakes the reads without a subscription when the log grows or the actor must stop.
     pub(super) followers: Notify,
     /// The number of such reads that the log has not completed.

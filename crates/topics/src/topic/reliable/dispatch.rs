@@ -282,9 +282,12 @@ impl Dispatch for ReliableTopic {
                 }
             }
             has_more |= self.logs.is_some() && self.advance_logs(now);
+            let may_offer = self.may_offer_lease();
             self.with_each(now, |sub, turn| {
-                has_more |=
-                    sub.take_cached(turn) || sub.withdraw_expired(turn) || sub.serve_pulls(turn)
+                has_more |= sub.take_cached(turn)
+                    || sub.withdraw_expired(turn)
+                    || sub.serve_pulls(turn)
+                    || sub.resolve_offer(turn, may_offer)
             });
         }
         if self.signals.stopping().is_some() {
@@ -320,6 +323,13 @@ impl Dispatch for ReliableTopic {
         self.progress.flush(now, topic, log, &self.completions, restate, history);
         if !self.dead_letters.is_empty() {
             self.send_dead_letters();
+        }
+    }
+
+    fn offer_lease(&mut self, now: Tick) {
+        if self.may_offer_lease() {
+            let tail = self.tail;
+            self.with_each(now, |sub, turn| sub.post_offer(turn, tail));
         }
     }
 

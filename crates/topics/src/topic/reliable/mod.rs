@@ -279,6 +279,12 @@ impl ReliableTopic {
         }
     }
 
+    /// Returns whether a publish may journal a lease. A stopped actor could not end it, and a
+    /// rewrite of the progress would erase it.
+    fn may_offer_lease(&self) -> bool {
+        self.progress.is_in_sync() && self.signals.stopping().is_none()
+    }
+
     fn on_drained(&mut self, now: Tick) {
         for key in self.signals.take_drained() {
             self.with_id(now, key.subscription, |sub, turn| sub.drained(turn, key));

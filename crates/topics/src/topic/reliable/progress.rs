@@ -89,9 +89,12 @@ impl ProgressJournal {
 
     /// Returns whether [`flush`](Self::flush) has nothing to do, unless there are history events.
     pub(super) fn is_idle(&self) -> bool {
-        self.steps.is_empty()
-            && self.waiting.is_empty()
-            && matches!(self.journaled, ProgressJournalState::InSync)
+        self.steps.is_empty() && self.waiting.is_empty() && self.is_in_sync()
+    }
+
+    /// Returns whether no rewrite is pending.
+    pub(super) fn is_in_sync(&self) -> bool {
+        matches!(self.journaled, ProgressJournalState::InSync)
     }
 
     /// Fails while a rewrite is pending, which further progress would put off.

@@ -10,6 +10,7 @@ mod events;
 mod expiry;
 mod memory;
 mod notes;
+mod offers;
 mod outcomes;
 mod pulls;
 mod reads;
@@ -122,6 +123,7 @@ pub(super) struct ReliableSubscription {
     /// Whether out-of-order delivery has been enabled in the engine.
     reorders: bool,
     stranded: Option<Box<tasks::Stranded>>,
+    offer: Option<Box<offers::PendingOffer>>,
     /// Created by the first pull.
     pulls: Option<Box<pulls::Pulls>>,
     /// Set if the subscription's messages expire.
@@ -186,6 +188,7 @@ impl ReliableSubscription {
             cancelled: Tombstones::default(),
             reorders: false,
             stranded: None,
+            offer: None,
             pulls: None,
             expiry: None,
             lease_workers: None,

@@ -5,6 +5,7 @@ use crate::step_retry::inherited_log;
 use crate::topic::reliable::Completion;
 use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
+use crate::topic::stream::PendingGrant;
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::task_log::TaskLog;
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
@@ -29,13 +30,18 @@ impl ReliableSubscription {
     /// Pushes each consumer's staged deliveries to its stream as one batch.
     fn push_filled(&mut self, turn: &mut Turn<'_>) {
         for consumer in std::mem::take(&mut self.filled) {
-            let Some(queue) = self.streams.get_mut(&consumer) else { continue };
-            let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
-            turn.waiting.extend(granted.map(JournalWaiter::Granted));
-            let (count, bytes) =
-                queue.push_staged(self.engine.is_send_queue_full_of_bytes(consumer));
-            self.metrics.delivered(count, bytes);
+            turn.waiting.extend(self.push_staged(consumer).map(JournalWaiter::Granted));
         }
+    }
+
+    /// Pushes a consumer's staged deliveries to its stream. If they are leases, they stay there
+    /// until the result is released.
+    fn push_staged(&mut self, consumer: ConsumerId) -> Option<PendingGrant> {
+        let queue = self.streams.get_mut(&consumer)?;
+        let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
+        let (count, bytes) = queue.push_staged(self.engine.is_send_queue_full_of_bytes(consumer));
+        self.metrics.delivered(count, bytes);
+        granted
     }
 
     /// Performs one engine effect. `wall` caches the wall-clock time, which is read on first use.
@@ -48,6 +54,12 @@ impl ReliableSubscription {
                 if attempt == 1 {
                     let now = *wall.get_or_insert_with(Clock::wall);
                     self.metrics.delivery_latency(self.publish_time(offset), now, 1);
+                }
+            }
+            EngineEffect::LeaseIsDurable { consumer, .. } => {
+                self.filled.retain(|filled| *filled != consumer);
+                if let Some(granted) = self.push_staged(consumer) {
+                    granted.release();
                 }
             }
             EngineEffect::CancelQueued { consumer, ticket } => {

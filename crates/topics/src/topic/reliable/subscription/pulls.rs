@@ -59,6 +59,11 @@ impl Pulls {
         self.waiting.iter().chain(&self.watching).any(|call| !call.reply.is_closed())
     }
 
+    /// Returns the pull that the next message will go to, unless a new one takes it first.
+    pub(super) fn oldest_waiting(&self) -> Option<&PullCall> {
+        self.waiting.iter().find(|call| !call.reply.is_closed())
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.detach_at.is_some() || self.watching.iter().any(|call| !call.reply.is_closed())
     }
@@ -199,6 +204,8 @@ impl ReliableSubscription {
 
     fn serve(&mut self, turn: &mut Turn<'_>, calls: fn(&mut Pulls) -> &mut VecDeque<PullCall>) {
         while let Some(call) = pop_live(calls(self.pulls())) {
+            self.end_offer_of_other_token(turn, &call);
+            let steps_before = turn.steps.len();
             let messages = self.pull(turn, call.demand);
             if !messages.is_empty() {
                 self.note_holder(call.worker.as_ref(), &messages);
@@ -209,7 +216,13 @@ impl ReliableSubscription {
                     completions.send(Completion::PullAbandoned { subscription, receipts })
                 };
                 let batch = PulledBatch { messages, release: Some(Box::new(release)) };
-                turn.waiting.push(JournalWaiter::Pulled(call.reply, Box::new(batch)));
+                let response = JournalWaiter::Pulled(call.reply, Box::new(batch));
+                // Only a lease that was journaled with its message needs no new record.
+                if turn.steps.len() == steps_before {
+                    response.complete(Ok(()));
+                } else {
+                    turn.waiting.push(response);
+                }
             } else if call.demand.messages == 0 && self.engine.has_pullable(call.demand) {
                 drop(call.reply.send(Ok(Some(PulledBatch::default()))));
             } else if call.waits || self.engine.is_reading() {

@@ -19,6 +19,11 @@ impl ReliableSubscription {
         if self.expiry.as_mut().is_some_and(|expiry| expiry.holds_fetch(turn.now, from, max)) {
             return;
         }
+        if let Some(offer) = &mut self.offer {
+            offer.held_fetch = Some((from, max));
+            self.awaits_replication = true;
+            return;
+        }
         self.cached = turn.log.read_deliverable_cached(from, self.read_limit(max));
         if self.cached.is_some() {
             return;

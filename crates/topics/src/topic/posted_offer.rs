@@ -1,0 +1,146 @@
+//! Passes a subscription's [`LeaseOffer`] from the topic's actor to the next publish, which
+//! journals the lease in the frame of its message.
+//!
+//! The actor, the publish and the log's writer race for an offer, and its state decides.
+//!
+//! Invariant: the lease of a closed offer is never written afterwards. If it has been written, the
+//! actor's next write follows it in the journal.
+
+use danube_broker_telemetry::Clock;
+use danube_core::delivery::{LeaseOffer, ProgressRecord, TakenOffer};
+use danube_core::{SubscriptionId, WallMs};
+use danube_store::{ConditionalProgress, RecordBatch};
+use danube_wire::record::Record;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+/// Size of the largest message that takes an offer, for which it must be copied.
+const MESSAGE_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OfferState {
+    /// Nothing is written, although a publish may be on its way to the log with the offer.
+    Open,
+    /// The lease is in a frame that is not durable yet.
+    Writing,
+    /// The message and its lease, which begins at this time, are durable.
+    Durable(WallMs),
+    /// The publish has failed after its frame was made. The frame may be in the log all the same.
+    Failed,
+    Closed,
+}
+
+#[derive(Debug)]
+pub(super) struct PostedOffer {
+    subscription: SubscriptionId,
+    pub(super) offer: LeaseOffer,
+    /// The caller of the pull that the offer is for. It can leave without waking the actor.
+    caller: Option<Weak<()>>,
+    state: Mutex<OfferState>,
+}
+
+impl PostedOffer {
+    pub(super) fn new(
+        subscription: SubscriptionId,
+        offer: LeaseOffer,
+        caller: Option<Weak<()>>,
+    ) -> Arc<PostedOffer> {
+        Arc::new(PostedOffer { subscription, offer, caller, state: Mutex::new(OfferState::Open) })
+    }
+
+    pub(super) fn state(&self) -> OfferState {
+        *self.state.lock()
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.strong_count() == 0)
+    }
+
+    /// Closes the offer unless its lease is written or being written. Returns the new state.
+    pub(super) fn close_if_open(&self) -> OfferState {
+        self.change(OfferState::Open, OfferState::Closed)
+    }
+
+    /// Returns the state after the attempt.
+    fn change(&self, from: OfferState, to: OfferState) -> OfferState {
+        let mut state = self.state.lock();
+        if *state == from {
+            *state = to;
+        }
+        *state
+    }
+
+    fn claim(&self) -> bool {
+        !self.is_abandoned()
+            && self.change(OfferState::Open, OfferState::Writing) == OfferState::Writing
+    }
+}
+
+/// The offer of a topic that no publish has taken.
+#[derive(Debug, Default)]
+pub(super) struct OfferSlot {
+    /// Spares publishes the lock.
+    is_filled: AtomicBool,
+    posted: Mutex<Option<Arc<PostedOffer>>>,
+}
+
+impl OfferSlot {
+    pub(super) fn has_open_offer(&self) -> bool {
+        self.posted.lock().as_ref().is_some_and(|posted| posted.state() == OfferState::Open)
+    }
+
+    pub(super) fn post(&self, offer: Arc<PostedOffer>) {
+        let mut posted = self.posted.lock();
+        *posted = Some(offer);
+        self.is_filled.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes the offer if `batch` is one message that may have it. The progress goes to the log
+    /// with the batch, and the outcome of that to the [`OfferWrite`].
+    #[inline]
+    pub(super) fn take(&self, batch: &RecordBatch) -> Option<(ConditionalProgress, OfferWrite)> {
+        if !self.is_filled.load(Ordering::Relaxed)
+            || batch.len() > 1
+            || batch.byte_len() > MESSAGE_BYTES
+        {
+            return None;
+        }
+        self.take_for(&Record::parse(batch.records().next()?).ok()?)
+    }
+
+    fn take_for(&self, record: &Record) -> Option<(ConditionalProgress, OfferWrite)> {
+        let task = record.task();
+        let accepts = |posted: &mut Arc<PostedOffer>| {
+            posted.offer.accepts(task.as_deref(), record.fairness_key())
+        };
+        let mut slot = self.posted.lock();
+        let posted = slot.take_if(accepts)?;
+        self.is_filled.store(false, Ordering::Relaxed);
+        drop(slot);
+        let taken = TakenOffer { offer: posted.offer, since: Clock::wall() };
+        let subscription = posted.subscription;
+        let claimed = Arc::clone(&posted);
+        let progress = ConditionalProgress {
+            first: taken.offer.offset,
+            records: taken.steps().map(|step| ProgressRecord { subscription, step }).collect(),
+            claim: Box::new(move || claimed.claim()),
+        };
+        Some((progress, OfferWrite { posted, since: taken.since }))
+    }
+}
+
+/// An offer whose publish has not completed.
+pub(super) struct OfferWrite {
+    posted: Arc<PostedOffer>,
+    since: WallMs,
+}
+
+impl OfferWrite {
+    /// Records the outcome of the publish. The caller must then wake the topic's actor.
+    pub(super) fn complete(self, is_durable: bool) {
+        let outcome = if is_durable { OfferState::Durable(self.since) } else { OfferState::Failed };
+        self.posted.close_if_open();
+        self.posted.change(OfferState::Writing, outcome);
+    }
+}

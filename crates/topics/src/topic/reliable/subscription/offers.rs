@@ -1,0 +1,114 @@
+//! Posts the engine's [lease offer](danube_core::delivery::LeaseOffer) for the next publish, and
+//! tells the engine what has become of it.
+
+use super::{ReliableSubscription, Turn};
+use crate::topic::posted_offer::{OfferState, PostedOffer};
+use crate::topic::pull::PullCall;
+use danube_catalog::security::HOLDER_TOKENS_LEVEL;
+use danube_core::delivery::{EngineEvent, LeaseOffer, LeaseToken, TakenOffer, WaitingPull};
+use danube_core::{ConsumerId, Offset, WalSyncMode};
+use std::sync::Arc;
+
+/// A posted offer whose outcome the engine does not know.
+pub(super) struct PendingOffer {
+    posted: Arc<PostedOffer>,
+    /// The first offset and the length of the fetch that waits for the outcome.
+    pub(super) held_fetch: Option<(Offset, u32)>,
+}
+
+impl Drop for PendingOffer {
+    fn drop(&mut self) {
+        self.posted.close_if_open();
+    }
+}
+
+/// Returns the token that is journaled with the leases of a pull.
+fn journaled_token(turn: &Turn<'_>, call: &PullCall) -> Option<LeaseToken> {
+    let token = call.token.as_ref()?;
+    turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL).then(|| token.to_lease_token())
+}
+
+impl ReliableSubscription {
+    fn waiting_pull(&self) -> Option<&PullCall> {
+        self.pulls.as_ref()?.oldest_waiting()
+    }
+
+    fn lease_offer(&self, turn: &Turn<'_>) -> Option<LeaseOffer> {
+        self.engine.lease_offer(|| {
+            let call = self.waiting_pull()?;
+            Some(WaitingPull { demand: call.demand, token: journaled_token(turn, call) })
+        })
+    }
+
+    /// Offers the lease of the message that will be stored at `tail`, if a worker waits for it.
+    /// All progress so far must have been submitted to the log.
+    pub(in crate::topic::reliable) fn post_offer(&mut self, turn: &Turn<'_>, tail: Offset) {
+        if self.offer.is_some() {
+            return;
+        }
+        let Some(offer) = self.lease_offer(turn).filter(|offer| offer.offset == tail) else {
+            return;
+        };
+        // An `async` publish completes before its write, and a lease waits for none.
+        if turn.topic.wal_sync_mode() == WalSyncMode::Async || turn.signals.offer.has_open_offer() {
+            return;
+        }
+        let caller = (offer.consumer == ConsumerId::PULL)
+            .then(|| self.waiting_pull().map(|call| call.caller.clone()).unwrap_or_default());
+        let posted = PostedOffer::new(self.id, offer, caller);
+        turn.signals.offer.post(Arc::clone(&posted));
+        self.offer = Some(Box::new(PendingOffer { posted, held_fetch: None }));
+    }
+
+    /// Passes the outcome of the posted offer to the engine, and ends an offer that is outdated or
+    /// not `is_allowed`. Call it once the cached reads and the pulls have been served, and serve
+    /// those again if it returns true.
+    pub(in crate::topic::reliable) fn resolve_offer(
+        &mut self,
+        turn: &mut Turn<'_>,
+        is_allowed: bool,
+    ) -> bool {
+        if let Some(&LeaseOffer { offset, .. }) = self.engine.written_offer() {
+            self.step(turn, EngineEvent::OfferEnded { offset });
+            return true;
+        }
+        let Some(pending) = self.offer.as_deref() else { return false };
+        let posted = &pending.posted;
+        let offer = posted.offer;
+        let is_current = is_allowed && self.lease_offer(turn) == Some(offer);
+        let stays_open = is_current && pending.held_fetch.is_none() && !posted.is_abandoned();
+        let state = if stays_open { posted.state() } else { posted.close_if_open() };
+        let event = match state {
+            OfferState::Open | OfferState::Writing if is_current => return false,
+            OfferState::Open | OfferState::Closed => None,
+            // The frame has been rolled back, and a further write would probably fail too.
+            OfferState::Failed if turn.log.end() <= offer.offset => None,
+            OfferState::Durable(since) if is_current => {
+                // The publish may have completed after this turn has looked at the log's end.
+                if pending.held_fetch.is_none() {
+                    return false;
+                }
+                Some(EngineEvent::OfferWritten(Box::new(TakenOffer { offer, since })))
+            }
+            OfferState::Writing | OfferState::Durable(_) | OfferState::Failed => {
+                Some(EngineEvent::OfferEnded { offset: offer.offset })
+            }
+        };
+        let held_fetch = self.offer.take().and_then(|pending| pending.held_fetch);
+        if let Some((from, max)) = held_fetch {
+            self.fetch(turn, from, max);
+        }
+        self.step_all(turn, event);
+        true
+    }
+
+    /// Ends the journaled lease of an offer before `call` could get it with another pull's token.
+    pub(super) fn end_offer_of_other_token(&mut self, turn: &mut Turn<'_>, call: &PullCall) {
+        if let Some(&LeaseOffer { offset, token, .. }) = self.engine.written_offer()
+            && call.demand.messages > 0
+            && token != journaled_token(turn, call)
+        {
+            self.step(turn, EngineEvent::OfferEnded { offset });
+        }
+    }
+}
