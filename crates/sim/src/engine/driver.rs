@@ -156,6 +156,11 @@ impl Driver {
         env.journal.truncate(env.journal.len().saturating_sub(lost));
         env.progress = replay(&env.journal);
         let mut config = self.engine.config().clone();
+        if let Some(offset) = env.offered.take().filter(|_| self.mode.has_ledger())
+            && let Some(lease) = env.progress.tasks().leases.get(&offset)
+        {
+            self.ledger.assume_delivered(offset, lease);
+        }
         self.ledger.restart(env, config.lookahead_max);
         if let Some(mutant) = self.mutant {
             mutant.restart(env, &mut config);

@@ -65,6 +65,8 @@ pub struct Environment {
     /// Messages with a pending write to the dead-letter topic.
     pub dead_letters: BTreeSet<Offset>,
     pub(super) journal: Vec<ProgressStep>,
+    /// The task whose journaled lease came from an offer, and is neither granted nor ended.
+    pub(super) offered: Option<Offset>,
     /// The roots of the cancelled task trees.
     pub(super) cancelled: BTreeSet<Arc<str>>,
     /// Number of seeks since the last restart.
@@ -91,6 +93,11 @@ impl Environment {
     /// Returns the offset after the last one in the log.
     pub fn tail(&self) -> Offset {
         Offset(self.log.len() as u64)
+    }
+
+    /// Returns the number of records in the journal.
+    pub fn journal_len(&self) -> usize {
+        self.journal.len()
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -148,9 +155,13 @@ impl Environment {
                 self.dead_letters.insert(offset);
             }
             EngineEffect::Record(ref step) => {
+                if let ProgressStep::Delivered { offset, .. } = step {
+                    self.offered.take_if(|offered| offered == offset);
+                }
                 self.progress.apply(step);
                 self.journal.push(step.clone());
             }
+            EngineEffect::LeaseIsDurable { .. } => self.offered = None,
             EngineEffect::Note(_) | EngineEffect::History(_) | EngineEffect::Revoke { .. } => {}
         }
     }

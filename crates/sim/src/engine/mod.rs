@@ -10,6 +10,7 @@ mod invariants;
 mod ledger;
 mod logs;
 mod mutant;
+mod offers;
 mod operations;
 mod tasks;
 mod workload;
@@ -18,7 +19,7 @@ pub use driver::Driver;
 pub use environment::{BODY_LEN, Environment, Receipt, Record};
 pub use logs::{LogBug, run_logs};
 pub use mutant::Mutant;
-pub use tasks::{LEASE_MS, RETRY_MS, task_config};
+pub use tasks::{LEASE_MS, RETRY_MS, pull_demand, task_config};
 
 use crate::Failure;
 

@@ -70,11 +70,15 @@ pub enum Mutant {
     ForgetsStandby,
     /// A restart loses how often the workers of tasks have died.
     ForgetsDeaths,
+    /// A lease that was journaled with its task stays although it is not granted.
+    KeepsOfferedLeases,
+    /// The engine's leases are not journaled.
+    SkipsLeaseRecords,
 }
 
 impl Mutant {
     /// Every mutant.
-    pub const ALL: [Mutant; 29] = [
+    pub const ALL: [Mutant; 31] = [
         Mutant::LosesAcks,
         Mutant::RepeatsDeliveries,
         Mutant::SwapsDeliveries,
@@ -104,6 +108,8 @@ impl Mutant {
         Mutant::ForgetsFailures,
         Mutant::ForgetsStandby,
         Mutant::ForgetsDeaths,
+        Mutant::KeepsOfferedLeases,
+        Mutant::SkipsLeaseRecords,
     ];
 
     /// Returns the name of the invariant that must detect this bug.
@@ -113,7 +119,8 @@ impl Mutant {
             Mutant::RepeatsDeliveries | Mutant::ForgetsLeases => "one holder per message",
             Mutant::SwapsDeliveries => "per-key order",
             Mutant::FinishesMore => "no message is lost",
-            Mutant::LosesRecords => "the cursor never skips",
+            Mutant::LosesRecords | Mutant::KeepsOfferedLeases => "the cursor never skips",
+            Mutant::SkipsLeaseRecords => "a lease is journaled first",
             Mutant::CountsTwice | Mutant::CountsReleases => "attempts rise by one",
             Mutant::IgnoresWindow => "the window is never exceeded",
             Mutant::AcceptsStaleAcks | Mutant::AcceptsStaleRequests => {
@@ -144,6 +151,7 @@ impl Mutant {
             (Mutant::LosesAcks, EngineEvent::Acked { .. }) if rng.one_in(4) => None,
             (Mutant::IgnoresWindow, EngineEvent::WindowChanged(_)) => None,
             (Mutant::IgnoresPrefetch, EngineEvent::ReadsAhead { .. }) => None,
+            (Mutant::KeepsOfferedLeases, EngineEvent::OfferEnded { .. }) => None,
             (Mutant::ForgetsTimers, EngineEvent::Deadline) => None,
             (Mutant::KeepsSendQueues, EngineEvent::Withdrawn) => None,
             (Mutant::AcceptsStaleAcks, EngineEvent::Acked { attempt, .. })
@@ -186,6 +194,10 @@ impl Mutant {
             Mutant::LosesRecords => {
                 effects.retain(|e| !matches!(e, EngineEffect::Record(_)) || !rng.one_in(8));
             }
+            Mutant::SkipsLeaseRecords => effects.retain(|effect| {
+                !matches!(effect, EngineEffect::Record(ProgressStep::Task(step))
+                    if matches!(**step, TaskStep::Leased(..)))
+            }),
             Mutant::CountsTwice => {
                 for effect in effects {
                     if let EngineEffect::Deliver { attempt, .. } = effect

@@ -38,6 +38,11 @@ pub fn task_config(kind: SubscriptionType, settings: &str) -> EngineConfig {
     }
 }
 
+/// Returns the demand of a pull without a limit on bytes.
+pub fn pull_demand(messages: u32, lease_ms: u64) -> PullDemand {
+    PullDemand { messages, bytes: u32::MAX, lease_ms, ..PullDemand::default() }
+}
+
 impl Driver {
     /// Publishes `times` identical tasks. `attributes` lists `name=value` pairs without the
     /// attribute prefix; `in=N` delays delivery by N milliseconds, and `expires=N` discards a task
@@ -114,15 +119,12 @@ impl Driver {
         }
     }
 
-    /// Pulls as the broker does: again after each log read, until there are messages.
     pub(super) fn pull(&mut self, messages: u32, lease_ms: u64, isolates_suspects: bool) {
-        let demand = PullDemand {
-            messages,
-            bytes: u32::MAX,
-            lease_ms,
-            isolates_suspects,
-            ..PullDemand::default()
-        };
+        self.pull_with(PullDemand { isolates_suspects, ..pull_demand(messages, lease_ms) });
+    }
+
+    /// Pulls as the broker does: again after each log read, until there are messages.
+    pub fn pull_with(&mut self, demand: PullDemand) {
         for _ in 0..PULL_READS_MAX {
             let before = self.env.received.len();
             self.step(vec![EngineEvent::Pulled(demand)]);

@@ -7,5 +7,6 @@ mod delays;
 mod expiry;
 mod logs;
 mod mutants;
+mod offers;
 mod seeds;
 mod tasks;

@@ -15,6 +15,11 @@ pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'
     else {
         return Ok(());
     };
+    if offset == env.tail() {
+        // The lease of a failed publish is ended.
+        ensure!(*effect == EngineEffect::Record(Delivered { offset, attempt: 0 }), "{effect:?}");
+        return Ok(());
+    }
     let counted = ledger.message(offset).attempts;
     let journaled = env.progress.attempts(offset).map_or(0, |attempts| attempts.count);
     let is_right = match effect {

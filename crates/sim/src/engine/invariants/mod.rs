@@ -81,6 +81,7 @@ pub(super) const WITH_LEDGER: &[Invariant] = &[
     ("concurrency limits hold", tasks::limits),
     ("higher priority first", tasks::priorities),
     ("leases are unique and end on time", tasks::leases),
+    ("a lease is journaled first", tasks::journaled),
     ("a death on standby costs no attempt", tasks::standby),
     ("only suspects run alone", tasks::suspects),
     ("plain consumers cause no task state", tasks::absent_from_streams),

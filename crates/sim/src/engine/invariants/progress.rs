@@ -6,6 +6,7 @@ use crate::engine::ledger::Phase;
 use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressStep};
 use danube_core::{Offset, PoisonPolicy, SubscriptionType};
+use std::borrow::Cow;
 
 /// A message is finished at most once, and only because it was acknowledged, dead-lettered,
 /// cancelled, dropped as poison or as a duplicate, matched by no key filter, or missing from the
@@ -68,8 +69,13 @@ pub fn checkpoint(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     matches_journal(state)
 }
 
+/// Only a lease that a publish has taken from an offer may be in the journal alone.
 fn matches_journal(State { engine, env, .. }: &State<'_>) -> Verdict {
     let own = engine.progress();
-    ensure!(*own == env.progress, "the engine has {own:?}, the journal {:?}", env.progress);
+    let mut journaled = Cow::Borrowed(&env.progress);
+    if let Some(offset) = env.offered {
+        journaled.to_mut().apply(&ProgressStep::Delivered { offset, attempt: 0 });
+    }
+    ensure!(*own == *journaled, "the engine has {own:?}, the journal {journaled:?}");
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::{Observation, State, Verdict};
 use crate::engine::environment::Receipt;
 use crate::engine::ledger::{Message, Phase};
 use danube_core::ConsumerId;
-use danube_core::delivery::EngineEffect::{DeadLetter, Deliver, Record, Revoke};
+use danube_core::delivery::EngineEffect::{DeadLetter, Deliver, LeaseIsDurable, Record, Revoke};
 use danube_core::delivery::ProgressStep;
 
 /// A cancelled task is not delivered, and the worker that runs it is notified.
@@ -63,6 +63,22 @@ pub fn leases(State { ledger, env, engine }: &State<'_>, observation: Observatio
             let pulled = leases.filter(|(_, lease)| lease.consumer == ConsumerId::PULL);
             let found: Vec<_> = pulled.map(|(offset, _)| offset).collect();
             ensure!(found == expected, "pulls hold {found:?} instead of {expected:?}");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A task is delivered only under a journaled lease, and without a write only under an offered one.
+pub fn journaled(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    match observation {
+        Observation::Effect(&Deliver { consumer, offset, attempt, .. }) if ledger.has_tasks => {
+            let lease = env.progress.tasks().leases.get(&offset);
+            let holder = lease.map(|lease| (lease.consumer, lease.attempt));
+            ensure!(holder == Some((consumer, attempt)), "offset {offset} has {lease:?}");
+        }
+        Observation::Effect(&LeaseIsDurable { offset, .. }) => {
+            ensure!(env.offered == Some(offset), "offset {offset} has no offered lease");
         }
         _ => {}
     }

@@ -6,6 +6,7 @@
 
 use super::{Client, Delivery, Ledger, Phase, Stage};
 use crate::engine::environment::Receipt;
+use danube_core::delivery::records::Lease;
 use danube_core::delivery::{AttemptId, RECONNECT_GRACE_MS_MAX};
 use danube_core::{Backoff, ConsumerId, Offset, PoisonPolicy, SubscriptionType};
 
@@ -35,6 +36,24 @@ impl Ledger {
             self.start(offset, self.step.pull.lease_ms);
         } else if let Some(client) = self.clients.get_mut(&by.consumer) {
             client.queue.push_back(ticket);
+        }
+    }
+
+    /// Counts an offered lease as delivered, because after a crash nothing shows that it was not.
+    pub fn assume_delivered(&mut self, offset: Offset, lease: &Lease) {
+        let by = AttemptId { number: lease.attempt, consumer: lease.consumer, epoch: lease.epoch };
+        self.deliver(offset, by, 0);
+        if by.consumer != ConsumerId::PULL {
+            self.start(offset, 0);
+        }
+        self.backdate(offset, lease);
+    }
+
+    /// Gives a started delivery the times of its offered lease.
+    pub(super) fn backdate(&mut self, offset: Offset, lease: &Lease) {
+        if let Some(out) = self.out.get_mut(&offset) {
+            out.since = lease.since.0;
+            out.until = lease.until.0;
         }
     }
 

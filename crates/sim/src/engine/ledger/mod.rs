@@ -186,6 +186,11 @@ impl Ledger {
             EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
                 self.deliver(offset, env.attempt_id(consumer, offset, attempt), ticket);
             }
+            EngineEffect::LeaseIsDurable { consumer: ConsumerId::PULL, offset } => {
+                if let Some(lease) = env.progress.tasks().leases.get(&offset) {
+                    self.backdate(offset, lease);
+                }
+            }
             EngineEffect::Record(ProgressStep::Finished { first, end }) => {
                 for offset in (first.0..end.0).map(Offset) {
                     self.unfinished.remove(&offset);

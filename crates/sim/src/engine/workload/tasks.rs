@@ -1,13 +1,13 @@
 //! Histories of a task queue, with workers that freeze, crash or use another worker's lease, a slow
-//! disk, pulls, pauses, manual retries, and restarts and failovers between any two
+//! disk, pulls, offered leases, pauses, manual retries, and restarts and failovers between any two
 //! operations.
 
 use super::{Weighted, Workload, choose};
 use crate::engine::driver::Mode;
-use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, task_config};
+use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, pull_demand, task_config};
 use crate::rng::Rng;
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{EngineEvent, OutcomeRecords, ParkOptions};
+use danube_core::delivery::{EngineEvent, OutcomeRecords, ParkOptions, WaitingPull};
 use danube_core::{ConsumerId, Offset, PoisonPolicy, SubscriptionType};
 
 const WORKERS: u64 = 3;
@@ -33,6 +33,7 @@ const ATTRIBUTES: [&str; 13] = [
 
 const OPERATIONS: &[Weighted<TaskWorkload>] = &[
     (8, TaskWorkload::publish),
+    (6, TaskWorkload::publish_with_offer),
     (2, |w| w.driver.join(1 + w.rng.below(WORKERS), 1 + w.rng.below(3) as u32)),
     (3, |w| w.driver.join_isolating(1 + w.rng.below(WORKERS), 1 + w.rng.below(3) as u32)),
     (4, TaskWorkload::change_standby),
@@ -50,6 +51,17 @@ const OPERATIONS: &[Weighted<TaskWorkload>] = &[
     (7, TaskWorkload::pull),
     (1, TaskWorkload::stop_pulling),
     (1, |w| w.driver.fail_over(*w.rng.pick(&[0, 5_000, 60_000]))),
+];
+
+/// What can happen while a task is being written with its lease.
+const DURING_PUBLISH: &[Weighted<TaskWorkload>] = &[
+    (2, TaskWorkload::publish),
+    (1, |w| w.driver.join(1 + w.rng.below(WORKERS), 1 + w.rng.below(3) as u32)),
+    (2, TaskWorkload::leave),
+    (2, TaskWorkload::answer),
+    (1, |w| w.driver.set_paused(true)),
+    (3, |w| w.driver.wait(*w.rng.pick(&[1, 300, 600, 6_000]))),
+    (2, |w| w.driver.restart(*w.rng.pick(&[0, 60_000]))),
 ];
 
 pub(super) struct TaskWorkload {
@@ -97,6 +109,36 @@ impl TaskWorkload {
         }
         let key = self.rng.pick(&["a", "b", "c"]);
         self.driver.publish(key, &attributes, 1 + self.rng.below(3) as usize);
+    }
+
+    /// Publishes a task with the offered lease, if a worker or a new pull waits for it.
+    fn publish_with_offer(&mut self) {
+        if self.driver.is_disk_slow || self.driver.ledger.unfinished.len() >= BACKLOG_MAX {
+            return;
+        }
+        let pull = self.waiting_pull();
+        if let Some(pull) = pull {
+            self.driver.pull_with(pull.demand);
+        }
+        if self.rng.one_in(10) {
+            // The write fails.
+            return self.driver.end_offer(self.driver.env.tail());
+        }
+        let Some(taken) = self.driver.publish_with_offer(pull) else { return };
+        for _ in 0..self.rng.below(3) {
+            choose(&mut self.rng, DURING_PUBLISH)(self);
+        }
+        if self.driver.env.offered.is_some() && self.rng.one_in(5) {
+            self.driver.end_offer(taken.offer.offset);
+        }
+        let pull = if self.rng.one_in(4) { self.waiting_pull() } else { pull };
+        self.driver.complete_offer(taken, pull);
+    }
+
+    fn waiting_pull(&mut self) -> Option<WaitingPull> {
+        let lease_ms = *self.rng.pick(&[600, LEASE_MS, LONG_LEASE_MS]);
+        let demand = pull_demand(1 + self.rng.below(4) as u32, lease_ms);
+        self.rng.one_in(2).then_some(WaitingPull { demand, token: None })
     }
 
     fn cancel(&mut self) {

@@ -1,0 +1,45 @@
+//! What a broker does with the engine's lease offer: a publish journals it with a task, and the log
+//! is not read until the engine knows the outcome.
+
+use super::driver::Driver;
+use danube_core::delivery::{EngineEffect, EngineEvent, TakenOffer, WaitingPull};
+use danube_core::{Offset, WallMs};
+
+impl Driver {
+    /// Stores a task with the lease that the engine offers, if there is an offer. The publish stays
+    /// unfinished until [`complete_offer`](Self::complete_offer).
+    pub fn publish_with_offer(&mut self, pull: Option<WaitingPull>) -> Option<TakenOffer> {
+        let offer = self.engine.lease_offer(|| pull)?;
+        if offer.offset != self.env.tail() {
+            return None;
+        }
+        let taken = TakenOffer { offer, since: WallMs(self.env.wall) };
+        taken.steps().for_each(|step| self.env.perform(&EngineEffect::Record(step)));
+        self.env.offered = Some(offer.offset);
+        self.is_disk_slow = true;
+        self.publish("", "", 1);
+        Some(taken)
+    }
+
+    /// Reports the publish as durable, unless a crash or the broker has ended its offer. Then reads
+    /// the task, and serves `pull`.
+    pub fn complete_offer(&mut self, taken: TakenOffer, pull: Option<WaitingPull>) {
+        if self.env.offered.is_some() {
+            self.send([EngineEvent::OfferWritten(Box::new(taken))]);
+        }
+        self.is_disk_slow = false;
+        self.send([]);
+        if let Some(pull) = pull {
+            self.pull_with(pull.demand);
+        }
+        if self.engine.written_offer().is_some() {
+            self.end_offer(taken.offer.offset);
+        }
+    }
+
+    /// Ends the offer for `offset`, whether or not a publish has journaled it.
+    pub fn end_offer(&mut self, offset: Offset) {
+        self.env.offered = None;
+        self.send([EngineEvent::OfferEnded { offset }]);
+    }
+}
