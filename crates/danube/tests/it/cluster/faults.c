@@ -25,7 +25,7 @@
 enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
 
 static volatile struct {
-    int64_t clock_s, stalled, seed, bytes_per_s, sync_delay_ms, drops_old, peers[PEERS];
+    int64_t clock_s, stalled, seed, bytes_per_s, sync_delay_ms, drops_old, peers[PEERS], sync_round;
 } none, *faults = &none;
 // Marks sockets that have dropped data. They stay silent during the partition and are reset after.
 static volatile char broken[SOCKETS];
@@ -73,8 +73,15 @@ int open64(const char *path, int flags, ...) {
     return real(strcmp(path, "/proc/sys/kernel/random/boot_id") ? path : getenv("BOOT_ID") ?: path, flags, mode);
 }
 
+// Holds a sync until the round in which it began has ended. Round 0 holds nothing.
+static void wait_for_next_round(void) {
+    int64_t round = faults->sync_round;
+    while (round && faults->sync_round == round) usleep(1000);
+}
+
 int fsync(int file) {
     REAL(fsync);
+    wait_for_next_round();
     if (faults->sync_delay_ms) usleep(faults->sync_delay_ms * 1000);
     keep_synced_copy(file);
     return real(file);
@@ -88,6 +95,7 @@ int fdatasync(int file) {
     while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(10000);
     if (faults->stalled == LOG_FAILS && strstr(thread, "journal")) return errno = EIO, -1;
     if (faults->stalled == LOG_FAILS_ONCE && !strcmp(thread, "journal-writer") && !has_failed++) return errno = EIO, -1;
+    wait_for_next_round();
     if (faults->sync_delay_ms) usleep(faults->sync_delay_ms * 1000);
     keep_synced_copy(file);
     return real(file);

@@ -13,6 +13,8 @@ use tempfile::TempDir;
 
 /// Size of a control file, which holds the `faults` structure of `faults.c`.
 const CONTROL_BYTES: usize = 128;
+/// The position of its field `sync_round`.
+const SYNC_ROUND_AT: usize = 120;
 
 /// A fault that is injected into one broker.
 #[derive(Clone, Copy)]
@@ -47,6 +49,21 @@ pub(super) enum Fault<'a> {
 pub(super) struct Faults(TempDir);
 
 impl Faults {
+    /// Compiles the library.
+    pub(super) fn build() -> Faults {
+        let dir = tempfile::tempdir().expect("a directory");
+        let source = dir.path().join("faults.c");
+        let library = dir.path().join("faults.so");
+        std::fs::write(&source, include_str!("faults.c")).expect("written");
+        let built = Command::new("cc")
+            .args(["-shared", "-fPIC", "-o"])
+            .args([&library, &source])
+            .arg("-ldl")
+            .status();
+        assert!(built.expect("`cc` is installed, because Rust links with it").success());
+        Faults(dir)
+    }
+
     pub(super) fn start(is_secured: bool) -> (Cluster, Faults) {
         Faults::start_on(&[], is_secured, &|_| Vec::new())
     }
@@ -58,17 +75,7 @@ impl Faults {
         is_secured: bool,
         variables: &(impl Fn(usize) -> Vec<String> + Sync),
     ) -> (Cluster, Faults) {
-        let dir = tempfile::tempdir().expect("a directory");
-        let source = dir.path().join("faults.c");
-        let library = dir.path().join("faults.so");
-        std::fs::write(&source, include_str!("faults.c")).expect("written");
-        let built = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o"])
-            .args([&library, &source])
-            .arg("-ldl")
-            .status();
-        assert!(built.expect("`cc` is installed, because Rust links with it").success());
-        let faults = Faults(dir);
+        let faults = Faults::build();
         let cluster = Cluster::start_with_launcher(is_secured, &|at, flags| {
             let wrapper = [faults.wrapper(at), variables(at)].concat();
             let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
@@ -89,7 +96,7 @@ impl Faults {
 
     /// Creates the control file of broker `at`, and returns the command that must start that
     /// broker.
-    fn wrapper(&self, at: usize) -> Vec<String> {
+    pub(super) fn wrapper(&self, at: usize) -> Vec<String> {
         let file = self.0.path().join(at.to_string());
         std::fs::write(&file, [0; CONTROL_BYTES]).expect("written");
         vec![
@@ -124,6 +131,11 @@ impl Faults {
         let ports =
             ports.map(|socket| i64::from(socket.ip().to_bits()) << 16 | i64::from(socket.port()));
         self.write(at, numbers.into_iter().chain(ports).flat_map(i64::to_ne_bytes).collect());
+    }
+
+    /// Lets the syncs of the previous round proceed, and holds new ones unless `round` is 0.
+    pub(super) fn set_sync_round(&self, at: usize, round: u8) {
+        self.write(at, [vec![0; SYNC_ROUND_AT], i64::from(round).to_ne_bytes().into()].concat());
     }
 
     /// Ends the faults of all brokers.

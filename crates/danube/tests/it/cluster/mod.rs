@@ -47,6 +47,8 @@ mod rollback;
 mod runbook;
 #[cfg(target_os = "linux")]
 mod space;
+#[cfg(target_os = "linux")]
+mod sync_rounds;
 mod tasks;
 #[cfg(target_os = "linux")]
 mod traffic;
