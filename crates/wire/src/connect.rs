@@ -144,7 +144,21 @@ impl Connector {
     /// # Errors
     /// See [`ConnectError`].
     pub async fn connect(&self, url: &str) -> Result<Channel, ConnectError> {
-        let channel = self.connect_plain(url).await?;
+        self.connect_with(url, |endpoint| endpoint).await
+    }
+
+    /// Connects like [`connect`](Self::connect), after `configure` has changed the endpoint.
+    ///
+    /// # Errors
+    /// See [`ConnectError`].
+    #[doc(hidden)]
+    pub async fn connect_with(
+        &self,
+        url: &str,
+        configure: fn(Endpoint) -> Endpoint,
+    ) -> Result<Channel, ConnectError> {
+        let dialing = dial(configure(self.endpoint(url)?));
+        let channel = dialing.await.map_err(|error| Cause::of(&error).into_error(url))?;
         let token = self.credentials.token.clone();
         let introduction = self.introduction.clone();
         Ok(InterceptedService::new(channel, Authorization { token, introduction }))

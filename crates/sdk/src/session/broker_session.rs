@@ -6,6 +6,7 @@
 //! and messages are buffered only in their producer. [`pace`] briefly delays small frames so that
 //! they can be merged. A response for a producer or consumer that has left the session is dropped.
 
+mod lone;
 mod pace;
 
 pub(crate) use pace::SendUrgency;
@@ -18,6 +19,7 @@ use danube_core::prefetch::CacheLines;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::{Stream, TryFutureExt};
+use lone::LonePublishes;
 use pace::FramePacer;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -69,6 +71,7 @@ struct SessionState {
     /// Producers and consumers that have data to send, without duplicates.
     ready: VecDeque<ReadySender>,
     pacer: FramePacer,
+    lone: LonePublishes,
     /// For each consumer that delays its acks to batch them, the time by which they must be sent
     /// and the consumer's id. The earliest time is first.
     lingering: BTreeSet<(Instant, u32)>,
@@ -146,6 +149,7 @@ impl BrokerSession {
             last_number: 0,
             ready: VecDeque::new(),
             pacer: FramePacer::default(),
+            lone: LonePublishes::default(),
             lingering: BTreeSet::new(),
             outbox: None,
             outbox_wakes_at: None,
@@ -243,6 +247,11 @@ impl BrokerSession {
         state.ready.extend(sender);
         state.pacer.sender_ready(urgency);
         state.wake_if_due()
+    }
+
+    /// Returns whether a message that is published now is expected to be the only one in flight.
+    pub(crate) fn expects_lone_publish(&self) -> bool {
+        self.state.lock().lone.is_expected()
     }
 
     /// Schedules a consumer's pending acks to be sent no later than `until`.
@@ -357,6 +366,10 @@ impl BrokerSession {
             if let Some(producer) = producer {
                 producer.located(located.partitions);
             }
+        }
+        if !rest.acks.is_empty() {
+            // Before the receipts resolve, because their tasks publish the next message.
+            self.state.lock().lone.acked();
         }
         let acks = self.with_recipients(rest.acks, |state, ack| state.producers.get(&ack.producer));
         acks.iter().for_each(|(producer, _)| producer.prefetch());
@@ -554,7 +567,10 @@ impl Outbox {
                 ReadySender::Consumer(consumer) => budget.spend(consumer.collect(now, &mut frame)),
             }
         }
-        self.session.state.lock().pacer.sent(responses + frame.rest.settles.len(), now);
+        let messages = frame.batches.iter().map(|batch| batch.messages.count()).sum();
+        let mut state = self.session.state.lock();
+        state.pacer.sent(responses + frame.rest.settles.len(), now);
+        state.lone.sent(messages);
         frame
     }
 }

@@ -8,6 +8,7 @@
 use crate::connection::ClientOptions;
 use crate::error::Error;
 use crate::session::broker_session::BrokerSession;
+use crate::session::executor::ConnectionExecutor;
 use crate::session::schema_cache::SchemaCache;
 use danube_wire::connect::Channel;
 use danube_wire::peer::{ALONE, BROKERS};
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
 /// Request header with which a topic lookup tells the broker that this client connects directly to
@@ -114,7 +116,8 @@ impl ClusterConnections {
         if let Some(channel) = self.channels.lock().get(url) {
             return Ok(channel.clone());
         }
-        let channel = self.options.connector.connect(url).await?;
+        let configure = |endpoint: Endpoint| endpoint.executor(ConnectionExecutor);
+        let channel = self.options.connector.connect_with(url, configure).await?;
         // If two tasks connected concurrently, the second connection is dropped.
         Ok(self.channels.lock().entry(url.to_owned()).or_insert(channel).clone())
     }

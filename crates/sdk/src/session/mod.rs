@@ -7,6 +7,7 @@
 pub(crate) mod broker_session;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
+mod executor;
 pub(crate) mod growth;
 pub(crate) mod producer;
 mod schema_cache;

@@ -110,6 +110,28 @@ async fn size_limited_producer(server: &mut MockBroker) -> (Producer, MockSessio
 }
 
 #[tokio::test]
+async fn a_caller_that_publishes_one_at_a_time_sends_at_once_until_it_publishes_a_burst() {
+    let mut server = MockBroker::start().await;
+    let (producer, mut stream) = size_limited_producer(&mut server).await;
+    // The connection's task shares this thread, so only the caller can send a part of a burst.
+    let bursts: [&[usize]; 7] = [&[3], &[1], &[1], &[1], &[1], &[1, 2], &[3]];
+    for batch_lens in bursts {
+        let mut receipts = Vec::new();
+        for _ in 0..batch_lens.iter().sum::<usize>() {
+            receipts.push(producer.enqueue(NewMessage::new("m")).await.expect("enqueued"));
+        }
+        for len in batch_lens {
+            let batch = stream.batch().await;
+            assert_eq!(payloads(&batch).len(), *len, "of {batch_lens:?}");
+            stream.ack(&batch, batch.first_sequence).await;
+        }
+        for receipt in receipts {
+            wait_for("the id", receipt).await.expect("stored");
+        }
+    }
+}
+
+#[tokio::test]
 async fn enqueue_all_reports_the_first_refusal() {
     let mut server = MockBroker::start().await;
     let (producer, mut stream) = size_limited_producer(&mut server).await;

@@ -14,6 +14,7 @@ use super::receipt::{BatchState, Receipt, Receipts};
 use crate::error::{Error, SessionFailure};
 use crate::message::NewMessage;
 use crate::session::broker_session::{BrokerSession, ReadySender, SendUrgency};
+use crate::session::executor::wake_here;
 use danube_core::prefetch::CacheLines;
 use danube_wire::proto::stream::{
     CloseProducer, Delivery, Locate, OpenProducer, PartitionOwner, ProducerOpened, PublishAck,
@@ -126,6 +127,13 @@ impl PartitionState {
         }
         let is_new = self.ready_urgency.replace(urgency).is_none();
         session.mark_ready(is_new.then(|| ReadySender::Producer(Arc::clone(producer))), urgency)
+    }
+
+    fn expects_lone_publish(&self) -> bool {
+        matches!(
+            &self.attachment,
+            ProducerAttachment::Attached { session, .. } if session.expects_lone_publish()
+        )
     }
 }
 
@@ -257,7 +265,8 @@ impl PartitionProducer {
         self.with_queue(|queue, now| queue.put(message, now))
     }
 
-    /// Runs `add` on the send queue, then wakes the session and the linger timer as needed.
+    /// Runs `add` on the send queue, then wakes the session and the linger timer as needed. Writes
+    /// the frame on this thread if no other message is expected to join it.
     fn with_queue<T>(
         self: &Arc<PartitionProducer>,
         add: impl FnOnce(&mut SendQueue, &mut dyn FnMut() -> Instant) -> T,
@@ -267,12 +276,17 @@ impl PartitionProducer {
         let mut batch_started_at = None;
         let added = add(&mut inner.queue, &mut || *batch_started_at.insert(Instant::now()));
         let outbox = inner.mark_ready(self, || batch_started_at.unwrap_or_else(Instant::now));
+        let is_lone = outbox.is_some() && inner.expects_lone_publish();
         let lingers = inner.queue.lingers();
         drop(inner);
         if batch_started_at.is_some() && lingers {
             self.deadline_changed.notify_one();
         }
-        outbox.into_iter().for_each(Waker::wake);
+        match outbox {
+            Some(outbox) if is_lone => wake_here(outbox),
+            Some(outbox) => outbox.wake(),
+            None => {}
+        }
         added
     }
 
