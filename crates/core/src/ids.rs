@@ -165,6 +165,15 @@ impl Tick {
     pub fn after_ms(self, delay_ms: u64) -> Tick {
         Tick(self.0.saturating_add(delay_ms))
     }
+
+    /// Returns the earlier of two deadlines, where `None` means never.
+    #[inline]
+    pub fn earlier(one: Option<Tick>, other: Option<Tick>) -> Option<Tick> {
+        match (one, other) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (only, None) | (None, only) => only,
+        }
+    }
 }
 
 const NAME_BITS: u32 = 31;

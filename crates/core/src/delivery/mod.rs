@@ -527,16 +527,17 @@ impl DeliveryEngine {
     /// Returns when the engine's next timer expires. The broker must send [`EngineEvent::Deadline`]
     /// at that time, and query it again after every event.
     pub fn next_deadline(&self) -> Option<Tick> {
-        let key_rate_timer = if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
-            dispatcher.next_timer()
-        } else {
-            None
-        };
-        let retries =
-            [self.reader.retry(), self.bodies.retry(), self.deferred.timer, key_rate_timer];
-        let expiry = self.expiries.as_ref().and_then(|expiries| expiries.timer);
-        let waits = retries.into_iter().flatten().chain(self.paused_until).chain(expiry);
-        self.timers.next().into_iter().chain(waits).min()
+        let mut next = Tick::earlier(self.timers.next(), self.paused_until);
+        next = Tick::earlier(next, self.reader.retry());
+        next = Tick::earlier(next, self.bodies.retry());
+        next = Tick::earlier(next, self.deferred.timer);
+        if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
+            next = Tick::earlier(next, dispatcher.next_timer());
+        }
+        if let Some(expiries) = &self.expiries {
+            next = Tick::earlier(next, expiries.timer);
+        }
+        next
     }
 
     /// Checks whether `consumer` may attach to the subscription.

@@ -92,8 +92,7 @@ pub(super) struct TopicActor {
     rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
-    /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
-    /// busy.
+    /// Cache lines to prefetch before a turn. Refreshed when a stream opens or the catalog changes.
     footprint: Footprint<12>,
 }
 
@@ -154,6 +153,7 @@ impl TopicActor {
             actor.release_revoked(tick);
         }
         actor.limit_producers(tick);
+        actor.refresh_footprint();
         actor
     }
 
@@ -162,18 +162,22 @@ impl TopicActor {
         let signals = Arc::clone(&self.shared.signals);
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut armed = None;
+        let mut was_scheduled = None;
         let why = loop {
             if let Some(why) = signals.stopping() {
                 break why;
             }
-            let deadline = self.dispatch.next_deadline().into_iter().chain(self.measure_at).min();
+            let deadline = Tick::earlier(self.dispatch.next_deadline(), self.measure_at);
             self.shared.gauges.set_idle(deadline.is_none());
             // A pending count does not keep the topic loaded.
             let deadline = match self.count_at {
                 NEVER => deadline,
                 count_at => Some(deadline.map_or(count_at, |at| at.min(count_at))),
             };
-            signals.set_turn_scheduled(self.measure_at.is_some());
+            let is_scheduled = self.measure_at.is_some();
+            if was_scheduled.replace(is_scheduled) != Some(is_scheduled) {
+                signals.set_turn_scheduled(is_scheduled);
+            }
             signals.set_waiting(true);
             // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
             // resetting on every iteration is expensive.
@@ -267,14 +271,11 @@ impl TopicActor {
                 }
             }
             Some(_) => {}
-            None => {
-                self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS));
-                self.footprint = self.cache_lines().collect();
-            }
+            None => self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS)),
         }
     }
 
-    fn cache_lines(&self) -> impl Iterator<Item = CacheLines> {
+    fn refresh_footprint(&mut self) {
         let TopicShared { signals, topic, metrics, .. } = &*self.shared;
         let own = [
             CacheLines::shared(signals),
@@ -282,7 +283,8 @@ impl TopicActor {
             CacheLines::of(&*self.dispatch),
             CacheLines::shared(topic),
         ];
-        own.into_iter().chain(metrics.actor_cache_lines()).chain(self.dispatch.lines())
+        let lines = own.into_iter().chain(metrics.actor_cache_lines()).chain(self.dispatch.lines());
+        self.footprint = lines.collect();
     }
 
     fn on_message(&mut self, now: Tick, message: TopicMessage) {
@@ -384,6 +386,7 @@ impl TopicActor {
         for (name, subscription_record) in &record.subscriptions {
             self.dispatch.sync_subscription(now, name, subscription_record);
         }
+        self.refresh_footprint();
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
     }
 
@@ -695,6 +698,7 @@ impl TopicActor {
             let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             opened.reader.guard(ownership, is_ordered || is_worker);
         }
+        self.refresh_footprint();
         Ok(opened)
     }
 

@@ -12,13 +12,14 @@ use tokio::sync::Semaphore;
 /// A bounded FIFO request queue with a small memory footprint, drained all at once by its actor.
 pub(super) struct Mailbox<T> {
     capacity: Semaphore,
+    len_max: usize,
     /// The queued requests; `None` once the mailbox is closed.
     queued: Mutex<Option<Few<T>>>,
 }
 
 impl<T> Mailbox<T> {
     pub(super) fn new(len_max: usize) -> Mailbox<T> {
-        Mailbox { capacity: Semaphore::new(len_max), queued: Mutex::new(Some(Few::new())) }
+        Mailbox { capacity: Semaphore::new(len_max), len_max, queued: Mutex::new(Some(Few::new())) }
     }
 
     /// Queues a request, waiting while the mailbox is full.
@@ -35,6 +36,10 @@ impl<T> Mailbox<T> {
 
     /// Removes and returns all queued requests.
     pub(super) fn take(&self) -> Few<T> {
+        // Every queued request has taken a permit.
+        if self.capacity.available_permits() == self.len_max {
+            return Few::new();
+        }
         let taken = self.queued.lock().as_mut().map(std::mem::take).unwrap_or_default();
         if !taken.is_empty() {
             self.capacity.add_permits(taken.len());

@@ -159,7 +159,11 @@ pub(super) struct ActorSignals {
     /// The topic's feature marks, including those not yet recorded in its log.
     marks: [AtomicBool; FeatureMark::ALL.len()],
     drained: Mutex<Drained>,
+    /// Whether `drained` lists a stream, so that a turn can skip its lock. Changed under that lock.
+    has_drained: AtomicBool,
     closed: Mutex<Vec<StreamKey>>,
+    /// The same for `closed`.
+    has_closed: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -238,6 +242,7 @@ impl ActorSignals {
     /// not wake it immediately.
     pub(super) fn set_turn_scheduled(&self, is_scheduled: bool) {
         let mut drained = self.drained.lock();
+        debug_assert_eq!(self.has_drained.load(Ordering::Acquire), !drained.streams.is_empty());
         drained.is_turn_scheduled = is_scheduled;
         if !is_scheduled && !drained.streams.is_empty() {
             self.wake();
@@ -256,11 +261,30 @@ impl ActorSignals {
     }
 
     pub(super) fn take_drained(&self) -> Few<StreamKey> {
-        std::mem::take(&mut self.drained.lock().streams)
+        if !self.has_drained.load(Ordering::Acquire) {
+            return Few::new();
+        }
+        let mut drained = self.drained.lock();
+        self.has_drained.store(false, Ordering::Release);
+        std::mem::take(&mut drained.streams)
     }
 
     pub(super) fn take_closed(&self) -> Vec<StreamKey> {
-        std::mem::take(&mut self.closed.lock())
+        if !self.has_closed.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let mut closed = self.closed.lock();
+        self.has_closed.store(false, Ordering::Release);
+        std::mem::take(&mut closed)
+    }
+
+    /// Lists a stream that has closed, and wakes the actor.
+    fn add_closed(&self, key: StreamKey) {
+        let mut closed = self.closed.lock();
+        closed.push(key);
+        self.has_closed.store(true, Ordering::Release);
+        drop(closed);
+        self.wake();
     }
 }
 
@@ -325,6 +349,7 @@ impl QueueShared {
         if before == 0 {
             let mut drained = self.signals.drained.lock();
             drained.streams.push(self.key);
+            self.signals.has_drained.store(true, Ordering::Release);
             can_defer_wake = drained.is_turn_scheduled;
         }
         let is_due = before < self.drained_max && before.saturating_add(count) >= self.drained_max;
@@ -779,7 +804,6 @@ impl QueueReader {
 
 impl Drop for QueueReader {
     fn drop(&mut self) {
-        self.shared.signals.closed.lock().push(self.shared.key);
-        self.shared.signals.wake();
+        self.shared.signals.add_closed(self.shared.key);
     }
 }

@@ -334,9 +334,8 @@ impl Dispatch for ReliableTopic {
     }
 
     fn next_deadline(&self) -> Option<Tick> {
-        let deadlines =
-            self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
-        deadlines.chain(self.progress.next_deadline()).min()
+        let deadlines = self.subscriptions.all().iter().map(ReliableSubscription::next_deadline);
+        deadlines.fold(self.progress.next_deadline(), Tick::earlier)
     }
 
     fn lines(&self) -> Vec<CacheLines> {

@@ -379,12 +379,17 @@ impl ReliableSubscription {
             return None;
         }
         let stall_check = self.stall_detector.next_deadline(self.engine.overdue_at());
-        let deadlines = self.engine.next_deadline().into_iter().chain(stall_check);
-        deadlines
-            .chain(self.stranded.as_ref().map(|stranded| stranded.reassign_at))
-            .chain(self.absent.values().copied())
-            .chain(self.pulls.as_ref().and_then(|pulls| pulls.detach_at))
-            .min()
+        let mut next = Tick::earlier(self.engine.next_deadline(), stall_check);
+        if let Some(stranded) = &self.stranded {
+            next = Tick::earlier(next, Some(stranded.reassign_at));
+        }
+        if !self.absent.is_empty() {
+            next = Tick::earlier(next, self.absent.values().copied().min());
+        }
+        if let Some(pulls) = &self.pulls {
+            next = Tick::earlier(next, pulls.detach_at);
+        }
+        next
     }
 
     pub(super) fn on_deadline(&mut self, turn: &mut Turn<'_>, wall: WallMs) {
