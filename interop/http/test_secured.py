@@ -10,7 +10,7 @@ import grpc
 from brokers import TIMEOUT_S, Broker, wait_until
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from harness import Api, events
+from harness import Api, assert_becomes, events
 from parents import Parent, echo
 
 PERMISSIONS = ["Lookup", "Produce", "Consume", "ReadPayload", "ManageTopic"]
@@ -111,7 +111,8 @@ class SecuredCluster(unittest.TestCase):
             # An invalid name has the same outcome at each call.
             ("ManageTopic", f"{path}:subscribe", {"subscription": ""}, "danube.control.v1.Control/CreateSubscription", topic),
         ]
-        self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 1, len(self.api.get("/openapi.json").json()["paths"]))
+        # `/publish` has a test of its own, and `/openapi.json` needs no token.
+        self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 2, len(self.api.get("/openapi.json").json()["paths"]))
         callers = [({name}, self.gateway.grant(name, name)) for name in PERMISSIONS]
         callers += [(set(PERMISSIONS), self.token), (set(), None)]
         callers += [(set(), self.gateway.grant("elsewhere", "Produce,Consume,ManageTopic", resource="/default/other"))]
@@ -148,6 +149,27 @@ class SecuredCluster(unittest.TestCase):
                 self.assertEqual(own.status_code, 400, own.text)
         entries = Counter(self.audit_entries()) - before
         self.assertEqual(sum(count for entry, count in entries.items() if entry[4] == "permission_denied"), 4)
+
+    def test_each_entry_of_a_publish_is_authorized_audited_and_counted_like_a_batch(self) -> None:
+        foreign, batch = f"{self.topic}-foreign", {"messages": [{"text": ""}]}
+        own_entry, foreign_entry = ({"topic": topic, "batch": batch} for topic in (self.topic, foreign))
+        for token, status in [(None, 401), (self.gateway.grant("entry-reader", "Consume"), 403)]:
+            with Api(self.gateway, token) as api:
+                self.assertEqual(api.post("/publish", json={"entries": [own_entry]}).status_code, status)
+        api = self.enterContext(Api(self.gateway, self.gateway.grant("entry-writer", "Produce", resource=self.topic)))
+        before = Counter(self.audit_entries())
+        denial = api.post(f"/topics{foreign}:batch", json=batch).json()
+        self.assertEqual(api.call("/publish", entries=[foreign_entry]), {"entries": [denial]})
+        self.assertEqual(list((Counter(self.audit_entries()) - before).values()), [2])
+        # Overdraws the quota by more than a minute.
+        overdraft = {"topic": self.topic, "batch": {"messages": [{"text": ""}] * 1000}}
+        self.assertEqual(len(api.call("/publish", entries=[overdraft])["entries"][0]["results"]), 1000)
+
+        def kinds() -> list[str]:
+            return [each["error"]["kind"] for each in api.call("/publish", entries=[foreign_entry, own_entry])["entries"]]
+
+        assert_becomes(kinds, ["denied", "exhausted"])
+        self.assertFalse(self.api.has_topic(foreign))
 
     def test_the_schema_routes_are_authorized_like_their_rpcs(self) -> None:
         file = self.gateway.ca.with_name("count.avsc")

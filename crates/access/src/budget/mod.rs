@@ -84,6 +84,15 @@ impl CallBudget {
         Ok(RequestHead { _memory: memory.transpose()? })
     }
 
+    /// Counts one of several calls that a request makes at once, until the result is dropped. The
+    /// request's head must be authorized.
+    ///
+    /// # Errors
+    /// `Exhausted`, with the name of the setting.
+    pub fn count_part(&self) -> Result<RequestHead, Fault> {
+        Ok(RequestHead { _memory: Some(self.take(&self.identity.requests, CALL_LEN)?) })
+    }
+
     /// Lets an administrative call use the reserves, if its caller administers the cluster.
     fn for_administration(self, access: &AccessControl) -> CallBudget {
         if !access.is_administrator(self.identity.claims.as_ref()) {

@@ -94,11 +94,7 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Unauthenticated`, `Denied`, or `Exhausted` if the caller may have no further connection.
-    pub(crate) async fn admit_head(
-        &self,
-        context: &CallContext,
-        head: CallHead<'_>,
-    ) -> Result<(), Fault> {
+    pub async fn admit_head(&self, context: &CallContext, head: CallHead<'_>) -> Result<(), Fault> {
         let peer = context.peer.as_ref();
         let topic = head.topic.and_then(|name| TopicName::parse(name).ok());
         let target = topic.map_or(AuthResource::Unknown, AuthResource::Topic);

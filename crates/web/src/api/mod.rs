@@ -11,6 +11,7 @@ mod leases;
 mod openapi;
 mod output;
 mod publish;
+mod publish_entries;
 mod response;
 mod routes;
 mod schemas;

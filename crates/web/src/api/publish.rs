@@ -30,18 +30,22 @@ pub(super) async fn one(call: Call) -> Result<Response, Fault> {
     for message in &mut draft.messages {
         cloud_events::decode_copied(&call.backend.catalog, &call.headers, &mut message.attributes)?;
     }
-    let published = send(call, draft).await?.pop();
+    let published = send(&call, &call.name, draft).await?.pop();
     let id = published.ok_or_else(|| Fault::internal("a publish has no result"))??;
     Ok(json_response(&PublishResponse { id: id_text(&id) }))
 }
 
 pub(super) async fn batch(call: Call) -> Result<Response, Fault> {
     let draft = from_batch(call.body.json()?, &call.headers)?;
-    let results = send(call, draft).await?.into_iter().map(|published| match published {
+    Ok(json_response(&batch_response(send(&call, &call.name, draft).await?)))
+}
+
+pub(super) fn batch_response(published: Published) -> BatchResponse {
+    let results = published.into_iter().map(|result| match result {
         Ok(id) => BatchResult::Stored { id: id_text(&id) },
         Err(fault) => BatchResult::Refused { error: fault.into() },
     });
-    Ok(json_response(&BatchResponse { results: results.collect() }))
+    BatchResponse { results: results.collect() }
 }
 
 /// The messages and publish options parsed from an HTTP request's headers or body.
@@ -68,12 +72,10 @@ impl Draft {
     }
 }
 
-async fn send(call: Call, draft: Draft) -> Result<Published, Fault> {
-    let request = check_expiry_header(&call).and_then(|()| draft.into_request(&call.name));
-    let request = call
-        .backend
-        .well_formed(Operation::Publish, &call.name, &call.credentials, request)
-        .await?;
+pub(super) async fn send(call: &Call, topic: &str, draft: Draft) -> Result<Published, Fault> {
+    let request = check_expiry_header(call).and_then(|()| draft.into_request(topic));
+    let request =
+        call.backend.well_formed(Operation::Publish, topic, &call.credentials, request).await?;
     Ok(call.backend.queues.publish(&call.credentials, request).await?)
 }
 

@@ -6,8 +6,8 @@ use super::json::{
 };
 use super::url::Target;
 use super::{
-    consumers, depth, events, leases, openapi, output, publish, schemas, settle, setup, steps,
-    tasks,
+    consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, settle,
+    setup, steps, tasks,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -33,9 +33,11 @@ pub(super) struct Route {
 
 impl Route {
     /// Returns whether a successful response has the header that lists the cluster's brokers. Only
-    /// topic and task routes do, because the others can succeed without any permission.
+    /// the routes that name topics or tasks do, because the others can succeed without any
+    /// permission.
     pub(super) fn lists_brokers(&self) -> bool {
         matches!(self.target, Target::Topic(_) | Target::Task | Target::TaskVerb(_))
+            || self.target == PUBLISH_ENTRIES
     }
 
     pub(super) fn method(&self) -> &'static str {
@@ -80,6 +82,8 @@ const PROCESS: Parameter = text(
     "X-Danube-Process",
     "For the list of workers: `host=web-1; pid=4711; instance=RANDOM; library=NAME; version=1.0`.",
 );
+
+const PUBLISH_ENTRIES: Target<'static> = Target::Fixed("/v1/publish");
 
 pub(super) static ROUTES: &[Route] = &[
     Route {
@@ -130,6 +134,18 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::Json(schema::<messages::BatchRequest>),
         response: Content::Json(schema::<messages::BatchResponse>),
         handler: |call| Box::pin(publish::batch(call)),
+    },
+    Route {
+        id: "publishEntries",
+        target: PUBLISH_ENTRIES,
+        rpc: Some(publish_entries::RPC),
+        description: "Stores a batch in each of several topics. Each entry succeeds or fails by \
+                      itself, and needs `Produce` on its topic.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<messages::EntriesRequest>),
+        response: Content::Json(schema::<messages::EntriesResponse>),
+        handler: |call| Box::pin(publish_entries::handle(call)),
     },
     Route {
         id: "pull",

@@ -1,5 +1,5 @@
-//! The JSON request and response bodies of the HTTP routes `:publish`, `:batch`, `:pull` and
-//! `:events`.
+//! The JSON request and response bodies of the HTTP routes `:publish`, `:batch`, `/v1/publish`,
+//! `:pull` and `:events`.
 
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
@@ -89,6 +89,37 @@ pub(crate) struct BatchResponse {
 pub(crate) enum BatchResult {
     Stored { id: String },
     Refused { error: Error },
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct EntriesRequest {
+    /// One entry for each topic, with at most 1,000 messages in all.
+    #[schemars(length(min = 1, max = 1000))]
+    pub entries: Vec<PublishEntry>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PublishEntry {
+    /// The topic's full name.
+    #[schemars(extend("examples" = ["/default/jobs"]))]
+    pub topic: String,
+    pub batch: BatchRequest,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct EntriesResponse {
+    /// For each entry, in request order, the response or the error of `:batch`. An entry that has
+    /// no result 1 s after the first one fails with `retry`, and may still be stored.
+    pub entries: Vec<EntryResult>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum EntryResult {
+    Handled(BatchResponse),
+    Failed { error: Error },
 }
 
 #[derive(Deserialize, JsonSchema)]
