@@ -11,16 +11,18 @@ const KINDS =
   /^(invalid|unauthenticated|denied|not_found|already_exists|precondition|exhausted|internal|unsupported|retry)$/;
 
 const hasMessages = ({ messages }: Fields) => isListOf(messages, (each) => "id" in each && "attributes" in each);
+const hasResults = ({ results }: Fields) => isListOf(results, (each) => typeof each.id === "string" || !!faultOf(each));
 const hasConverted = ({ type, results }: Fields) => typeof type === "string" && isListOf(results);
 
 /** What every release sends, by the last word of the route. */
 const FORMS: Record<string, (answer: Fields) => boolean> = {
   attach: ({ topics }) => Array.isArray(topics),
-  batch: ({ results }) => isListOf(results, (each) => typeof each.id === "string" || !!faultOf(each)),
+  batch: hasResults,
   cancel: ({ interrupted }) => typeof interrupted === "number",
   decode: hasConverted,
   encode: hasConverted,
   probe: ({ has_consumers }) => typeof has_consumers === "boolean",
+  publish: ({ entries }) => isListOf(entries, (each) => hasResults(each) || !!faultOf(each)),
   pull: hasMessages,
   receive: hasMessages,
   results: ({ tasks, unknown }) => isListOf(tasks) && Array.isArray(unknown),

@@ -12,15 +12,20 @@ export class BatchSize {
 
   /** Removes and returns the first items that fit into one request, and at least one. */
   take<T extends { json: string; count?: number }>(items: T[]): T[] {
-    const limit = performance.now() < this.#shrunkUntil ? this.#characters : BATCH_CHARACTERS_MAX;
     let characters = 0;
     let total = 0;
     const end = items.findIndex(({ json, count = 1 }, index) => {
       characters += json.length;
       total += count;
-      return index > 0 && (total > BATCH_MAX || characters > limit);
+      return index > 0 && !this.fits(characters, total);
     });
     return items.splice(0, end < 0 ? items.length : end);
+  }
+
+  /** Returns whether one request can take `count` items of this total length. */
+  fits(characters: number, count: number): boolean {
+    if (count > BATCH_MAX || characters > BATCH_CHARACTERS_MAX) return false;
+    return characters <= this.#characters || performance.now() >= this.#shrunkUntil;
   }
 
   /** Makes further batches half as large as one that a proxy has refused. */

@@ -1,19 +1,17 @@
-// Publishes in order. Each topic has one request under way, and the messages that arrive meanwhile form the next.
-// A request that may have been stored is repeated unchanged, so that the broker recognises its sequence number.
+// Publishes in order. Each topic has one batch under way, and the messages that arrive meanwhile form the next.
+// A batch that may have been stored is repeated unchanged, so that the broker recognises its sequence number.
 
 import { TooLarge } from "./answers.js";
-import { backoffMs, Deferred, nextTurn, sleep } from "./async.js";
+import { backoffMs, Deferred, sleep } from "./async.js";
+import { type Batch, BatchSender, type Source } from "./batch-sender.js";
 import { jsonArray } from "./batch.js";
 import { exceeds } from "./codec.js";
 import { DanubeError, Refused, Unavailable } from "./errors.js";
-import { topicPath } from "./names.js";
 import type { Optional } from "./options.js";
 import { errorOf, isExhausted, isUnsent, type Limits, type Transport } from "./transport.js";
-import type { Fault, NewMessage } from "./wire.js";
+import type { NewMessage } from "./wire.js";
 
 export const MESSAGE_LEN_MAX = 4 << 20;
-/** Each request under way needs a connection. */
-const REQUESTS_MAX = 64;
 /** Beyond this, the producer that was created first is forgotten, and its topic gets a new one. */
 const PRODUCERS_MAX = 10_000;
 
@@ -24,10 +22,18 @@ interface Entry {
   stored: Deferred<string>;
 }
 
+interface NumberedBatch extends Batch {
+  entries: Entry[];
+  /** Whether an earlier try may have stored it. */
+  isInDoubt: boolean;
+}
+
 interface Route {
   topic: string;
   options: BatchOptions;
   waiting: Entry[];
+  /** The batch that was formed last. */
+  batch: NumberedBatch;
 }
 
 interface Producer {
@@ -46,10 +52,11 @@ type Outcome = "unstored" | "throttled" | "unknown";
 export class Publisher {
   readonly #routes = new Map<string, Route>();
   readonly #producers = new Map<string, Producer>();
-  readonly #queued: (() => void)[] = [];
-  #requests = 0;
+  readonly #sender: BatchSender;
 
-  constructor(private readonly transport: Transport) {}
+  constructor(private readonly transport: Transport) {
+    this.#sender = new BatchSender(transport);
+  }
 
   /** Returns the message's id once it is stored. A caller whose time limit is already running passes its promise. */
   send(topic: string, message: NewMessage, options: BatchOptions, limits?: Limits | Deferred<string>): Promise<string> {
@@ -57,7 +64,7 @@ export class Publisher {
       throw new Refused(`a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`);
     }
     const key = JSON.stringify(options) + topic;
-    const route = this.#routes.get(key) ?? { topic, options, waiting: [] };
+    const route = this.#routes.get(key) ?? { topic, options, waiting: [], batch: emptyBatch() };
     const stored = limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits);
     route.waiting.push({ json: JSON.stringify(message), stored });
     if (!this.#routes.has(key)) void this.#drain(key, route);
@@ -74,26 +81,18 @@ export class Publisher {
   async #drain(key: string, route: Route): Promise<void> {
     this.#routes.set(key, route);
     const producer = this.#producer(key);
-    let batch: Entry[] = [];
-    let body = "";
-    let isInDoubt = false;
-    for (let failures = 0; route.waiting.length || batch.some(isPending);) {
-      await nextTurn();
-      if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
-      if (!batch.some(isPending)) {
-        batch = this.transport.batchSize.take(route.waiting).filter(isPending);
-        const fields = { ...route.options, producer: producer.name, sequence: producer.nextSequence };
-        body = `${JSON.stringify(fields).slice(0, -1)},"messages":${jsonArray(batch)}}`;
-        producer.nextSequence += batch.length;
-        isInDoubt = false;
-      }
-      const outcome: Outcome = batch.length ? await this.#post(route.topic, body, batch, isInDoubt) : "unstored";
-      this.#requests--;
-      this.#queued.shift()?.();
-      if (batch.some(isPending)) {
-        isInDoubt ||= outcome === "unknown";
+    const source: Source = {
+      topic: route.topic,
+      mayShare: route.options.must_store === true,
+      seal: () => this.#seal(route, producer),
+    };
+    for (let failures = 0; route.waiting.length || route.batch.entries.some(isPending);) {
+      const outcome = await this.#post(route, source);
+      const { batch } = route;
+      if (batch.entries.some(isPending)) {
+        batch.isInDoubt ||= outcome === "unknown";
         // A new request leaves out what is stored or abandoned, and may select other partitions.
-        const returned = outcome === "unstored" && !isInDoubt ? batch.splice(0) : [];
+        const returned = outcome === "unstored" && !batch.isInDoubt ? batch.entries.splice(0) : [];
         route.waiting = [...returned, ...route.waiting].filter(isPending);
         await sleep(backoffMs(failures++), this.transport.closed);
       } else failures = 0;
@@ -101,19 +100,27 @@ export class Publisher {
     this.#routes.delete(key);
   }
 
-  /** Settles each entry, unless it is to be sent again. */
-  async #post(topic: string, body: string, batch: Entry[], isInDoubt: boolean): Promise<Outcome> {
+  /** Returns the route's batch while it has pending messages, and otherwise forms the next. */
+  #seal(route: Route, producer: Producer): Batch {
+    if (route.batch.entries.some(isPending)) return route.batch;
+    const entries = this.transport.batchSize.take(route.waiting).filter(isPending);
+    const fields = { ...route.options, producer: producer.name, sequence: producer.nextSequence };
+    const json = `${JSON.stringify(fields).slice(0, -1)},"messages":${jsonArray(entries)}}`;
+    producer.nextSequence += entries.length;
+    route.batch = { entries, json, count: entries.length, isInDoubt: false };
+    return route.batch;
+  }
+
+  /** Settles each entry of the route's batch, unless it is to be sent again. */
+  async #post(route: Route, source: Source): Promise<Outcome> {
     const fail = ({ stored }: Entry, error: unknown) => {
       if (error instanceof Unavailable) this.transport.lastFailure = error;
       else stored.reject(error);
     };
     try {
-      const { results } = await this.transport.once<{ results: ({ id: string } | { error: Fault })[] }>(
-        topicPath(topic, "batch"),
-        body,
-      );
+      const results = await this.#sender.send(source);
       let outcome: Outcome = "unstored";
-      for (const [index, entry] of batch.entries()) {
+      for (const [index, entry] of route.batch.entries.entries()) {
         const result = results[index];
         if (result && "id" in result) entry.stored.resolve(result.id);
         else {
@@ -123,20 +130,25 @@ export class Publisher {
       }
       return outcome;
     } catch (error) {
-      if (error instanceof TooLarge && batch.length > 1) {
-        this.transport.batchSize.shrink(batch);
+      const { entries, isInDoubt } = route.batch;
+      if (error instanceof TooLarge && entries.length > 1) {
+        this.transport.batchSize.shrink(entries);
         if (!isInDoubt) return "unstored";
       }
       // The broker would not recognise the parts of a request that it has stored.
       const isUnrepeatable = error instanceof TooLarge && isInDoubt;
       const reported = isUnrepeatable
-        ? new DanubeError(`a publish to ${topic} may have been stored, and cannot be repeated: ${error.message}`)
+        ? new DanubeError(`a publish to ${route.topic} may have been stored, and cannot be repeated: ${error.message}`)
         : error;
-      for (const entry of batch) fail(entry, reported);
+      for (const entry of entries) fail(entry, reported);
       if (isUnsent(error)) return "unstored";
       return isExhausted(error) ? "throttled" : "unknown";
     }
   }
+}
+
+function emptyBatch(): NumberedBatch {
+  return { entries: [], json: "", count: 0, isInDoubt: false };
 }
 
 function isPending({ stored }: Entry): boolean {

@@ -25,7 +25,11 @@ export type Logger = Record<
 export type Token = string | (() => string | Promise<string>);
 export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
 /** The limits of one request, and further headers. */
-type RequestSettings = Limits & { headers?: Record<string, string> };
+type RequestSettings = Limits & {
+  headers?: Record<string, string>;
+  /** The caller can do without the route, so a proxy that refuses it is no sign of an outage or a wrong address. */
+  isOptional?: boolean;
+};
 
 export interface Settings {
   urls: string[];
@@ -139,7 +143,7 @@ export class Transport {
   async exchange<T>(
     path: string,
     body: string | undefined,
-    { timeoutMs = RESPONSE_MS, signal, headers: given }: RequestSettings,
+    { timeoutMs = RESPONSE_MS, signal, headers: given, isOptional }: RequestSettings,
     read: (response: Response, answer: unknown) => T,
   ): Promise<T> {
     const { ca, discover } = this.#settings;
@@ -181,6 +185,7 @@ export class Transport {
       signal?.throwIfAborted();
       this.closed.throwIfAborted();
       if (thrown instanceof Refused) throw thrown;
+      if (isOptional && thrown instanceof Foreign && thrown.status < 500) throw thrown;
       this.#brokers.leave(url);
       const cause = asError(asError(thrown).cause ?? thrown);
       this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
