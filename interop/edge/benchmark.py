@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -25,6 +26,7 @@ from typing import Self
 import packets
 from brokers import TIMEOUT_S, Broker, free_address, host_port, wait_until
 from harness import V3, Device, Edge
+from samples import DANUBE, Better, record
 
 CONNECTIONS = 100
 #: Unacknowledged messages per connection: a client that waits for each ack, and the default of paho and Mosquitto.
@@ -145,14 +147,25 @@ def idle(connections: int, make: Callable[[], Broker | Rival]) -> float:
     return (resident[1] - resident[0]) * resource.getpagesize() / (connections - 1)
 
 
-def compare(title: str, target: str, rounds: int, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
-    print(title)
+@dataclass
+class Comparison:
+    title: str
+    rival: str
+    target: str
+    unit: str = "/s"
+    better: Better = "higher"
+
+
+def compare(what: Comparison, rounds: int, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
+    print(f"{what.title}, against {what.rival}")
     results = []
     for _ in range(rounds):
         results.append((ours(), theirs()))
+        for system, value in zip((DANUBE, what.rival), results[-1], strict=True):
+            record("The edge", what.title, system, value, what.unit, what.better)
         print("  Danube {:,.0f}, rival {:,.0f}".format(*results[-1]), flush=True)
     danube, rival = map(statistics.median, zip(*results, strict=True))
-    print(f"  medians: Danube {danube:,.0f}, rival {rival:,.0f}, ratio {danube / rival:.2f} (target {target})")
+    print(f"  medians: Danube {danube:,.0f}, rival {rival:,.0f}, ratio {danube / rival:.2f} (target {what.target})")
 
 
 def main() -> None:
@@ -168,12 +181,13 @@ def main() -> None:
         subprocess.run(["cc", "-O2", "-o", load, Path(__file__).with_name("load.c")], check=True)
         for window in WINDOWS if options.only in (None, "ingest") else ():
             runs = [partial(ingest, load, window, messages, make) for make in (Edge, mosquitto)]
-            compare(f"ingest with {window} in flight per connection, against Mosquitto", ">= 1", options.rounds, *runs)
+            compare(Comparison(f"MQTT publish, {window} in flight per connection", "Mosquitto", ">= 1"), options.rounds, *runs)
         if options.only in (None, "drain"):
             runs = [partial(drain, load, messages) for drain in (drain_danube, drain_mosquitto)]
-            compare("drain, against a Mosquitto bridge", ">= 5", options.rounds, *runs)
+            compare(Comparison("Forward a backlog", "Mosquitto", ">= 5"), options.rounds, *runs)
         if options.only in (None, "idle"):
-            compare("idle, against NATS", "<= 0.5", options.rounds, *(partial(idle, connections, make) for make in (Edge, nats)))
+            runs = [partial(idle, connections, make) for make in (Edge, nats)]
+            compare(Comparison("Memory per idle connection", "NATS", "<= 0.5", " B", "lower"), options.rounds, *runs)
 
 
 if __name__ == "__main__":

@@ -15,8 +15,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from brokers import TIMEOUT_S, Broker
+from samples import DANUBE, queues_label, record
 
-QUEUES = 1000
 # Every workload runs through this script, so that wrk does the same work for each.
 SCRIPT = """
 local requests, turn = {}, 0
@@ -33,9 +33,9 @@ end
 """
 
 
-def create_queues(broker: Broker) -> None:
+def create_queues(broker: Broker, count: int) -> None:
     with closing(HTTPConnection(broker.http, timeout=TIMEOUT_S)) as connection:
-        for queue in range(1, QUEUES + 1):
+        for queue in range(1, count + 1):
             connection.request("POST", f"/v1/topics/default/q{queue}:publish", b"x")
             response = connection.getresponse()
             body = response.read()
@@ -59,6 +59,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--connections", type=int, default=256)
+    parser.add_argument("--queues", type=int, default=1000)
     options = parser.parse_args()
     if not shutil.which("wrk"):
         sys.exit("wrk is missing: apt-get install wrk")
@@ -66,12 +67,15 @@ def main() -> None:
     for _ in range(options.rounds):
         # A new broker for each round bounds the disk space.
         with Broker() as broker:
-            create_queues(broker)
-            healthz, one, many = [measure(broker, queues, options) for queues in (0, 1, QUEUES)]
-        print(f"/healthz {healthz:,.0f}/s, one queue {one:,.0f}/s, {QUEUES:,} queues {many:,.0f}/s", flush=True)
+            create_queues(broker, options.queues)
+            healthz, one, many = [measure(broker, queues, options) for queues in (0, 1, options.queues)]
+        record("HTTP and SQS", "HTTP `/healthz`", DANUBE, healthz)
+        record("HTTP and SQS", "HTTP publish, one queue", DANUBE, one)
+        record("HTTP and SQS", f"HTTP publish, {queues_label(options.queues)}", DANUBE, many)
+        print(f"/healthz {healthz:,.0f}/s, one queue {one:,.0f}/s, {options.queues:,} queues {many:,.0f}/s", flush=True)
         to_healthz.append(one / healthz)
         to_one.append(many / one)
-    for name, ratios in [("publish with fsync to /healthz", to_healthz), (f"{QUEUES:,} queues to one", to_one)]:
+    for name, ratios in [("publish with fsync to /healthz", to_healthz), (f"{options.queues:,} queues to one", to_one)]:
         print(f"{name}: median {statistics.median(ratios):.2f}, from {min(ratios):.2f} to {max(ratios):.2f}")
 
 

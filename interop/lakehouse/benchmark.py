@@ -17,9 +17,16 @@ import pyarrow
 from danube_tasks import Client
 from harness import NUMBERS, LakeCase
 from pyiceberg.table import Table
+from samples import DANUBE, record
 from servers import Exporter
 
 WINDOW = 5000
+#: The name of each comparison in a report, and that of its baseline.
+LABELS = {
+    "untyped": ("Export without a schema", "PyIceberg from memory"),
+    "typed": ("Export into typed columns", "Python consumer"),
+    "publishing": ("Publish during an export", "No export"),
+}
 WORDS = [random.Random(number).randbytes(3).hex() for number in range(2000)]
 
 
@@ -143,6 +150,10 @@ def main() -> None:
         for name in [options.only] if options.only else comparisons:
             target, measure, baseline = comparisons[name]
             turns = [(measure(), baseline()) for _ in range(options.turns)]
+            workload, peer = LABELS[name]
+            for our_rate, their_rate in turns:
+                record("Lakehouse export", workload, DANUBE, our_rate)
+                record("Lakehouse export", workload, peer, their_rate)
             ours, theirs = map(statistics.median, zip(*turns, strict=True))
             ratios = [a / b for a, b in turns]
             spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"

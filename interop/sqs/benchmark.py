@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from brokers import TIMEOUT_S, Broker, Process, free_address, host_port, is_listening
+from samples import DANUBE, queues_label, record
 
 BODY = b"x" * 1024
 BATCH = 10
@@ -150,6 +151,8 @@ def measure(server: Sqs | Redis, queues: list[bytes], options: argparse.Namespac
     rate = count / (time.monotonic() - start)
     server_us, client_us = (cpu_seconds(server.pid) - server_cpu) * 1e6 / count, (time.process_time() - client_cpu) * 1e6 / count
     print(f"{type(server).__name__:<6} {len(queues):>6} {rate:>11,.0f} {server_us:>18.1f} {client_us:>18.1f}", flush=True)
+    system = DANUBE if isinstance(server, Sqs) else "Redis"
+    record("HTTP and SQS", f"SQS send, receive and delete, {queues_label(len(queues))}", system, rate)
     return rate
 
 

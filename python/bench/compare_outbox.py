@@ -1,9 +1,7 @@
 """Benchmarks tasks that are submitted in the application's transaction, on Danube's outbox and on Procrastinate, by turns.
 
-DANUBE_BIN names an optimised binary, and POSTGRES_BIN the directory of PostgreSQL's programs:
-
-    pip install ./python -r python/bench/outbox/requirements.txt
-    PYTHONPATH=interop/common python python/bench/compare_outbox.py
+DANUBE_BIN names an optimised binary, and POSTGRES_BIN the directory of PostgreSQL's programs. `cargo xtask compare outbox`
+installs what it needs and runs it.
 
 One PostgreSQL server has `fsync` and `synchronous_commit` on, and each turn gets a new database and a new broker. Each system has
 one worker process with an empty `async def` handler. Danube also has a relay process, unless the row says otherwise.
@@ -32,6 +30,7 @@ from outbox.system import System
 from outbox.with_danube import Danube
 from outbox.with_procrastinate import Procrastinate
 from postgres import Postgres
+from samples import Better, queues_label, record
 
 CONNECTIONS = 4
 LIMIT_S = 120
@@ -39,6 +38,17 @@ LIMIT_S = 120
 PAUSE_S = 0.1
 # Latency is measured on queues that are in use.
 LATENCY_QUEUES = 20
+
+#: The direction in which each figure is better.
+BETTER: dict[str, Better] = {
+    "Transaction, ms": "lower",
+    "Transaction, % above a second plain row": None,
+    "Tasks/s, backlog": "higher",
+    "Tasks/s, live": "higher",
+    "Commit to handler, ms": "lower",
+    "Commit to handler with a relay in the process, ms": "lower",
+    "Drain, rows/s": "higher",
+}
 
 Figures = Iterator[tuple[str, float]]
 
@@ -183,6 +193,7 @@ def compare(server: Postgres, queues: int, options: argparse.Namespace, numbers:
                 turn = Turn(system(stack, server.url(database)), queues, options, numbers)
                 for name, value in turn.figures():
                     figures[name][system].append(value)
+                    record("The outbox", f"{name}, {queues_label(queues)}", system.__name__, value, "", BETTER[name])
             # Otherwise autovacuum would clean it during the next turn.
             server.drop_database(database)
     print(f"\nQueues: {queues:,} (measured in {time.monotonic() - began:.0f} s)\n")

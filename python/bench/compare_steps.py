@@ -2,12 +2,7 @@
 
 Steps run on DBOS with PostgreSQL, Restate, and Temporal's development server. Output runs on Redis Streams behind a Node.js
 relay, the reference server of Durable Streams, and DBOS. A system that is not installed is left out. DANUBE_BIN names an
-optimised binary. To install the others on Linux, beside Node.js:
-
-    pip install ./python -r python/bench/steps/requirements.txt
-    micromamba create -p peers/conda -c conda-forge postgresql redis-server temporalio-cli
-    npm install --prefix peers --ignore-scripts @restatedev/restate-server @durable-streams/server
-    python python/bench/compare_steps.py --path peers/conda/bin --node-modules peers/node_modules
+optimised binary. `cargo xtask compare steps` installs the others and runs this script.
 
 Each system has one server, one worker process with `async def` handlers, and one client process. All sync to disk before they
 confirm, listen on loopback, and have their telemetry off. Restate's check for updates has no switch, so Restate runs only if
@@ -33,8 +28,9 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from samples import DANUBE, record
 from steps.processes import Missing, isolate, prepare_environment
-from steps.workloads import OUTPUT, STEPS, TASK_COUNTS, Workload
+from steps.workloads import BETTER, OUTPUT, STEPS, TASK_COUNTS, Workload
 
 
 class System(NamedTuple):
@@ -78,6 +74,14 @@ def print_table(title: str, figures: dict[str, dict[str, list[float]]]) -> None:
         print(f"| {' | '.join(map(str.ljust, cells, widths))} |", flush=True)
 
 
+def record_figure(workload: Workload, label: str, column: str, value: float) -> None:
+    """Gives each variant of Danube a row, so that it does not count as another system."""
+    table = "Durable steps" if workload in STEPS.values() else "Live output"
+    system = DANUBE if label.startswith(DANUBE) else label
+    row = f"{workload.label}{label.removeprefix(system)} ({column})"
+    record(table, row, system, value, "", BETTER[column])
+
+
 async def measure(workload: Workload, running: dict[str, Any], options: argparse.Namespace) -> list[str]:
     """Gives the systems turns until all are done, and prints the table. Returns the labels of those that have failed."""
     turns = {label: workload.turns(system, options) for label, system in running.items()}
@@ -89,6 +93,7 @@ async def measure(workload: Workload, running: dict[str, Any], options: argparse
                 async with asyncio.timeout(options.limit):
                     for column, value in (await anext(turns[label])).items():
                         figures[label][column].append(value)
+                        record_figure(workload, label, column, value)
             except StopAsyncIteration:
                 del turns[label]
             except Exception as error:

@@ -1,4 +1,5 @@
-// BullMQ on a Redis that syncs every write. Its worker connects before the timing begins.
+// BullMQ on a Redis that syncs every write. A worker serves one queue, so each queue has its own, with a connection
+// and at least one of the slots. The workers connect before the timing begins.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -35,28 +36,34 @@ async function startRedis(dir) {
   return { server, port };
 }
 
-export async function start({ concurrency }) {
+export async function start({ queues: queueCount, concurrency }) {
   const dir = await mkdtemp(join(tmpdir(), "bullmq-"));
   const { server, port } = await startRedis(dir);
   const connection = new Redis({ host: "127.0.0.1", port, maxRetriesPerRequest: null });
   await connection.ping();
-  const queue = new Queue("q0", { connection });
+  // Every queue and worker listens to the shared connection.
+  connection.setMaxListeners(0);
+  const queues = Array.from({ length: queueCount }, (_, index) => new Queue(`q${index}`, { connection }));
+  const options = { connection, concurrency: Math.ceil(concurrency / queueCount), autorun: false };
+  const toJobs = (tasks) => tasks.map((data) => ({ name: "task", data }));
   return {
-    submit: ([tasks]) => queue.addBulk(tasks.map((data) => ({ name: "task", data }))),
+    submit: (byQueue) => Promise.all(byQueue.map((tasks, index) => queues[index].addBulk(toJobs(tasks)))),
     async worker(tasks, handle) {
-      const worker = new Worker("q0", async (job) => handle(job.data), { connection, concurrency, autorun: false });
-      await worker.waitUntilReady();
+      const workers = queues.map(({ name }) => new Worker(name, async (job) => handle(job.data), options));
+      await Promise.all(workers.map((worker) => worker.waitUntilReady()));
       return {
         run: () =>
           new Promise((resolve, reject) => {
-            worker.on("completed", () => --tasks || resolve());
-            worker.run().catch(reject);
+            for (const worker of workers) {
+              worker.on("completed", () => --tasks || resolve());
+              worker.run().catch(reject);
+            }
           }),
-        close: () => worker.close(),
+        close: () => Promise.all(workers.map((worker) => worker.close())),
       };
     },
     async close() {
-      await queue.close();
+      await Promise.all(queues.map((queue) => queue.close()));
       await connection.quit();
       server.kill("SIGKILL");
       await once(server, "exit");

@@ -1,5 +1,5 @@
-// Measures a worker on one Danube queue, one BullMQ queue and many Danube queues, by turns.
-// It needs `redis-server` on the PATH. In `typescript/`:
+// Measures a worker of Danube and of BullMQ, on one queue and on many, by turns. `cargo xtask compare typescript` runs
+// it. To run it by hand, put `redis-server` on the PATH, and in `typescript/`:
 //
 //   npm ci && npm run build && npm ci --prefix bench
 //   DANUBE_BIN=../target/release/danube node bench/compare.js [--queues 1000] [--tasks 10000] [--rounds 3]
@@ -11,6 +11,7 @@
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
 import { once } from "node:events";
+import { appendFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 
 const flag = (value) => ({ type: "string", default: value });
@@ -18,8 +19,14 @@ const { values } = parseArgs({ options: { queues: flag("1000"), tasks: flag("100
 const median = (rates) => rates.toSorted((a, b) => a - b)[rates.length >> 1];
 const summary = (rates) => `${median(rates)} tasks/s (${Math.min(...rates)} to ${Math.max(...rates)})`;
 
+/** Passes a figure to `cargo xtask compare`, as `interop/common/samples.py` does. */
+function record(workload, system, value, unit = "/s", better = "higher") {
+  const sample = { table: "TypeScript tasks", workload, system, value, unit, better };
+  if (process.env.COMPARE_SAMPLES) appendFileSync(process.env.COMPARE_SAMPLES, `${JSON.stringify(sample)}\n`);
+}
+
 function start(name, queues) {
-  const child = fork(new URL("turns.js", import.meta.url), [name, queues]);
+  const child = fork(new URL("turns.js", import.meta.url), [name.toLowerCase(), queues]);
   const exited = once(child, "exit");
   const turn = async (tasks) => {
     child.send(tasks);
@@ -32,13 +39,20 @@ function start(name, queues) {
 
 const [queues, tasks, rounds] = [values.queues, values.tasks, values.rounds].map(Number);
 assert.ok(queues >= 1 && tasks >= queues && rounds >= 1, "give positive numbers, and at least one task for each queue");
-const systems = [start("danube", 1), start("bullmq", 1), start("danube", queues)];
+const systems = [1, queues].flatMap((count) => [start("Danube", count), start("BullMQ", count)]);
 for (const { turn } of systems) await turn(Math.max(tasks >> 1, queues));
 for (let round = 0; round < rounds; round++) {
-  for (const { turn, submit, work } of systems) {
+  for (const { name, queues, turn, submit, work } of systems) {
     const rates = await turn(tasks);
     submit.push(rates.submit);
     work.push(rates.work);
+    const label = queues === 1 ? "one queue" : `${queues.toLocaleString("en")} queues`;
+    record(`TypeScript submits, ${label}`, name, rates.submit);
+    record(`TypeScript worker, ${label}`, name, rates.work);
+    if (queues > 1) {
+      const oneQueue = systems.find((system) => system.name === name).submit[round];
+      record(`TypeScript submits, ${label} against one`, name, (100 * rates.submit) / oneQueue, " %", null);
+    }
   }
 }
 for (const { name, queues, child, exited, submit, work } of systems) {
@@ -46,6 +60,3 @@ for (const { name, queues, child, exited, submit, work } of systems) {
   child.disconnect();
   await exited;
 }
-const [one, bullmq, many] = systems.map(({ work }) => median(work));
-console.log(`Danube's worker to BullMQ's: ${(one / bullmq).toFixed(2)} (target 1.5)`);
-console.log(`${queues} queues to one: ${(many / one).toFixed(2)} (target 0.8 at 1000)`);

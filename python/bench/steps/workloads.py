@@ -10,6 +10,8 @@ from argparse import Namespace
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, NamedTuple
 
+from samples import Better
+
 from .reader import Reader
 from .systems import Output, Steps
 from .work import Job
@@ -19,11 +21,24 @@ P99_LIMIT_MS = 100
 # Bisection takes four trials.
 TASK_COUNTS = (5, 10, 25, 50, 100, 150, 200, 300, 400, 500, 600, 750, 1_000, 1_500, 2_000)
 
+#: The direction in which each figure is better.
+BETTER: dict[str, Better] = {
+    "ms": "lower",
+    "ms, p50": "lower",
+    "ms, p99": "lower",
+    "ms per step, p50": "lower",
+    "ms per step, mean": "lower",
+    "steps/s": "higher",
+    "tasks": "higher",
+    "deliveries of the parent": None,
+}
+
 Turns = AsyncGenerator[dict[str, float], None]
 
 
 class Workload(NamedTuple):
     turns: Callable[[Any, Namespace], Turns]
+    label: str
     title: str
     """It may name options in braces."""
 
@@ -132,14 +147,20 @@ def _percentile(ascending: list[float], percent: int) -> float:
 
 
 STEPS = {
-    "sequential": Workload(sequential, "One task, {steps:,} sequential steps of 1 KiB"),
-    "concurrent": Workload(concurrent, "{tasks:,} concurrent tasks of ten steps"),
-    "fan-out": Workload(fan_out, "Fan-out to {children:,} children and join"),
-    "resume": Workload(resume, "Cold resume after {replayed:,} steps"),
+    "sequential": Workload(sequential, "Sequential steps", "One task, {steps:,} sequential steps of 1 KiB"),
+    "concurrent": Workload(concurrent, "Concurrent tasks", "{tasks:,} concurrent tasks of ten steps"),
+    "fan-out": Workload(fan_out, "Fan-out and join", "Fan-out to {children:,} children and join"),
+    "resume": Workload(resume, "Cold resume", "Cold resume after {replayed:,} steps"),
 }
 OUTPUT = {
-    "first-chunk": Workload(first_chunk, "First chunk on an idle server"),
-    "streaming": Workload(streaming, f"{{streams:,}} tasks at {TOKENS_PER_S} tokens/s, from emit to one reader each"),
-    "capacity": Workload(capacity, f"Most tasks at {TOKENS_PER_S} tokens/s with a p99 within {P99_LIMIT_MS} ms"),
-    "catch-up": Workload(catch_up, "Catching up on {records:,} records, written while {streams:,} other tasks wrote 8 each"),
+    "first-chunk": Workload(first_chunk, "First chunk", "First chunk on an idle server"),
+    "streaming": Workload(
+        streaming, "Streaming", f"{{streams:,}} tasks at {TOKENS_PER_S} tokens/s, from emit to one reader each"
+    ),
+    "capacity": Workload(
+        capacity, "Capacity", f"Most tasks at {TOKENS_PER_S} tokens/s with a p99 within {P99_LIMIT_MS} ms"
+    ),
+    "catch-up": Workload(
+        catch_up, "Catching up", "Catching up on {records:,} records, written while {streams:,} other tasks wrote 8 each"
+    ),
 }
