@@ -1,5 +1,5 @@
-//! Development tasks: `cargo xtask verify`, `soak`, `bench`, `fix`, `dist` and `wheel`. See
-//! `docs/testing.md`.
+//! Development tasks: `cargo xtask verify`, `soak`, `bench`, `compare`, `fix`, `dist` and `wheel`.
+//! See `docs/testing.md`.
 //!
 //! This crate depends on no other crate of the workspace, so it builds even when they do not.
 
@@ -35,6 +35,8 @@ enum Task {
     Soak(runner::Options),
     /// Count the broker's instructions, allocations and heap, and compare them with the baseline.
     Bench(bench::Options),
+    /// Install other brokers and task libraries, and measure Danube against them by turns.
+    Compare(step::compare::Options),
     /// Update package versions, apply clippy's safe suggestions, format and update test snapshots.
     Fix,
     /// Build the files that a release publishes in `target/packages`.
@@ -51,6 +53,7 @@ fn run(task: Task) -> Result<()> {
         Task::Verify(options) => runner::run(&Workspace::find()?, &step::VERIFY, &options),
         Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
         Task::Bench(options) => bench::run(&Workspace::find()?, &options),
+        Task::Compare(options) => step::compare::run(&Workspace::find()?, &options),
         Task::Fix => fix::run(&Workspace::find()?),
         Task::Dist(options) => step::dist::run(&Workspace::find()?, &options),
         Task::Wheel(options) => step::dist::wheel::run(&Workspace::find()?, &options),

@@ -48,6 +48,7 @@ impl Workspace {
     pub fn other_workspaces(&self) -> Vec<PathBuf> {
         let mut found = self.interop_workspaces();
         found.push(self.root.join("lakehouse"));
+        found.push(self.root.join("compare/load"));
         found
     }
 

@@ -12,7 +12,9 @@ const RELEASED_PROGRAMS: &str = "/api_surface/programs/";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     let is_checked = |path: &str| {
-        ["crates/", "xtask/", "lakehouse/"].iter().any(|folder| path.starts_with(folder))
+        ["crates/", "xtask/", "lakehouse/", "compare/"]
+            .iter()
+            .any(|folder| path.starts_with(folder))
             && path.ends_with(".rs")
             && !path.contains(RELEASED_PROGRAMS)
     };

@@ -2,7 +2,7 @@
 //! root and starts no service.
 
 use crate::workspace::Workspace;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use xshell::{Shell, cmd};
@@ -10,9 +10,63 @@ use xshell::{Shell, cmd};
 /// Where the packages keep programs, as shell patterns.
 const PROGRAM_DIRS: &str = "usr/bin usr/sbin usr/lib/postgresql/*/bin";
 
+const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+
 /// Returns a directory that has these programs of `package`. Each is a script that runs the real
 /// one with the libraries that this machine lacks. The directory's parent can be moved.
 pub fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<PathBuf> {
+    unpack(workspace, package, names, |shell| {
+        if download(shell, package).is_err() {
+            // A new machine has no package lists yet.
+            cmd!(shell, "apt-get update -qq").run()?;
+            download(shell, package)?;
+        }
+        Ok(())
+    })
+}
+
+/// Like [`programs`], from a given release of Debian. The package must need no library that this
+/// machine lacks. The machine's own sources and package lists stay as they are.
+pub fn programs_of_release(
+    workspace: &Workspace,
+    release: &str,
+    package: &str,
+    names: &[&str],
+) -> Result<PathBuf> {
+    unpack(workspace, package, names, |shell| {
+        let list_mirrors = cmd!(shell, "apt-get indextargets --no-release-info").args([
+            "--format",
+            "$(REPO_URI)",
+            "Component: main",
+        ]);
+        let mirrors = list_mirrors.read()?;
+        let mirror = mirrors.lines().find(|uri| uri.ends_with("/debian/"));
+        let mirror = mirror.context("apt's sources name no mirror of Debian")?;
+        let state = shell.create_temp_dir()?;
+        let dir = state.path().display();
+        shell.create_dir(state.path().join("lists/partial"))?;
+        shell.write_file(
+            state.path().join("sources.list"),
+            format!("deb [signed-by={KEYRING} target=Packages] {mirror} {release} main\n"),
+        )?;
+        let options = &[
+            format!("-oDir::Etc::SourceList={dir}/sources.list"),
+            "-oDir::Etc::SourceParts=-".to_owned(),
+            format!("-oDir::State::Lists={dir}/lists"),
+            format!("-oDir::Cache={dir}"),
+        ];
+        cmd!(shell, "apt-get {options...} update -qq").run()?;
+        Ok(cmd!(shell, "apt-get {options...} download -qq {package}").run()?)
+    })
+}
+
+/// Unpacks the archives that `fetch` puts into its shell's directory, unless that was done before.
+fn unpack(
+    workspace: &Workspace,
+    package: &str,
+    names: &[&str],
+    fetch: impl FnOnce(&Shell) -> Result<()>,
+) -> Result<PathBuf> {
     let install_dir = workspace.target.join(package);
     let scripts = install_dir.join("programs");
     // The scripts are written last, so an interrupted installation is repeated.
@@ -23,11 +77,7 @@ pub fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<
     shell.set_var("LC_ALL", "C");
     shell.remove_path(&install_dir)?;
     shell.change_dir(shell.create_dir(&install_dir)?);
-    if download(&shell, package).is_err() {
-        // A new machine has no package lists yet.
-        cmd!(shell, "apt-get update -qq").run()?;
-        download(&shell, package)?;
-    }
+    fetch(&shell)?;
     for archive in shell.read_dir(".")? {
         cmd!(shell, "dpkg-deb --extract {archive} .").quiet().run()?;
         shell.remove_path(archive)?;

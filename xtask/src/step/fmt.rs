@@ -1,4 +1,4 @@
-//! Step `fmt`: checks the formatting of the main workspace, `lakehouse/` and `interop/`.
+//! Step `fmt`: checks the formatting of the main workspace and of the separate ones.
 
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};

@@ -2,6 +2,7 @@
 
 mod build;
 mod clippy;
+pub mod compare;
 mod debian;
 pub mod dist;
 mod docs;
@@ -126,6 +127,8 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
             .setup(interop::setup_prometheus)
             .needs(BOTH_BINARIES),
+        Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
+            .setup(compare::check::setup),
         Step::new(Build, "release", "release build in a clean clone", newcomer::build_release)
             .in_background(),
         Step::new(Test, "newcomer", "the README's tour in a clean clone", newcomer::run)

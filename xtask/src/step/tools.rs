@@ -22,11 +22,24 @@ pub fn virtualenv(workspace: &Workspace, name: &str, dir: &str) -> Result<PathBu
 
 /// Like [`virtualenv`], with the interpreter `base`.
 pub fn virtualenv_of(workspace: &Workspace, base: &Path, name: &str, dir: &str) -> Result<PathBuf> {
+    combined_virtualenv(workspace, base, name, &[dir])
+}
+
+/// Like [`virtualenv_of`], with the requirements of several directories.
+pub fn combined_virtualenv(
+    workspace: &Workspace,
+    base: &Path,
+    name: &str,
+    dirs: &[&str],
+) -> Result<PathBuf> {
     let shell = workspace.shell()?;
     let install_dir = workspace.target.join(name);
-    let requirements = workspace.root.join(dir).join("requirements.txt");
-    let version = cmd!(shell, "{base} -VV").read()?;
-    let stamp = format!("{version}\n{}", shell.read_file(&requirements)?);
+    let requirements: Vec<String> =
+        dirs.iter().map(|dir| format!("{dir}/requirements.txt")).collect();
+    let mut stamp = cmd!(shell, "{base} -VV").read()? + "\n";
+    for file in &requirements {
+        stamp += &shell.read_file(file)?;
+    }
     let python = install_dir.join("venv/bin/python");
     if python.exists() && shell.read_file(install_dir.join(STAMP)).is_ok_and(|found| found == stamp)
     {
@@ -48,10 +61,10 @@ pub fn virtualenv_of(workspace: &Workspace, base: &Path, name: &str, dir: &str) 
         cmd!(shell, "{uv} pip install --system-certs --cache-dir {cache} --python {python}")
     };
     install
-        .args(["--quiet", "-r"])
-        .arg(&requirements)
+        .arg("--quiet")
+        .args(requirements.iter().flat_map(|file| ["-r", file.as_str()]))
         .run()
-        .with_context(|| format!("failed to install the packages in {}", requirements.display()))?;
+        .with_context(|| format!("failed to install the packages in {}", requirements.join(", ")))?;
     shell.write_file(install_dir.join(STAMP), stamp)?;
     Ok(python)
 }
@@ -74,7 +87,7 @@ pub fn recent_python(workspace: &Workspace) -> Result<PathBuf> {
 }
 
 /// Installs a package of conda-forge with `micromamba`, and returns its directory.
-fn conda_forge(workspace: &Workspace, name: &str, package: &str) -> Result<PathBuf> {
+pub fn conda_forge(workspace: &Workspace, name: &str, package: &str) -> Result<PathBuf> {
     let shell = workspace.shell()?;
     let install_dir = workspace.target.join(name);
     if !shell.read_file(install_dir.join(STAMP)).is_ok_and(|found| found == package) {
@@ -143,14 +156,19 @@ pub fn mosquitto_clients(shell: &Shell) -> Result<()> {
 
 /// Returns a directory that has these programs: one on the PATH, or else one with those of
 /// Debian's `package`.
-fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    if let Some(dir) = std::env::split_paths(&path).find(|dir| has_programs(dir, names)) {
+pub fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<PathBuf> {
+    if let Some(dir) = find_on_path(names) {
         return Ok(dir);
     }
     debian::programs(workspace, package, names).with_context(|| {
         format!("failed to unpack Debian's `{package}`; put {} on the PATH", names.join(", "))
     })
+}
+
+/// Returns the first directory on the PATH that has all these programs.
+pub fn find_on_path(names: &[&str]) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).find(|dir| has_programs(dir, names))
 }
 
 fn has_programs(dir: &Path, names: &[&str]) -> bool {

@@ -81,7 +81,7 @@ pub fn build_exporter(workspace: &Workspace) -> Result<PathBuf> {
     Ok(workspace.target.join("release").join(lakehouse::PROGRAM))
 }
 
-fn cargo_build(workspace: &Workspace, arguments: &[&str]) -> Result<()> {
+pub fn cargo_build(workspace: &Workspace, arguments: &[&str]) -> Result<()> {
     let shell = workspace.shell()?;
     let mut build = cmd!(shell, "cargo build --locked {arguments...}");
     for name in cargo_run_variables() {

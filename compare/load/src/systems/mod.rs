@@ -1,0 +1,54 @@
+//! What the workloads need of a broker, with one implementation for each.
+
+pub mod danube;
+pub mod nats;
+pub mod redis;
+
+use anyhow::Result;
+use bytes::Bytes;
+
+/// The subscription, consumer group or durable consumer of every queue.
+const SUBSCRIPTION: &str = "workers";
+/// The most messages that a consumer handles and acknowledges together.
+const BATCH_MAX: usize = 256;
+/// The messages that a client library fetches ahead, if it can.
+const PREFETCH: u32 = 1000;
+/// The queues, producers or consumers that are set up at the same time.
+pub const SETUP_CONCURRENCY: usize = 32;
+
+#[derive(clap::Args)]
+pub struct Target {
+    /// A server. Repeat it for each server of a cluster, whose queues are then replicated.
+    #[arg(long = "url", required = true)]
+    urls: Vec<String>,
+}
+
+/// One instance of a client library.
+pub trait Connection: Sized {
+    type Producer: Producer;
+    type Consumer: Consumer;
+
+    /// Creates the queues that do not exist, each with its subscription. Returns the URL of the
+    /// server that clients should connect to.
+    async fn create_queues(target: &Target, queues: &[String]) -> Result<String>;
+
+    async fn open(url: &str) -> Result<Self>;
+
+    async fn producer(&self, queue: &str) -> Result<Self::Producer>;
+
+    /// Returns a consumer that competes with the queue's other consumers.
+    async fn consumer(&self, queue: &str) -> Result<Self::Consumer>;
+}
+
+pub trait Producer: Send + Sync + 'static {
+    /// Publishes a message and waits for the broker's confirmation.
+    fn publish(&self, payload: Bytes) -> impl Future<Output = Result<()>> + Send;
+}
+
+pub trait Consumer: Send + 'static {
+    /// Waits for a message, and returns it with those that are ready, up to [`BATCH_MAX`].
+    fn receive(&mut self) -> impl Future<Output = Result<Vec<Bytes>>> + Send;
+
+    /// Acknowledges the received messages and waits for the broker's confirmation.
+    fn ack(&mut self) -> impl Future<Output = Result<()>> + Send;
+}

@@ -1,0 +1,27 @@
+//! Step `compare` of `verify`: keeps the comparisons compiling. It installs and measures no peer.
+
+use super::LOAD_MANIFEST;
+use crate::step::interop;
+use crate::workspace::Workspace;
+use anyhow::Result;
+use xshell::cmd;
+
+/// Lints the load generator. That needs no machine code, so it is cheaper than a build.
+pub fn setup(workspace: &Workspace) -> Result<()> {
+    interop::tasks_python(workspace)?;
+    let shell = workspace.shell()?;
+    // In a separate target directory, it does not wait for Cargo's lock on the main one.
+    shell.set_var("CARGO_TARGET_DIR", workspace.target.join("compare/lints"));
+    Ok(cmd!(shell, "cargo clippy --locked --manifest-path {LOAD_MANIFEST} -- -D warnings").run()?)
+}
+
+/// Type-checks the Python code and tests the report.
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let python = interop::tasks_python(workspace)?;
+    let shell = workspace.shell()?;
+    shell.change_dir("compare");
+    let cache = workspace.target.join("compare/mypy");
+    cmd!(shell, "{python} -m mypy --cache-dir {cache}").run()?;
+    shell.set_var("PYTHONPATH", workspace.root.join("interop/common"));
+    Ok(cmd!(shell, "{python} -m unittest discover -v").run()?)
+}
