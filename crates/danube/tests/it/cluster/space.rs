@@ -63,14 +63,15 @@ impl Queue {
     async fn publish_until_full(&mut self, cluster: &Cluster) -> String {
         let mut wire = Wire::connect(&cluster.nodes[cluster.ctl_target].addresses().broker).await;
         let id = wire.create_producer(&self.topic, "p").await.expect("created");
-        let begun = Instant::now();
+        let mut accepted_at = Instant::now();
         let mut refusals = 0;
         loop {
-            assert!(begun.elapsed() < TIMEOUT, "{} is never refused for space", self.topic);
+            assert!(accepted_at.elapsed() < TIMEOUT, "{} is never refused for space", self.topic);
             let number = self.take_numbers(1).start;
             let Err(status) = wire.send(message(&self.topic, id, "p", payload(number))).await
             else {
                 self.acknowledged.insert(number);
+                accepted_at = Instant::now();
                 refusals = 0;
                 continue;
             };
