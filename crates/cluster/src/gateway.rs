@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// A call that waits for an owner counts once more for each this many bytes of its size.
 const HELD_BYTES_PER_PERMIT: usize = 64 << 10;
@@ -84,9 +84,9 @@ pub enum TopicRoute {
 /// Returns whether a forwarded call may be retried: it reached the wrong broker, or the transport
 /// failed.
 fn is_retryable(status: &Status) -> bool {
-    was_not_here(status.metadata())
-        || (matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
-            && status.source().is_some())
+    // Only a status that arose in this broker's transport has a source. Its code depends on how the
+    // connection ended: tonic reports even an orderly `GOAWAY` as `INTERNAL`.
+    was_not_here(status.metadata()) || status.source().is_some()
 }
 
 impl TopicRoute {
@@ -204,4 +204,21 @@ async fn owner_changed(gateway: &Gateway, name: &TopicName, owner: NodeId) {
             routing_entry(view, name).is_some_and(|topic| !is_reachable || topic.owner != owner)
         })
         .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io;
+    use tonic::Code;
+
+    #[test]
+    fn a_broken_connection_is_retried_whatever_its_code_and_an_answer_is_not() {
+        for code in [Code::Unavailable, Code::Unknown, Code::Internal, Code::ResourceExhausted] {
+            let mut status = Status::new(code, "h2 protocol error: http2 error");
+            assert!(!is_retryable(&status), "the owner has answered {code:?}");
+            status.set_source(Arc::new(io::Error::other("the connection has ended")));
+            assert!(is_retryable(&status), "{code:?}");
+        }
+    }
 }
