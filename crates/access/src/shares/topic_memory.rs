@@ -8,6 +8,7 @@ use super::pool::Stored;
 use super::stored::amount;
 use super::{Holder, Permit, Pool, Resource, Shares};
 use danube_catalog::Catalog;
+use danube_core::delivery::StateLimit;
 use danube_core::{Fault, NamespaceName, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -120,14 +121,20 @@ impl TopicMemory {
         self.exceeding.load(Relaxed) > 0
     }
 
-    /// Returns whether the namespace of `topic` keeps more than its share. It takes no lock unless
-    /// some namespace does.
+    /// Returns whether the namespace of `topic` keeps more than its share.
     pub fn is_exceeded_by(&self, topic: &TopicName) -> bool {
+        self.limit_of(topic) != StateLimit::None
+    }
+
+    /// Returns how far the namespace of `topic` is past its share. It takes no lock unless some
+    /// namespace is.
+    pub fn limit_of(&self, topic: &TopicName) -> StateLimit {
         if !self.is_exceeded() {
-            return false;
+            return StateLimit::None;
         }
-        let namespace = topic.namespace();
-        self.counts.lock().namespaces.get(&namespace).is_some_and(|count| count.excess() > 0)
+        let counts = self.counts.lock();
+        let count = counts.namespaces.get(&topic.namespace());
+        count.map_or(StateLimit::None, |count| StateLimit::of(count.bytes, count.permit.amount()))
     }
 
     /// Records that a topic keeps nothing at this broker.
@@ -191,6 +198,7 @@ mod tests {
         assert!(memory.reserve(&view, TopicId(2), &greedy, 0).is_err());
         memory.reserve(&view, TopicId(3), &quiet, 100).unwrap();
         assert!(memory.is_exceeded_by(&greedy) && !memory.is_exceeded_by(&quiet));
+        assert_eq!(memory.limit_of(&greedy), StateLimit::Stop);
 
         memory.report(&view, TopicId(1), &greedy, 500);
         assert!(!memory.is_exceeded());

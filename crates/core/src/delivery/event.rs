@@ -9,6 +9,7 @@
 use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
+use super::state_limit::StateLimit;
 use super::task_log::{LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
@@ -268,9 +269,8 @@ pub enum EngineEvent {
     /// about [`SHORT_MEMORY_BYTES`](super::SHORT_MEMORY_BYTES) of bodies, and as much in each send
     /// queue.
     MemoryChanged { is_short: bool },
-    /// Whether the namespace exceeds its share of `limits.state_bytes`. While it does, the engine
-    /// reads a new message only if it has very few in memory.
-    StateLimitChanged { is_limited: bool },
+    /// The namespace's use of its share of `limits.state_bytes` has crossed a threshold.
+    StateLimitChanged(StateLimit),
     /// The broker wants the memory of the cached bodies back. They are read again when needed.
     BodiesReclaimed,
     /// All messages below the offset `to` were purged from the topic. They are never delivered

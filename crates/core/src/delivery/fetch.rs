@@ -115,7 +115,7 @@ impl DeliveryEngine {
     }
 
     fn fetch_len_min(&self) -> u32 {
-        if self.config.is_state_limited {
+        if self.is_state_limited() {
             return 1;
         }
         FETCH_LEN_MIN.min(self.config.lookahead_max.max(1).div_ceil(2))

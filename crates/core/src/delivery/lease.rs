@@ -34,7 +34,9 @@ impl DeliveryEngine {
         self.lease_epoch = (self.clock.1.0 as u32).wrapping_mul(0x9e37_79b1);
         self.seek_lease_epoch = self.lease_epoch;
         for (offset, lease) in self.progress.tasks().leases.clone() {
-            self.roots.extend(lease.root.clone().map(|root| (offset, root)));
+            if let Some(root) = &lease.root {
+                self.roots.insert(offset, root.clone());
+            }
             let key = self.dispatcher.key_id(&lease.key);
             let id = self.slots.insert(offset, key, lease.attempt, 0);
             self.dispatcher.insert(&mut self.slots, id, None);

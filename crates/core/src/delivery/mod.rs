@@ -50,6 +50,7 @@ mod lease;
 mod lease_offer;
 mod lease_receipt;
 mod lease_token;
+mod lineage_map;
 mod list;
 pub mod members;
 pub mod notes;
@@ -103,6 +104,7 @@ pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
 pub use stall::OVERDUE_MS;
+pub use state_limit::StateLimit;
 pub use survey::Survey;
 pub use suspects::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
@@ -120,6 +122,7 @@ use deferred::DeferredMessages;
 use dispatcher::{DispatchDecision, Dispatcher};
 use expiry::Expiries;
 use fetch::ReadAhead;
+use lineage_map::LineageMap;
 use on_nack::RetryDelay;
 use poison::DeadLetterFailure;
 use records::{TaskStep, take_range};
@@ -160,8 +163,8 @@ pub struct EngineConfig {
     /// Whether an operator has paused delivery. Only dispatch stops: the log is still read, timers
     /// run, and consumers keep and settle what they have received.
     pub is_paused: bool,
-    /// Whether the namespace exceeds its share of memory, so that few new messages are read.
-    pub is_state_limited: bool,
+    /// How the namespace's share of memory restricts the reading of new messages.
+    pub state_limit: StateLimit,
 }
 
 impl EngineConfig {
@@ -178,7 +181,7 @@ impl EngineConfig {
             records_end_reasons: false,
             outcome_records: OutcomeRecords::None,
             is_paused: false,
-            is_state_limited: false,
+            state_limit: StateLimit::None,
         };
         config.set_window(window_max);
         config
@@ -278,9 +281,9 @@ pub struct DeliveryEngine {
     expiries: Option<Box<Expiries>>,
     /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
     /// task tree.
-    roots: LazyBox<BTreeMap<Offset, Arc<str>>>,
+    roots: LazyBox<LineageMap>,
     /// Maps each pending task that has been read to the list of its ancestors, if it has a parent.
-    ancestors: LazyBox<BTreeMap<Offset, Arc<str>>>,
+    ancestors: LazyBox<LineageMap>,
     /// Deduplication keys, ordered by the earliest time at which they can expire.
     dedup_expiries: LazyBox<BTreeSet<(WallMs, KeyHash)>>,
 }
@@ -509,9 +512,7 @@ impl DeliveryEngine {
             }
             EngineEvent::UsesExpiry => _ = self.expiries.get_or_insert_default(),
             EngineEvent::MemoryChanged { is_short } => self.on_memory_changed(is_short, out),
-            EngineEvent::StateLimitChanged { is_limited } => {
-                self.config.is_state_limited = is_limited
-            }
+            EngineEvent::StateLimitChanged(limit) => self.config.state_limit = limit,
             EngineEvent::BodiesReclaimed => self.on_bodies_reclaimed(out),
             EngineEvent::Seek { to } => self.on_seek(to, out),
             EngineEvent::Purged { to } => self.on_purged(to, out),
@@ -753,10 +754,10 @@ impl DeliveryEngine {
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&ProgressStep::Finished { first, end });
         if let Some(roots) = self.roots.allocated_mut() {
-            take_range(roots, first, end, drop);
+            roots.remove_range(first, end);
         }
         if let Some(ancestors) = self.ancestors.allocated_mut() {
-            take_range(ancestors, first, end, drop);
+            ancestors.remove_range(first, end);
         }
         if let Some(ended_pulls) = self.ended_pulls.allocated_mut() {
             take_range(ended_pulls, first, end, drop);

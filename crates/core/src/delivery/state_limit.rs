@@ -3,6 +3,9 @@
 //! Leases, failures and acknowledged ranges arise only for messages that have been read, so the
 //! limit applies to reading. What has been read is delivered and settled as usual, and a message
 //! that already has state is read again in its turn, because finishing it frees that state.
+//!
+//! Some records outlive their message's turn, so slow reading only slows their growth. Far past the
+//! share, a subscription that has many of them reads no further.
 
 use super::DeliveryEngine;
 use super::on_nack::REASON_LEN_MAX;
@@ -12,21 +15,59 @@ use crate::ids::Offset;
 pub(super) const LIMITED_MESSAGES_MAX: usize = 16;
 /// Maximum length of a failure reason that a limited subscription records, in bytes.
 const LIMITED_REASON_LEN_MAX: usize = 128;
+/// The number of lasting records at which a subscription stops reading under [`StateLimit::Stop`].
+pub(super) const LASTING_RECORDS_MAX: usize = 256;
+
+/// How a namespace's use of memory restricts its subscriptions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateLimit {
+    None,
+    /// The namespace exceeds its share. A subscription reads few messages at a time.
+    Slow,
+    /// It exceeds its share by more than a third. Lasting records must not grow either.
+    Stop,
+}
+
+impl StateLimit {
+    /// Returns the limit of a namespace that keeps `bytes`, of which its share covers `covered`.
+    pub fn of(bytes: u64, covered: u64) -> StateLimit {
+        match bytes.saturating_sub(covered) {
+            0 => StateLimit::None,
+            excess if excess <= covered / 3 => StateLimit::Slow,
+            _ => StateLimit::Stop,
+        }
+    }
+}
 
 impl DeliveryEngine {
+    pub(super) fn is_state_limited(&self) -> bool {
+        self.config.state_limit != StateLimit::None
+    }
+
+    /// Returns whether the subscription may not read further in the log, however few messages it
+    /// has in memory.
+    fn is_stopped_by_state_limit(&self) -> bool {
+        let lasting_records = || {
+            let tasks = self.progress.tasks();
+            let kept = tasks.keys.len() + tasks.end_reasons.len();
+            kept + self.deferred.len() + self.progress.finished_range_count()
+        };
+        self.config.state_limit == StateLimit::Stop && lasting_records() >= LASTING_RECORDS_MAX
+    }
+
     /// Returns the number of unfinished messages that are in memory, or are being recalled.
     pub fn tracked_len(&self) -> usize {
         self.slots.len() + self.deferred.recalled.len()
     }
 
-    /// Returns the estimated memory of the routing keys or fairness keys that dispatch keeps.
+    /// Returns the estimated memory of the keys and lineages of the messages that were read.
     pub fn key_bytes(&self) -> usize {
-        self.dispatcher.key_bytes()
+        self.dispatcher.key_bytes() + self.roots.bytes() + self.ancestors.bytes()
     }
 
     /// Returns whether the limit keeps messages from being read.
     pub fn is_held_by_state_limit(&self) -> bool {
-        self.new_message_capacity() == 0
+        (self.new_message_capacity() == 0 || self.is_stopped_by_state_limit())
             && (self.members.any_open() || self.expiries.is_some())
             && (self.progress.first_unfinished(self.reader.next()) < self.tail
                 || self.deferred.len() > 0)
@@ -34,7 +75,7 @@ impl DeliveryEngine {
 
     /// Returns how many more messages without state the limit lets the subscription read.
     pub(super) fn new_message_capacity(&self) -> u32 {
-        if self.config.is_state_limited {
+        if self.is_state_limited() {
             LIMITED_MESSAGES_MAX.saturating_sub(self.tracked_len()) as u32
         } else {
             u32::MAX
@@ -43,13 +84,14 @@ impl DeliveryEngine {
 
     /// Returns how many of the next `len` messages of the log the limit allows to be read.
     pub(super) fn limit_fetch(&self, len: u32) -> u32 {
-        if !self.config.is_state_limited {
+        if !self.is_state_limited() {
             return len;
         }
         let from = self.progress.first_unfinished(self.reader.next());
         let known = (0..len.min(LIMITED_MESSAGES_MAX as u32))
             .take_while(|index| self.has_state(from.plus(u64::from(*index))));
-        self.new_message_capacity().min(len).max(known.count() as u32)
+        let new = if self.is_stopped_by_state_limit() { 0 } else { self.new_message_capacity() };
+        new.min(len).max(known.count() as u32)
     }
 
     /// Returns whether the journal has a failure, a lease or saved state of the message.
@@ -61,6 +103,6 @@ impl DeliveryEngine {
     }
 
     pub(super) fn reason_len_max(&self) -> usize {
-        if self.config.is_state_limited { LIMITED_REASON_LEN_MAX } else { REASON_LEN_MAX }
+        if self.is_state_limited() { LIMITED_REASON_LEN_MAX } else { REASON_LEN_MAX }
     }
 }

@@ -227,7 +227,8 @@ impl fmt::Display for WaitReason {
             WaitReason::StateLimited => write!(
                 f,
                 "the namespace exceeds its share of `limits.state_bytes`: new messages are \
-                 delivered only while fewer than {LIMITED_MESSAGES_MAX} others are unfinished"
+                 delivered only while fewer than {LIMITED_MESSAGES_MAX} others are unfinished, \
+                 and far past the share they can stop"
             ),
             WaitReason::Parked { offset } => {
                 write!(f, "offset {offset} is parked until it is resumed")

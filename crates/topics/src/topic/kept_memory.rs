@@ -5,8 +5,8 @@ use super::{TopicDeps, TopicHandle, TopicIdentity};
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Resource, TopicMemory};
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::DeliveryEngine;
 use danube_core::delivery::progress::Progress;
+use danube_core::delivery::{DeliveryEngine, StateLimit};
 use danube_core::sequence::{PRODUCER_BYTES, PRODUCERS_MAX};
 use danube_core::task::TaskOptions;
 use danube_core::{Fault, ProducerId, TopicName};
@@ -106,9 +106,9 @@ impl TopicDeps {
         kept.state.report(&self.catalog.view(), log.id(), name, bytes);
     }
 
-    /// Returns whether the topic's namespace keeps more state than its share.
-    pub(super) fn is_state_limited(&self, topic: &TopicIdentity) -> bool {
-        self.kept.as_ref().is_some_and(|kept| kept.state.is_exceeded_by(&topic.name))
+    /// Returns how far the state of the topic's namespace is past its share.
+    pub(super) fn state_limit(&self, topic: &TopicIdentity) -> StateLimit {
+        self.kept.as_ref().map_or(StateLimit::None, |kept| kept.state.limit_of(&topic.name))
     }
 
     /// Reserves the memory with which `log` would remember `producer`. Its ranges of sequence

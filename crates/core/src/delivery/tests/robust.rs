@@ -213,7 +213,7 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         number.clone().prop_map(EngineEvent::RateChanged),
         number.prop_map(EngineEvent::WindowChanged),
         any::<bool>().prop_map(|is_short| EngineEvent::MemoryChanged { is_short }),
-        any::<bool>().prop_map(|is_limited| EngineEvent::StateLimitChanged { is_limited }),
+        (3..6u64).prop_map(|bytes| EngineEvent::StateLimitChanged(StateLimit::of(bytes, 3))),
         Just(EngineEvent::BodiesReclaimed),
         offsets().prop_map(|to| EngineEvent::Seek { to }),
         offsets().prop_map(|to| EngineEvent::Purged { to }),

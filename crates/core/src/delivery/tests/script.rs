@@ -17,7 +17,7 @@
 //! - `+30s`, `+500ms`: advance the clock and fire timers; `sleep MS`: advance it without firing
 //!   them
 //! - `seek N`, `purge N`, `policy ...`, `window N`, `park 0`, `resume 0`
-//! - `limit`, `unlimit`: the namespace exceeds its share of memory, or no longer does
+//! - `limit`, `limit-far`, `unlimit`: the namespace exceeds its share of memory, by far, or not
 //! - `why`, `failing`, `stats`, `progress`: print diagnostics
 //! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
@@ -213,8 +213,9 @@ impl ScriptRunner {
             "purge" => self.step(EngineEvent::Purged { to: Offset(num(rest[0])) }),
             "policy" => self.step(EngineEvent::PolicyChanged(policy(rest[0]))),
             "window" => self.step(EngineEvent::WindowChanged(num(rest[0]) as u32)),
-            "limit" => self.step(EngineEvent::StateLimitChanged { is_limited: true }),
-            "unlimit" => self.step(EngineEvent::StateLimitChanged { is_limited: false }),
+            "limit" => self.step(EngineEvent::StateLimitChanged(StateLimit::Slow)),
+            "limit-far" => self.step(EngineEvent::StateLimitChanged(StateLimit::Stop)),
+            "unlimit" => self.step(EngineEvent::StateLimitChanged(StateLimit::None)),
             "park" => {
                 let offset = Offset(num(rest[0]));
                 self.step(EngineEvent::Parked { offset, attempt: None, park: Box::default() });

@@ -1,7 +1,7 @@
 //! Tests a subscription whose namespace exceeds its share of memory.
 
 use super::script::engine_after;
-use crate::delivery::WaitReason;
+use crate::delivery::{StateLimit, WaitReason};
 use crate::ids::{Offset, Tick};
 
 const POLICY: &str = "5,30000,1000,60000,block window=100 lookahead=200";
@@ -31,6 +31,26 @@ fn messages_that_have_state_are_read_again() {
     assert_eq!(in_flight("nack 0..30;limit;restart;join a;+2s"), 30);
     assert_eq!(in_flight("park 0;limit;publish m"), 39);
     assert_eq!(in_flight("park 0;limit;publish m;resume 0"), 40);
+}
+
+#[test]
+fn far_past_the_share_a_subscription_with_many_lasting_records_reads_no_further() {
+    let limits = [300, 301, 400, 401].map(|bytes| StateLimit::of(bytes, 300));
+    assert_eq!(limits, [StateLimit::None, StateLimit::Slow, StateLimit::Slow, StateLimit::Stop]);
+
+    // Every second task is parked, so each of the others leaves an acknowledged range.
+    let after = |ranges: u64, commands: &str| {
+        let settle = |pair: u64| format!("publish m*2;park {};ack {};", 2 * pair, 2 * pair + 1);
+        let history: String = (0..ranges).map(settle).collect();
+        engine_after(&format!("shared {POLICY}\njoin a;{history}{commands}"))
+    };
+    let in_flight = |ranges, commands| after(ranges, commands).stats(Tick(0)).in_flight;
+    assert_eq!(in_flight(256, "limit;publish m"), 1);
+    assert_eq!(in_flight(255, "limit-far;publish m"), 1);
+    assert_eq!(in_flight(256, "limit-far;publish m"), 0);
+    assert_eq!(after(256, "limit-far;publish m").wait_reason(Tick(0)), WaitReason::StateLimited);
+    assert_eq!(in_flight(256, "limit-far;publish m;resume 0"), 1, "parked tasks go on");
+    assert_eq!(in_flight(256, "limit-far;publish m;limit"), 1);
 }
 
 #[test]

@@ -248,11 +248,11 @@ impl Dispatch for ReliableTopic {
     }
 
     fn check_share(&mut self, now: Tick) {
-        let is_limited = self.deps.is_state_limited(&self.topic);
-        if is_limited != self.is_state_limited {
-            self.is_state_limited = is_limited;
+        let limit = self.deps.state_limit(&self.topic);
+        if limit != self.state_limit {
+            self.state_limit = limit;
             self.with_each(now, |sub, turn| {
-                sub.step(turn, EngineEvent::StateLimitChanged { is_limited });
+                sub.step(turn, EngineEvent::StateLimitChanged(limit));
             });
         }
     }

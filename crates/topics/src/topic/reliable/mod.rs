@@ -31,7 +31,7 @@ use completions::{Completion, Completions};
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
-use danube_core::delivery::EngineEvent;
+use danube_core::delivery::{EngineEvent, StateLimit};
 use danube_core::{ConsumerId, Offset, SubscriptionId, SubscriptionName, SubscriptionType, Tick};
 use danube_store::TopicLog;
 use dead_letter::PendingDeadLetter;
@@ -64,8 +64,8 @@ pub(super) struct ReliableTopic {
     watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
-    /// Whether the namespace exceeded its share of `limits.state_bytes` at the last check.
-    is_state_limited: bool,
+    /// How far the namespace was past its share of `limits.state_bytes` at the last check.
+    state_limit: StateLimit,
     /// Dead letters to write once the history has their errors, at most one per message in flight.
     dead_letters: Vec<PendingDeadLetter>,
     /// Created by the first dead letter for another broker.
@@ -105,7 +105,7 @@ impl ReliableTopic {
             logs: None,
             watchers: TaskWatchers::default(),
             dispatch_rate: 0,
-            is_state_limited: deps.is_state_limited(topic),
+            state_limit: deps.state_limit(topic),
             dead_letters: Vec::new(),
             outbox: None,
         };
@@ -180,10 +180,10 @@ impl ReliableTopic {
         }
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
-        let is_limited = self.is_state_limited;
+        let state_limit = self.state_limit;
         self.with_subscription(now, name, |sub, turn| {
-            if is_limited {
-                sub.step(turn, EngineEvent::StateLimitChanged { is_limited });
+            if state_limit != StateLimit::None {
+                sub.step(turn, EngineEvent::StateLimitChanged(state_limit));
             }
             sub.apply_queue_policy(turn);
             sub.cancel(turn, &cancelled, |_, _| ());

@@ -54,18 +54,13 @@ impl ReliableSubscription {
         self.kind = kind;
         self.bodies.clear();
         let EngineConfig {
-            policy,
-            queue,
-            records_end_reasons,
-            outcome_records,
-            is_state_limited,
-            ..
+            policy, queue, records_end_reasons, outcome_records, state_limit, ..
         } = self.engine.config().clone();
         let config = EngineConfig {
             queue,
             records_end_reasons,
             outcome_records,
-            is_state_limited,
+            state_limit,
             ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();
