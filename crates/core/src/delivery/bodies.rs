@@ -119,6 +119,14 @@ impl BodyCache {
         let pending = self.reads.iter().filter(|read| read.retry.is_none());
         pending.map(|read| (read.requested_at, read.from)).min()
     }
+
+    /// Returns the index of the pending read that a response for `from` ends. Of several it is the
+    /// oldest, so that a read which has ended is never reported as overdue.
+    fn pending_read_at(&self, from: Offset) -> Option<usize> {
+        let reads = self.reads.iter().enumerate();
+        let pending = reads.filter(|(_, read)| read.from == from && read.retry.is_none());
+        pending.min_by_key(|(_, read)| read.requested_at).map(|(index, _)| index)
+    }
 }
 
 impl DeliveryEngine {
@@ -253,8 +261,7 @@ impl DeliveryEngine {
                 self.on_body(item, out)
             }
         }
-        let pending = self.bodies.reads.iter().position(|r| r.from == from && r.retry.is_none());
-        let Some(index) = pending else { return };
+        let Some(index) = self.bodies.pending_read_at(from) else { return };
         if next <= from {
             return self.refetch_failed(now, from);
         }
@@ -271,9 +278,8 @@ impl DeliveryEngine {
     }
 
     pub(super) fn refetch_failed(&mut self, now: Tick, from: Offset) {
-        let is_match = |read: &&mut BodyRead| read.from == from && read.retry.is_none();
-        if let Some(read) = self.bodies.reads.iter_mut().find(is_match) {
-            read.retry = Some(now.after_ms(FETCH_RETRY_MS));
+        if let Some(index) = self.bodies.pending_read_at(from) {
+            self.bodies.reads[index].retry = Some(now.after_ms(FETCH_RETRY_MS));
         }
     }
 
