@@ -163,3 +163,36 @@ class UnreadResponses(unittest.TestCase):
             session.send(open_producer(1, tenant.queue))
             self.assertNotIn(b"marker", next(session.replies))
         session.read_until(b"marker")
+
+
+class UnreadTimeout(unittest.TestCase):
+    def setUp(self) -> None:
+        config = {"bootstrap_namespaces": ["greedy", "quiet"], "dispatch": {"unread_timeout_ms": 2_000}}
+        self.broker = self.enterContext(Broker(secured=True, config=config))
+        receiver = self.enterContext(Receiver())
+        self.greedy = self.enterContext(Tenant("greedy", self.broker, receiver))
+        self.quiet = self.enterContext(Tenant("quiet", self.broker, receiver))
+
+    def wait_until_closed(self) -> None:
+        wait_until(lambda: "raise dispatch.unread_timeout_ms" in self.broker.output(), "the connection is closed")
+
+    def test_an_unread_stream_below_its_share_is_closed_and_an_idle_one_is_not(self) -> None:
+        idle = Session(self.quiet)
+        self.addCleanup(idle.close)
+        idle.send(join(1, self.quiet.queue), credit(1, 1))
+        idle.read_until(self.quiet.queue.encode())
+        tenant = self.greedy
+        subscribe = tenant.channel().unary_unary("/danube.ConsumerService/Subscribe")
+        request = field(2, tenant.queue) + field(3, "consumer") + field(4, "stalled")
+        with RawGrpc(self.broker, tenant.token, window=1) as stalled:
+            stalled.call("danube.ConsumerService/ReceiveMessages", subscribe(request, TIMEOUT_S, tenant.metadata))
+            tenant.api.publish(tenant.queue, b"small")
+            self.wait_until_closed()
+        self.quiet.api.publish(self.quiet.queue, b"marker".ljust(MIB))
+        idle.read_until(b"marker")
+
+    def test_a_proxy_that_reads_nothing_is_closed(self) -> None:
+        with RawGrpc(self.broker, None, window=1, address=self.broker.http) as proxy:
+            for tenant in (self.greedy, self.quiet):
+                proxy.begin_get(f"/v1/topics{tenant.queue}:depth", tenant.token)
+            self.wait_until_closed()

@@ -22,6 +22,7 @@ pub mod server;
 pub mod shares;
 mod slots;
 pub mod token_ref;
+pub mod unread_timeout;
 pub mod watchdog;
 pub mod workers;
 

@@ -92,6 +92,9 @@ const NATIVE_WINDOW: u32 = 2_048;
 pub struct DispatchOptions {
     /// Maximum number of unacknowledged deliveries per subscription, from 1 to 10,000.
     pub max_unacked_messages: u32,
+    /// Time after which a stream or another response that is not read loses its connection, in
+    /// milliseconds. With 0, a consumer may pause for any time.
+    pub unread_timeout_ms: u32,
 }
 
 /// Limits per topic; 0 means unlimited.
@@ -217,7 +220,7 @@ impl DispatchOptions {
 
 impl Default for DispatchOptions {
     fn default() -> DispatchOptions {
-        DispatchOptions { max_unacked_messages: DEFAULT_WINDOW }
+        DispatchOptions { max_unacked_messages: DEFAULT_WINDOW, unread_timeout_ms: 0 }
     }
 }
 

@@ -9,7 +9,7 @@ use danube_broker_access::connections::{ConnectionSlots, Connections, LimitedLis
 use danube_broker_access::health;
 use danube_broker_access::misdirected;
 use danube_broker_access::peer::Peer;
-use danube_broker_access::{server, watchdog};
+use danube_broker_access::{server, unread_timeout, watchdog};
 use danube_broker_api::{Services, http, tasks};
 use danube_broker_node::Addresses;
 use danube_keys::TlsServer;
@@ -31,6 +31,7 @@ use danube_wire::proto::queue::queues_server::QueuesServer;
 use danube_wire::proto::stream::schemas_server::SchemasServer;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -177,6 +178,10 @@ impl Servers<'_> {
                 plaintext_allowed,
             ),
             None => router,
+        };
+        let router = match self.options.dispatch.unread_timeout_ms {
+            0 => router,
+            ms => unread_timeout::close_unread_after(router, Duration::from_millis(ms.into())),
         };
         let limited = LimitedListener::new(listener, slots, tls);
         let serving = server::serve(router, limited, self.stop.clone());

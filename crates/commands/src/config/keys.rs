@@ -249,6 +249,12 @@ const FIXED_KEYS: &[Key] = &[
          a native client's subscription gets 2,048.",
     ),
     key(
+        "dispatch.unread_timeout_ms",
+        Kind::Number,
+        "Time after which a stream or another response that is not read loses its connection, in \
+         milliseconds, at least 1,000. With 0, a consumer may pause for any time.",
+    ),
+    key(
         "storage.flush_interval_ms",
         Kind::Number,
         "Maximum time that concurrent writes wait to be batched, in milliseconds, at most \

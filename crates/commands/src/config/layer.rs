@@ -174,6 +174,7 @@ section! {
     /// Section `dispatch`.
     DispatchLayer {
         max_unacked_messages: u32,
+        unread_timeout_ms: u32,
     }
 }
 section! {
@@ -342,6 +343,7 @@ impl Source {
             auth: AuthLayer { mode: Some("none".into()), ..AuthLayer::default() },
             dispatch: DispatchLayer {
                 max_unacked_messages: Some(options.dispatch.max_unacked_messages),
+                unread_timeout_ms: Some(options.dispatch.unread_timeout_ms),
             },
             storage: StorageLayer {
                 flush_interval_ms: Some(storage.flush_interval_ms),

@@ -18,6 +18,8 @@ use tracing_subscriber::EnvFilter;
 
 /// Upper limit of `dispatch.max_unacked_messages`.
 const MAX_UNACKED_MESSAGES_MAX: u32 = 10_000;
+/// Lower limit of `dispatch.unread_timeout_ms`. A shorter time would disconnect healthy clients.
+const UNREAD_TIMEOUT_MS_MIN: u32 = 1_000;
 
 /// Upper limit of `storage.flush_interval_ms`.
 const FLUSH_INTERVAL_MS_MAX: u64 = 10_000;
@@ -166,6 +168,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         default_intent: layer.default_intent.map(|name| check.intent(&name)).transpose()?,
         dispatch: DispatchOptions {
             max_unacked_messages: check.window(defaulted(layer.dispatch.max_unacked_messages))?,
+            unread_timeout_ms: check.unread_timeout(defaulted(layer.dispatch.unread_timeout_ms))?,
         },
         storage,
         policies,
@@ -423,6 +426,17 @@ impl ConfigValidator<'_> {
         match value {
             0..=FLUSH_INTERVAL_MS_MAX => Ok(value),
             _ => Err(self.refuse(key, value, &format!("must be at most {FLUSH_INTERVAL_MS_MAX}"))),
+        }
+    }
+
+    fn unread_timeout(&self, value: u32) -> Result<u32, Failure> {
+        match value {
+            0 | UNREAD_TIMEOUT_MS_MIN.. => Ok(value),
+            _ => Err(self.refuse(
+                "dispatch.unread_timeout_ms",
+                value,
+                &format!("must be 0 or at least {UNREAD_TIMEOUT_MS_MIN}"),
+            )),
         }
     }
 

@@ -253,6 +253,13 @@ fn variable_errors_name_the_variable() {
         help: "#]],
     );
     assert_rejected(
+        "DANUBE_DISPATCH__UNREAD_TIMEOUT_MS",
+        "60",
+        expect![[r#"
+        environment variable DANUBE_DISPATCH__UNREAD_TIMEOUT_MS: dispatch.unread_timeout_ms `60` must be 0 or at least 1000
+        help: "#]],
+    );
+    assert_rejected(
         "DANUBE_AUTO_CREATE_TOPICS",
         "maybe",
         expect![[r#"
