@@ -221,6 +221,9 @@ export class Client implements AsyncDisposable {
     const { id } = parseTaskId(task);
     const { tasks, gaps } = await listTasks(this.#backend.transport, { task: id });
     if (!tasks[0]) throw gaps.length ? new Refused(gaps.join("; ")) : noTask(id);
+    for (const gap of gaps) {
+      this.#backend.transport.logger.warn(`the state of task ${id} may be incomplete or outdated: ${gap}`);
+    }
     return infoOf(tasks[0], this.#backend.transport.readInteger);
   }
 

@@ -664,6 +664,8 @@ pub(crate) struct TaskSpan {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TaskDetails {
     pub(crate) tasks: Vec<Task>,
+    #[serde(default)]
+    pub(crate) gaps: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -293,6 +293,8 @@ class Client:
         found = await self._call("ListTasks", task=task_id(task))
         if not found.tasks:
             raise Refused("; ".join(found.gaps) or f"there is no task {task}")
+        for gap in found.gaps:
+            log.warning("the state of task %s may be incomplete or outdated: %s", task, gap)
         return _infos(found)[0]
 
     @overload

@@ -3,7 +3,7 @@
 use super::events::{Event, events_table};
 use super::history::{Attempt, TaskError, TaskResult, attempts_table};
 use super::steps::{self, Steps};
-use super::{Task, TaskArg, find_one};
+use super::{Task, TaskArg, find_one_with_gaps};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
@@ -44,8 +44,9 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
+        let found = find_one_with_gaps(session, &self.task.id()?).await?;
         let mut tasks = Vec::new();
-        for task in find_one(session, &self.task.id()?).await? {
+        for task in found.tasks {
             let steps = if task.steps > 0 && self.steps > 0 {
                 Some(steps::read(session, &task, self.steps).await)
             } else {
@@ -53,7 +54,7 @@ impl Operation for Get {
             };
             tasks.push(DetailedTask { steps, ..DetailedTask::from(task) });
         }
-        Ok(TaskDetails { tasks })
+        Ok(TaskDetails { tasks, gaps: found.gaps })
     }
 }
 
@@ -61,6 +62,8 @@ impl Operation for Get {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct TaskDetails {
     tasks: Vec<DetailedTask>,
+    /// Why this may be incomplete or outdated.
+    gaps: Vec<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -96,7 +99,8 @@ impl From<wire::Task> for DetailedTask {
 
 impl Output for TaskDetails {
     fn text(&self) -> String {
-        self.tasks.iter().map(lines).collect::<Vec<_>>().join("\n\n")
+        let gaps = self.gaps.iter().map(|gap| format!("warning: {}", one_line(gap)));
+        self.tasks.iter().map(lines).chain(gaps).collect::<Vec<_>>().join("\n\n")
     }
 }
 

@@ -277,9 +277,14 @@ impl Output for TaskStateChange {
 
 /// Returns the task `id` in each subscription of its topic.
 async fn find_one(session: &Session, id: &TaskId) -> Result<Vec<wire::Task>, OpError> {
+    Ok(find_one_with_gaps(session, id).await?.tasks)
+}
+
+/// Like [`find_one`], with the reasons why the result may be incomplete or outdated.
+async fn find_one_with_gaps(session: &Session, id: &TaskId) -> Result<ListTasksResponse, OpError> {
     let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
     match find(session, request).await? {
-        ListTasksResponse { tasks, .. } if !tasks.is_empty() => Ok(tasks),
+        found if !found.tasks.is_empty() => Ok(found),
         ListTasksResponse { gaps, .. } if gaps.is_empty() => Err(no_such_task(id)),
         ListTasksResponse { gaps, .. } => {
             Err(OpError::refused(format!("task `{id}` cannot be read: {}", gaps.join("; "))))

@@ -34,6 +34,7 @@ pub(super) async fn show(
         None => Markup::default(),
     };
     let content = html! {
+        @for gap in &data.gaps { div.notice.warn { p { (gap) } } }
         @for task in &data.tasks { (summary(shared, task)) (outcome(task)) }
         div.columns {
             div { @for task in &data.tasks {

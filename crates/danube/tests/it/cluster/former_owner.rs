@@ -1,6 +1,7 @@
 //! A broker that does not know of a failover gives no final answer from its outdated log.
 
 use super::faults::{Fault, Faults};
+use super::operator_errors::ctl;
 use crate::tasks::{JOBS, ScriptedWorker};
 use crate::wire::{connect, within};
 use danube_sdk::NewMessage;
@@ -32,7 +33,10 @@ async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
     let former = cluster.owner(JOBS);
     let others = [(former + 1) % 3, (former + 2) % 3];
     cluster.avoid(former);
-    cluster.client(former).submit(JOBS, NewMessage::new("before")).await.expect("stored");
+    let submitter = cluster.client(former);
+    submitter.submit(JOBS, NewMessage::new("before")).await.expect("stored");
+    let ended = submitter.submit(JOBS, NewMessage::new("cancelled")).await.expect("stored");
+    cluster.ok(&format!("tasks cancel {ended}"));
     cluster.until_healthy();
     faults.set(&cluster, former, Fault::PartitionedFrom(&others));
     for other in others {
@@ -66,4 +70,8 @@ async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
         final_answer("a token", async { tasks().issue_task_token(token).await }),
     );
     assert_eq!(answers, Default::default());
+
+    let shown = ctl(&cluster.nodes[former], &format!("tasks get {ended}"));
+    let warning = format!("warning: topic `{JOBS}` may have failed over");
+    assert!(shown.stdout.contains(&warning), "{}{}", shown.stdout, shown.stderr);
 }
