@@ -16,7 +16,7 @@ use std::path::Path;
 use xshell::{Shell, cmd};
 
 /// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
-const BROKER_MB_MAX: u64 = 67;
+const BROKER_MB_MAX: u64 = 66;
 /// The size limit of the stripped exporter, in megabytes. Its debug build must fit too.
 const EXPORTER_MB_MAX: u64 = 122;
 
