@@ -81,14 +81,14 @@ def nats(count: int, sync_interval: str) -> Iterator[Deployment]:
 def is_jetstream_ready(monitors: list[str]) -> bool:
     """Checks that every server is healthy, and that a cluster's leader can place a replica on each."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    followers = 0
+    current = []
     for monitor in monitors:
         try:
             opener.open(f"http://{monitor}/healthz", timeout=TIMEOUT_S).close()
             with opener.open(f"http://{monitor}/jsz", timeout=TIMEOUT_S) as response:
-                # Only the leader lists the others.
                 replicas = json.load(response).get("meta_cluster", {}).get("replicas", [])
         except OSError:
             return False
-        followers += sum(replica["current"] for replica in replicas)
-    return followers == len(monitors) - 1
+        current.append(sum(replica["current"] for replica in replicas))
+    # Only the leader knows that all others are current.
+    return len(monitors) - 1 in current

@@ -10,8 +10,9 @@ use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use xshell::Shell;
 
-/// Debian 13. The NATS of Debian 12 cannot sync every write, and conda-forge has none.
-const NATS_RELEASE: &str = "trixie";
+/// Debian 14. The NATS 2.10 of Debian 13 syncs each replicated message alone, which makes it ten
+/// times slower than a current one, and conda-forge has none.
+const NATS_RELEASE: &str = "forky";
 
 /// What a group runs in.
 pub struct Environment {
@@ -91,7 +92,7 @@ fn nats(workspace: &Workspace) -> Result<PathBuf> {
         return Ok(dir);
     }
     debian::programs_of_release(workspace, NATS_RELEASE, NAME, &[NAME])
-        .context("failed to unpack Debian's NATS; put `nats-server` 2.10 or later on the PATH")
+        .context("failed to unpack Debian's NATS; put a current `nats-server` on the PATH")
 }
 
 /// Returns a directory that has `program`.
