@@ -15,10 +15,12 @@ export async function start({ queues, concurrency }) {
   };
   // The worker warns of any ack that was stale.
   const logger = { info: () => {}, warn: console.error, error: assert.fail };
-  const client = new Client(broker.url, { timeout: "2 min", fetch: counting, logger });
+  const options = { timeout: "2 min", fetch: counting, logger };
+  // Like BullMQ's queues, the submitter stays open between turns. It thus remembers that no queue has a schema.
+  const [submitter, client] = [new Client(broker.url, options), new Client(broker.url, options)];
   return {
     submit: (byQueue) =>
-      Promise.all(byQueue.flatMap((tasks, queue) => tasks.map((data) => client.submit(`q${queue}`, data)))),
+      Promise.all(byQueue.flatMap((tasks, queue) => tasks.map((data) => submitter.submit(`q${queue}`, data)))),
     worker: (tasks, handle) => ({
       async run() {
         const stored = new Promise((resolve) => (onStored = (count) => (tasks -= count) <= 0 && resolve()));
@@ -27,6 +29,9 @@ export async function start({ queues, concurrency }) {
       },
       close: () => client.close(),
     }),
-    close: () => broker.close(),
+    async close() {
+      await submitter.close();
+      await broker.close();
+    },
   };
 }
