@@ -15,7 +15,7 @@ def run_python(script: str, arguments: str, *more: str) -> None:
 
 
 def python(settings: Settings) -> None:
-    sizes = settings.size("--seconds 1.5", "--seconds 0.2 --batch 16")
+    sizes = settings.size("--seconds 1.5", "--seconds 0.2 --batch 16 --samples 10")
     common = f"--rounds {settings.rounds} {sizes}"
     run_python("python/bench/compare.py", f"{common} --processes 2 --queues 1 {settings.many_queues}")
     run_python("python/bench/compare.py", f"{common} --concurrency 16 --queues 1")

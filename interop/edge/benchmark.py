@@ -5,6 +5,9 @@
 ingest  messages per second at QoS 1 from 100 connections; Danube syncs, Mosquitto has no persistence or subscriber
 drain   messages per second of a backlog, from the first arrival upstream to the last
 idle    bytes of resident memory per idle connection
+
+The systems alternate in going first. Mosquitto's bridge has up to 1,000 messages in flight. Mosquitto has
+`set_tcp_nodelay` only in the drain, because it ingests faster without it.
 """
 
 import argparse
@@ -62,7 +65,7 @@ class Rival:
 
 
 def mosquitto(*more: str) -> Rival:
-    lines = ["listener PORT HOST", "allow_anonymous true", "set_tcp_nodelay true", "max_queued_messages 0", "sys_interval 1"]
+    lines = ["listener PORT HOST", "allow_anonymous true", "max_queued_messages 0", "sys_interval 1"]
     return Rival("mosquitto", "\n".join([*lines, *more, ""]))
 
 
@@ -109,7 +112,8 @@ def drain_danube(load: Path, messages: int) -> float:
 
 
 def drain_mosquitto(load: Path, messages: int) -> float:
-    upstream, seen = mosquitto(), {}
+    nodelay = "set_tcp_nodelay true"
+    upstream, seen = mosquitto(nodelay), {}
     received = "$SYS/broker/publish/messages/received"
 
     def watch(watcher: Device) -> None:
@@ -118,7 +122,7 @@ def drain_mosquitto(load: Path, messages: int) -> float:
         watcher.next()
 
     bridge = ["connection up", f"address {upstream.mqtt}", "topic bench/# out 1", "cleansession false", "restart_timeout 1"]
-    with mosquitto(*bridge) as local, Device(local, V3) as device:
+    with mosquitto(nodelay, "max_inflight_messages 1000", *bridge) as local, Device(local, V3) as device:
         with upstream, Device(upstream, V3) as watcher:
             watch(watcher)
             wait_until(lambda: device.publish("bench/mark/linked", b"") and "bench/mark/linked" in seen)
@@ -159,8 +163,9 @@ class Comparison:
 def compare(what: Comparison, rounds: int, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
     print(f"{what.title}, against {what.rival}")
     results = []
-    for _ in range(rounds):
-        results.append((ours(), theirs()))
+    for round_index in range(rounds):
+        figures = {run: run() for run in ((theirs, ours) if round_index % 2 else (ours, theirs))}
+        results.append((figures[ours], figures[theirs]))
         for system, value in zip((DANUBE, what.rival), results[-1], strict=True):
             record("The edge", what.title, system, value, what.unit, what.better)
         print("  Danube {:,.0f}, rival {:,.0f}".format(*results[-1]), flush=True)

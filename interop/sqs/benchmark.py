@@ -4,7 +4,8 @@
 
 Each connection sends, receives and deletes messages of 1 KiB in tens, in three round trips. Both clients write
 prepared bytes to plain sockets and extract only the receipts, because an SDK would be the bottleneck. The servers
-run by turns, and Redis gets the `appendfsync` that matches the queues' sync mode. Needs Linux and redis-server.
+run by turns and alternate in going first. Redis gets the `appendfsync` that matches the queues' sync mode.
+Needs Linux and redis-server.
 """
 
 import argparse
@@ -162,8 +163,14 @@ def compare(sqs: Sqs, redis: Redis, options: argparse.Namespace) -> None:
         drive(server, map(server.create, queues), options.connections)
         drive(server, map(server.cycle, queues), options.connections)
     print("server queues  messages/s  server µs/message  client µs/message")
-    runs = [(server, used) for used in (queues[:1], queues) for server in (sqs, redis)]
-    rounds = [[measure(server, used, options) for server, used in runs] for _ in range(options.rounds)]
+    rounds = []
+    for round_index in range(options.rounds):
+        order = (redis, sqs) if round_index % 2 else (sqs, redis)
+        rates = []
+        for used in (queues[:1], queues):
+            by_type = {type(server): measure(server, used, options) for server in order}
+            rates += [by_type[Sqs], by_type[Redis]]
+        rounds.append(rates)
     sqs_one, redis_one, sqs_many, redis_many = map(statistics.median, zip(*rounds, strict=True))
     print(f"medians: SQS to Redis {sqs_one / redis_one:.2f} on one queue, {sqs_many / redis_many:.2f} on {len(queues):,}")
     print(f"medians: SQS on {len(queues):,} queues to one {sqs_many / sqs_one:.2f}")

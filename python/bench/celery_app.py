@@ -10,7 +10,8 @@ def noop(number: int) -> int:
 
 
 def create_app(url: str) -> Celery:
-    app = Celery("bench", broker=url, backend=url)
+    # With the default of four priority steps, each BRPOP would name four keys for each queue.
+    app = Celery("bench", broker=url, backend=url, broker_transport_options={"priority_steps": [0]})
     app.task(name="noop", shared=False)(noop)
     return app
 

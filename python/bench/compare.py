@@ -4,8 +4,8 @@
 
 Each system has one server, one worker with a plain `def` handler, and one process with its blocking client. For throughput, the
 client's threads each submit their part of a batch round-robin over the queues, fetch and check every result, and repeat. For
-latency, one thread submits a task and waits for its result. Both servers sync every write before they respond. Celery
-acknowledges a task before it runs, so a crash of its worker loses the task.
+latency, one thread submits a task and waits for its result, also round-robin. The systems alternate in going first. Both servers
+sync every write before they respond. Celery acknowledges a task before it runs, so a crash of its worker loses the task.
 
 With `--concurrency N`, a worker is one process with N threads. With `--processes N`, it is a supervisor and N child processes
 that run one task at a time. Each system prefetches as it does by default: Danube nothing, Celery four tasks per thread or child.
@@ -102,15 +102,11 @@ def throughput(system: System, threads: ThreadPoolExecutor, clients: int, batch:
     return count / (time.perf_counter() - began)
 
 
-def latencies_ms(system: System, queues: int, seconds: float) -> list[float]:
-    """Visits up to 20 of the queues, after one untimed task on each."""
-    numbers = range(0, queues, max(1, queues // 20))
-    for number in numbers:
-        system.run_batch(range(number, number + 1))
+def latencies_ms(system: System, queues: int, seconds: float, samples_min: int) -> list[float]:
     samples: list[float] = []
     end = time.perf_counter() + seconds
-    while (began := time.perf_counter()) < end or len(samples) < 2:
-        number = numbers[len(samples) % len(numbers)]
+    while (began := time.perf_counter()) < end or len(samples) < samples_min:
+        number = len(samples) % queues
         assert system.run_batch(range(number, number + 1)) == [number]
         samples.append(1000 * (time.perf_counter() - began))
     return samples
@@ -125,10 +121,10 @@ def compare(queues: int, options: argparse.Namespace) -> None:
         samples: dict[str, list[float]] = {ours.name: [], theirs.name: []}
         for system in (ours, theirs):
             throughput(system, threads, options.clients, max(queues, options.batch), 0)
-        for _ in range(options.rounds):
-            for system in (ours, theirs):
+        for round_index in range(options.rounds):
+            for system in (theirs, ours) if round_index % 2 else (ours, theirs):
                 rate = throughput(system, threads, options.clients, options.batch, options.seconds)
-                latencies = latencies_ms(system, queues, options.seconds)
+                latencies = latencies_ms(system, queues, options.seconds, options.samples)
                 rates[system.name].append(rate)
                 samples[system.name] += latencies
                 percentiles = statistics.quantiles(latencies, n=100, method="inclusive")
@@ -148,6 +144,7 @@ def main() -> None:
     parser.add_argument("--queues", type=int, nargs="+", default=[1, 1_000])
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--seconds", type=float, default=2, help="the minimum length of a measurement")
+    parser.add_argument("--samples", type=int, default=1_000, help="the minimum number of tasks in a latency measurement")
     parser.add_argument("--batch", type=int, default=400)
     parser.add_argument("--clients", type=int, default=8, help="the client's threads in a throughput measurement")
     slots = parser.add_mutually_exclusive_group()

@@ -10,6 +10,7 @@ A transaction inserts one application row and one task. It is timed with no work
 inserts a second plain row. Latency lasts from the return of the commit to the start of the handler, on an idle system. For live
 throughput, four connections commit one task at a time. A backlog is committed at once. Both end when the last handler starts.
 A drain moves rows to the broker, with no worker running. A figure is the median of the rounds, with their range.
+The systems alternate in going first.
 """
 
 import argparse
@@ -186,8 +187,8 @@ def compare(server: Postgres, queues: int, options: argparse.Namespace, numbers:
     systems = (Danube, Procrastinate)
     figures: dict[str, dict[type[System], list[float]]] = defaultdict(lambda: defaultdict(list))
     began = time.monotonic()
-    for _ in range(options.rounds):
-        for system in systems:
+    for round_index in range(options.rounds):
+        for system in reversed(systems) if round_index % 2 else systems:
             database = server.create_database()
             with ExitStack() as stack:
                 turn = Turn(system(stack, server.url(database)), queues, options, numbers)

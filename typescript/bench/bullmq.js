@@ -1,5 +1,6 @@
 // BullMQ on a Redis that syncs every write. A worker serves one queue, so each queue has its own, with a connection
-// and at least one of the slots. The workers connect before the timing begins.
+// and at least one of the slots. The workers connect before the timing begins. Jobs are submitted in chunks,
+// several at a time, so that Node.js encodes one while Redis stores another.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -9,6 +10,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Queue, Worker } from "bullmq";
 import { Redis } from "ioredis";
+
+const CHUNK_JOBS = 1000;
+const CHUNKS_IN_FLIGHT = 4;
 
 async function startRedis(dir) {
   const free = createServer().listen(0, "127.0.0.1");
@@ -36,6 +40,18 @@ async function startRedis(dir) {
   return { server, port };
 }
 
+async function submit(queue, tasks) {
+  let next = 0;
+  const sendChunks = async () => {
+    while (next < tasks.length) {
+      const chunk = tasks.slice(next, next + CHUNK_JOBS);
+      next += chunk.length;
+      await queue.addBulk(chunk.map((data) => ({ name: "task", data })));
+    }
+  };
+  await Promise.all(Array.from({ length: CHUNKS_IN_FLIGHT }, sendChunks));
+}
+
 export async function start({ queues: queueCount, concurrency }) {
   const dir = await mkdtemp(join(tmpdir(), "bullmq-"));
   const { server, port } = await startRedis(dir);
@@ -45,9 +61,8 @@ export async function start({ queues: queueCount, concurrency }) {
   connection.setMaxListeners(0);
   const queues = Array.from({ length: queueCount }, (_, index) => new Queue(`q${index}`, { connection }));
   const options = { connection, concurrency: Math.ceil(concurrency / queueCount), autorun: false };
-  const toJobs = (tasks) => tasks.map((data) => ({ name: "task", data }));
   return {
-    submit: (byQueue) => Promise.all(byQueue.map((tasks, index) => queues[index].addBulk(toJobs(tasks)))),
+    submit: (byQueue) => Promise.all(byQueue.map((tasks, index) => submit(queues[index], tasks))),
     async worker(tasks, handle) {
       const workers = queues.map(({ name }) => new Worker(name, async (job) => handle(job.data), options));
       await Promise.all(workers.map((worker) => worker.waitUntilReady()));

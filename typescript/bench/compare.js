@@ -6,7 +6,7 @@
 //
 // Each turn submits 1 KiB tasks round-robin over the queues, and then times a worker with concurrency 100 from its
 // start until every result is stored. Both servers sync each write before they respond. The first turn is not counted.
-// Each system's client runs in a process of its own.
+// Each system's client runs in a process of its own. The systems alternate in going first.
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -39,10 +39,12 @@ function start(name, queues) {
 
 const [queues, tasks, rounds] = [values.queues, values.tasks, values.rounds].map(Number);
 assert.ok(queues >= 1 && tasks >= queues && rounds >= 1, "give positive numbers, and at least one task for each queue");
-const systems = [1, queues].flatMap((count) => [start("Danube", count), start("BullMQ", count)]);
+const pairs = [1, queues].map((count) => [start("Danube", count), start("BullMQ", count)]);
+const systems = pairs.flat();
 for (const { turn } of systems) await turn(Math.max(tasks >> 1, queues));
 for (let round = 0; round < rounds; round++) {
-  for (const { name, queues, turn, submit, work } of systems) {
+  const order = pairs.flatMap((pair) => (round % 2 ? pair.toReversed() : pair));
+  for (const { name, queues, turn, submit, work } of order) {
     const rates = await turn(tasks);
     submit.push(rates.submit);
     work.push(rates.work);
