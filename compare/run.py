@@ -26,13 +26,15 @@ class Group:
     run: Callable[[Settings], None]
     #: Names in `machine.VERSIONS`.
     peers: Sequence[str] = ()
+    #: The number of rounds of a group that ignores `--rounds`.
+    fixed_rounds: int | None = None
 
 
 GROUPS = {
     "standalone": Group(messaging.standalone, ["Redis", "NATS"]),
     "replicated": Group(messaging.replicated, ["NATS"]),
     "fsyncs": Group(fsyncs.run),
-    "disk": Group(messaging.disk, ["NATS"]),
+    "disk": Group(messaging.disk, ["NATS"], fixed_rounds=1),
     "python": Group(scripts.python, ["Python", "Celery", "Redis"]),
     "typescript": Group(scripts.typescript, ["Node.js", "BullMQ", "Redis"]),
     "steps": Group(scripts.steps, ["DBOS", "PostgreSQL", "Restate", "Temporal", "Redis", "Durable Streams"]),
@@ -52,7 +54,7 @@ def measure(name: str, settings: Settings) -> Results:
         date=datetime.now(UTC).date().isoformat(),
         machine=machine.describe(),
         versions={program: machine.VERSIONS[program]() for program in ["Danube", *group.peers]},
-        rounds=settings.rounds,
+        rounds=group.fixed_rounds or settings.rounds,
         is_quick=settings.is_quick,
         was_busy=machine.is_busy(),
     )

@@ -1,5 +1,7 @@
 """Measures the exporter against its three baselines, by turns, with 1 KiB messages. Use release builds.
 
+The exporter and its baseline alternate in going first.
+
     DANUBE_BIN=... DANUBE_LAKEHOUSE_BIN=... PYTHONPATH=../common:../../python/src python benchmark.py
 """
 
@@ -17,7 +19,7 @@ import pyarrow
 from danube_tasks import Client
 from harness import NUMBERS, LakeCase
 from pyiceberg.table import Table
-from samples import DANUBE, record
+from samples import DANUBE, Better, record
 from servers import Exporter
 
 WINDOW = 5000
@@ -149,11 +151,16 @@ def main() -> None:
         bench.fill(options.rows)
         for name in [options.only] if options.only else comparisons:
             target, measure, baseline = comparisons[name]
-            turns = [(measure(), baseline()) for _ in range(options.turns)]
+            turns = []
+            for turn in range(options.turns):
+                rates = {run: run() for run in ((baseline, measure) if turn % 2 else (measure, baseline))}
+                turns.append((rates[measure], rates[baseline]))
             workload, peer = LABELS[name]
+            # "No export" is Danube itself, so the report must not rank it as another system.
+            better: Better = None if name == "publishing" else "higher"
             for our_rate, their_rate in turns:
-                record("Lakehouse export", workload, DANUBE, our_rate)
-                record("Lakehouse export", workload, peer, their_rate)
+                record("Lakehouse export", workload, DANUBE, our_rate, better=better)
+                record("Lakehouse export", workload, peer, their_rate, better=better)
             ours, theirs = map(statistics.median, zip(*turns, strict=True))
             ratios = [a / b for a, b in turns]
             spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"

@@ -2,7 +2,7 @@
 
 Steps run on DBOS with PostgreSQL, Restate, and Temporal's development server. Output runs on Redis Streams behind a Node.js
 relay, the reference server of Durable Streams, and DBOS. A system that is not installed is left out. DANUBE_BIN names an
-optimised binary. `cargo xtask compare steps` installs the others and runs this script.
+optimised binary. `cargo xtask compare steps` installs the others and runs this script, which then fails if one cannot run.
 
 Each system has one server, one worker process with `async def` handlers, and one client process. All sync to disk before they
 confirm, listen on loopback, and have their telemetry off. Restate's check for updates has no switch, so Restate runs only if
@@ -11,24 +11,26 @@ confirm, listen on loopback, and have their telemetry off. Restate's check for u
 A step's time is that from its start to the next step's. A delivery is a run of a handler from the top. A resume lasts from the
 signal to the result; for DBOS only the replay counts. All systems batch tokens as Danube does, in at most one write every 50 ms,
 and readers get server-sent events unless the row says otherwise. A figure is the median of the rounds, with their range.
+Each round begins with the next system.
 """
 
 import argparse
 import asyncio
 import gc
 import importlib
+import os
 import platform
 import resource
 import statistics
 import sys
 import time
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Collection
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from samples import DANUBE, record
+from samples import DANUBE, VARIABLE, record
 from steps.processes import Missing, isolate, prepare_environment
 from steps.workloads import BETTER, OUTPUT, STEPS, TASK_COUNTS, Workload
 
@@ -87,8 +89,9 @@ async def measure(workload: Workload, running: dict[str, Any], options: argparse
     turns = {label: workload.turns(system, options) for label, system in running.items()}
     figures: dict[str, dict[str, list[float]]] = {label: defaultdict(list) for label in running}
     began = time.monotonic()
+    order = deque(turns)
     while turns:
-        for label in list(turns):
+        for label in [label for label in order if label in turns]:
             try:
                 async with asyncio.timeout(options.limit):
                     for column, value in (await anext(turns[label])).items():
@@ -100,6 +103,7 @@ async def measure(workload: Workload, running: dict[str, Any], options: argparse
                 print(f"{label} has failed, and may have disturbed the others: {error!r}", file=sys.stderr)
                 figures[label].clear()
                 del turns[label]
+        order.rotate(-1)
     print_table(f"{workload.title.format(**vars(options))} (measured in {time.monotonic() - began:.0f} s)", figures)
     return [label for label, row in figures.items() if not row]
 
@@ -120,6 +124,9 @@ async def compare(workloads: dict[str, Workload], options: argparse.Namespace) -
                     running[system.label] = await stacks[system.label].enter_async_context(started)
                 except (Missing, ModuleNotFoundError) as missing:
                     print(f"{system.label} is left out: {missing}", flush=True)
+                    # A report without this system would compare Danube with a weaker one.
+                    if os.environ.get(VARIABLE):
+                        has_failed = True
         # Otherwise each collection in a measurement would visit the libraries of all systems.
         gc.freeze()
         for name in chosen:

@@ -157,9 +157,7 @@ OUTPUT = {
     "streaming": Workload(
         streaming, "Streaming", f"{{streams:,}} tasks at {TOKENS_PER_S} tokens/s, from emit to one reader each"
     ),
-    "capacity": Workload(
-        capacity, "Capacity", f"Most tasks at {TOKENS_PER_S} tokens/s with a p99 within {P99_LIMIT_MS} ms"
-    ),
+    "capacity": Workload(capacity, "Capacity", f"Most tasks at {TOKENS_PER_S} tokens/s with a p99 within {P99_LIMIT_MS} ms"),
     "catch-up": Workload(
         catch_up, "Catching up", "Catching up on {records:,} records, written while {streams:,} other tasks wrote 8 each"
     ),
