@@ -33,8 +33,8 @@ class Workload:
 
 
 W1 = Workload("w1", "publish")
-W2 = Workload("w2", "single publish, p50", is_latency=True)
-W3 = Workload("w3", "end to end, p50", is_latency=True)
+W2 = Workload("w2", "single publish", is_latency=True)
+W3 = Workload("w3", "end to end", is_latency=True)
 W4 = Workload("w4", "drain a backlog")
 W6 = Workload("w6", "work queue")
 
@@ -60,7 +60,7 @@ def turns(systems: Systems, round_index: int) -> Iterator[tuple[str, Deployment]
 def compare(
     table: str, prefix: str, systems: Systems, workloads: Sequence[Workload], queue_counts: Sequence[int], settings: Settings
 ) -> None:
-    sizes = {"millis": settings.size(2_000, 200), "backlog": settings.size(200_000, 1_000)}
+    sizes = {"millis": settings.size(3_000, 200), "backlog": settings.size(200_000, 1_000)}
     for round_index in range(settings.rounds):
         for workload in workloads:
             one_queue_rates: dict[str, float] = {}
@@ -71,7 +71,8 @@ def compare(
                     rate = figures["rate"]
                     print(f"round {round_index + 1}, {label}, {system}: {rate:,.0f}/s, p50 {figures['p50_ms']:.3f} ms")
                     if workload.is_latency:
-                        record(table, label, system, figures["p50_ms"], " ms", "lower")
+                        for percentile in ["p50", "p99"] if queues == 1 else ["p50"]:
+                            record(table, f"{label}, {percentile}", system, figures[f"{percentile}_ms"], " ms", "lower")
                     else:
                         record(table, label, system, rate)
                     if queues == 1:
@@ -89,7 +90,7 @@ def standalone(settings: Settings) -> None:
 def replicated(settings: Settings) -> None:
     """Both systems keep three replicas, and sync every write."""
     systems: Systems = {DANUBE: partial(servers.danube, CLUSTER_LEN), "NATS": partial(servers.nats, CLUSTER_LEN, "always")}
-    compare("Three brokers, with fsync", "Replicated ", systems, [W1, W2, W6], [1], settings)
+    compare("Three brokers, with fsync", "Replicated ", systems, [W1, W2, W3, W6], [1], settings)
 
 
 def disk(settings: Settings) -> None:

@@ -57,7 +57,10 @@ def redis() -> Iterator[Deployment]:
 @contextmanager
 def nats(count: int, sync_interval: str) -> Iterator[Deployment]:
     version = program_version("nats-server")
-    assert [int(part) for part in version.split(".")] >= [2, 10], f"NATS {version} has no `sync_interval`; use 2.10 or later"
+    assert [int(part) for part in version.split(".")] >= [2, 15], (
+        f"NATS {version} is too old to compare: 2.10, for example, syncs each replicated message alone. "
+        "Put nats-server 2.15 or later on the PATH."
+    )
     clients = [free_address() for _ in range(count)]
     routes = [free_address() for _ in range(count)]
     monitors = [free_address() for _ in range(count)]

@@ -1,10 +1,11 @@
 //! The consuming side of the workloads. A run fails unless every message arrives exactly once.
 
 use crate::message::{Header, now};
-use crate::systems::{Connection, Consumer, SETUP_CONCURRENCY};
+use crate::systems::{Connection, Consumer};
 use anyhow::{Context, Result, ensure};
-use futures::{StreamExt, future, stream};
+use futures::{StreamExt, future};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -29,20 +30,21 @@ pub struct Consumers {
 }
 
 impl Consumers {
-    /// Starts one consumer for each queue, or more until each of the `clients` has one.
+    /// Divides the queues among the `clients`. If there are fewer queues, clients share them.
     pub async fn start<C: Connection>(
         url: &str,
         queues: &[String],
         clients: usize,
     ) -> Result<Consumers> {
         let connections = future::try_join_all((0..clients).map(|_| C::open(url))).await?;
-        let pairs = connections.iter().cycle().zip(queues.iter().cycle());
-        let mut opening = stream::iter(pairs.take(clients.max(queues.len())))
-            .map(|(connection, queue)| connection.consumer(queue))
-            .buffer_unordered(SETUP_CONCURRENCY);
         let mut consumers = Consumers { tasks: JoinSet::new(), finished: Arc::default() };
-        while let Some(consumer) = opening.next().await {
-            consumers.tasks.spawn(consume(consumer?, Arc::clone(&consumers.finished)));
+        for (index, connection) in connections.iter().enumerate() {
+            let first = index % queues.len();
+            let assigned: Vec<String> = queues[first..].iter().step_by(clients).cloned().collect();
+            let mut opening = pin!(connection.consumers(&assigned));
+            while let Some(consumer) = opening.next().await {
+                consumers.tasks.spawn(consume(consumer?, Arc::clone(&consumers.finished)));
+            }
         }
         Ok(consumers)
     }

@@ -10,7 +10,7 @@ use danube_sdk::{Client, Message};
 use danube_wire::connect::{Channel, Connector};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::control::{CreateSubscriptionRequest, CreateTopicRequest};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 
 /// Longer than any run.
@@ -42,6 +42,13 @@ async fn create_queue(channel: Channel, queue: &str, intent: &str) -> Result<()>
     Ok(())
 }
 
+impl Danube {
+    async fn consumer(&self, queue: &str) -> Result<Subscriber> {
+        let builder = self.0.consumer(&topic(queue), SUBSCRIPTION).prefetch(PREFETCH);
+        Ok(Subscriber { consumer: builder.subscribe().await?, received: Vec::new() })
+    }
+}
+
 impl Connection for Danube {
     type Producer = danube_sdk::Producer;
     type Consumer = Subscriber;
@@ -67,9 +74,8 @@ impl Connection for Danube {
         Ok(self.0.producer(&topic(queue)).open().await?)
     }
 
-    async fn consumer(&self, queue: &str) -> Result<Subscriber> {
-        let builder = self.0.consumer(&topic(queue), SUBSCRIPTION).prefetch(PREFETCH);
-        Ok(Subscriber { consumer: builder.subscribe().await?, received: Vec::new() })
+    fn consumers(&self, queues: &[String]) -> impl Stream<Item = Result<Subscriber>> {
+        stream::iter(queues).map(|queue| self.consumer(queue)).buffer_unordered(SETUP_CONCURRENCY)
     }
 }
 

@@ -6,12 +6,13 @@ pub mod redis;
 
 use anyhow::Result;
 use bytes::Bytes;
+use futures::Stream;
 
 /// The subscription, consumer group or durable consumer of every queue.
 const SUBSCRIPTION: &str = "workers";
-/// The most messages that a consumer handles and acknowledges together.
+/// The most prefetched messages that a consumer handles and acknowledges together.
 const BATCH_MAX: usize = 256;
-/// The messages that a client library fetches ahead, if it can.
+/// The most messages that a consumer requests from a queue at a time.
 const PREFETCH: u32 = 1000;
 /// The queues, producers or consumers that are set up at the same time.
 pub const SETUP_CONCURRENCY: usize = 32;
@@ -36,8 +37,8 @@ pub trait Connection: Sized {
 
     async fn producer(&self, queue: &str) -> Result<Self::Producer>;
 
-    /// Returns a consumer that competes with the queue's other consumers.
-    async fn consumer(&self, queue: &str) -> Result<Self::Consumer>;
+    /// Opens consumers that together read all `queues`, and compete with those of other clients.
+    fn consumers(&self, queues: &[String]) -> impl Stream<Item = Result<Self::Consumer>>;
 }
 
 pub trait Producer: Send + Sync + 'static {
@@ -46,7 +47,7 @@ pub trait Producer: Send + Sync + 'static {
 }
 
 pub trait Consumer: Send + 'static {
-    /// Waits for a message, and returns it with those that are ready, up to [`BATCH_MAX`].
+    /// Waits for a message, and returns it with others that are ready.
     fn receive(&mut self) -> impl Future<Output = Result<Vec<Bytes>>> + Send;
 
     /// Acknowledges the received messages and waits for the broker's confirmation.

@@ -1,16 +1,21 @@
 //! NATS JetStream through `async-nats`: a file stream and a pull consumer for each queue, with a
 //! replica on every server.
+//!
+//! The alternative is one stream with a subject and a filtered consumer for each queue. With 1,000
+//! queues on NATS 2.15, it publishes three to four times as fast while no consumer is reading. But
+//! it drains a backlog about eight times as slowly and has a higher end-to-end latency, so a stream
+//! for each queue is better for NATS overall.
 
 use super::{
     BATCH_MAX, Connection, Consumer, PREFETCH, Producer, SETUP_CONCURRENCY, SUBSCRIPTION, Target,
 };
 use anyhow::{Context as _, Result, anyhow};
-use async_nats::Subject;
 use async_nats::jetstream::consumer::{PullConsumer, pull};
 use async_nats::jetstream::{self, Context, Message};
+use async_nats::{Client, Subject};
 use bytes::Bytes;
 use futures::stream::{self, ReadyChunks};
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,6 +40,13 @@ impl Nats {
         };
         stream.create_consumer(config).await?;
         Ok(stream.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.clone()))
+    }
+
+    async fn consumer(&self, queue: &str) -> Result<Puller> {
+        let consumer: PullConsumer = self.0.get_consumer_from_stream(SUBSCRIPTION, queue).await?;
+        let builder = consumer.stream().max_messages_per_batch(PREFETCH as usize);
+        let batches = builder.messages().await?.ready_chunks(BATCH_MAX);
+        Ok(Puller { client: self.0.client(), batches, received: Vec::new() })
     }
 }
 
@@ -70,11 +82,8 @@ impl Connection for Nats {
         Ok(Publisher { context: self.0.clone(), subject: Subject::from(queue) })
     }
 
-    async fn consumer(&self, queue: &str) -> Result<Puller> {
-        let consumer: PullConsumer = self.0.get_consumer_from_stream(SUBSCRIPTION, queue).await?;
-        let builder = consumer.stream().max_messages_per_batch(PREFETCH as usize);
-        let batches = builder.messages().await?.ready_chunks(BATCH_MAX);
-        Ok(Puller { batches, received: Vec::new() })
+    fn consumers(&self, queues: &[String]) -> impl Stream<Item = Result<Puller>> {
+        stream::iter(queues).map(|queue| self.consumer(queue)).buffer_unordered(SETUP_CONCURRENCY)
     }
 }
 
@@ -92,6 +101,7 @@ impl Producer for Publisher {
 }
 
 pub struct Puller {
+    client: Client,
     batches: ReadyChunks<pull::Stream>,
     received: Vec<Message>,
 }
@@ -109,6 +119,9 @@ impl Consumer for Puller {
         for message in self.received.drain(..) {
             message.ack().await.map_err(|error| anyhow!(error))?;
         }
-        last.double_ack().await.map_err(|error| anyhow!(error))
+        // `double_ack` would subscribe to a new inbox for each call. Requests share one.
+        let reply = last.message.reply.context("a message has no reply subject")?;
+        self.client.request(reply, Bytes::from_static(b"+ACK")).await?;
+        Ok(())
     }
 }

@@ -1,13 +1,18 @@
 //! Redis Streams with consumer groups, through the `redis` crate.
 
-use super::{BATCH_MAX, Connection, Consumer, Producer, SUBSCRIPTION, Target};
+use super::{Connection, Consumer, PREFETCH, Producer, SETUP_CONCURRENCY, SUBSCRIPTION, Target};
 use anyhow::Result;
 use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
-use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, cmd};
+use redis::{AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo, Pipeline, cmd};
 
 const FIELD: &str = "m";
+/// The most streams in one XREADGROUP. With 1,000 queues, a read for each stream makes the work
+/// queue several times slower. One read for all of them doubles the end-to-end latency, because
+/// every call visits each of its streams.
+const STREAMS_PER_READ: usize = 125;
 
 /// An entry's id, and its only field with the value.
 type Entry = (String, ((), Vec<u8>));
@@ -23,6 +28,19 @@ async fn connect(client: &Client) -> Result<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new().set_response_timeout(None);
     let config = config.set_connection_timeout(None);
     Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
+}
+
+impl Redis {
+    async fn consumer(&self, streams: &[String]) -> Result<GroupMember> {
+        // A blocking read occupies its connection, so each consumer needs its own.
+        let mut connection = connect(&self.client).await?;
+        let name: u64 = cmd("CLIENT").arg("ID").query_async(&mut connection).await?;
+        let mut read = cmd("XREADGROUP");
+        read.arg("GROUP").arg(SUBSCRIPTION).arg(name);
+        read.arg("COUNT").arg(PREFETCH).arg("BLOCK").arg(0);
+        read.arg("STREAMS").arg(streams).arg(vec![">"; streams.len()]);
+        Ok(GroupMember { connection, read, acks: Pipeline::new() })
+    }
 }
 
 impl Connection for Redis {
@@ -54,11 +72,10 @@ impl Connection for Redis {
         Ok(Appender { connection: self.shared.clone(), stream: queue.to_owned() })
     }
 
-    async fn consumer(&self, queue: &str) -> Result<GroupMember> {
-        // A blocking read occupies its connection, so each consumer needs its own.
-        let mut connection = connect(&self.client).await?;
-        let name = cmd("CLIENT").arg("ID").query_async(&mut connection).await?;
-        Ok(GroupMember { connection, stream: queue.to_owned(), name, received: Vec::new() })
+    fn consumers(&self, queues: &[String]) -> impl Stream<Item = Result<GroupMember>> {
+        stream::iter(queues.chunks(STREAMS_PER_READ))
+            .map(|streams| self.consumer(streams))
+            .buffer_unordered(SETUP_CONCURRENCY)
     }
 }
 
@@ -75,33 +92,32 @@ impl Producer for Appender {
     }
 }
 
+/// Alternates between reading and acknowledging. Reading ahead during the acks is no faster.
 pub struct GroupMember {
     connection: MultiplexedConnection,
-    stream: String,
-    name: u64,
-    received: Vec<String>,
+    read: Cmd,
+    /// An XACK for each stream in the last read.
+    acks: Pipeline,
 }
 
 impl Consumer for GroupMember {
     async fn receive(&mut self) -> Result<Vec<Bytes>> {
-        let mut read = cmd("XREADGROUP");
-        read.arg("GROUP").arg(SUBSCRIPTION).arg(self.name);
-        read.arg("COUNT").arg(BATCH_MAX).arg("BLOCK").arg(0);
-        read.arg("STREAMS").arg(&self.stream).arg(">");
-        let ((_stream, entries),): (((), Vec<Entry>),) =
-            read.query_async(&mut self.connection).await?;
-        let mut payloads = Vec::with_capacity(entries.len());
-        for (id, (_field, payload)) in entries {
-            self.received.push(id);
-            payloads.push(Bytes::from(payload));
+        let streams: Vec<(String, Vec<Entry>)> =
+            self.read.query_async(&mut self.connection).await?;
+        let mut payloads = Vec::new();
+        for (stream, entries) in streams {
+            self.acks.cmd("XACK").arg(stream).arg(SUBSCRIPTION);
+            for (id, (_field, payload)) in entries {
+                self.acks.arg(id);
+                payloads.push(Bytes::from(payload));
+            }
         }
         Ok(payloads)
     }
 
     async fn ack(&mut self) -> Result<()> {
-        let mut ack = cmd("XACK");
-        ack.arg(&self.stream).arg(SUBSCRIPTION).arg(&self.received);
-        self.received.clear();
-        Ok(ack.exec_async(&mut self.connection).await?)
+        self.acks.exec_async(&mut self.connection).await?;
+        self.acks.clear();
+        Ok(())
     }
 }
