@@ -1,7 +1,7 @@
 //! An index of how much each namespace keeps in the catalog. It is derived from the catalog's
 //! topics and subjects, and never stored.
 
-use crate::{Map, SchemaVersion, Subject, Subscription, Topic, TopicOverrides};
+use crate::{Map, SchemaVersion, Subject, Subscription, Topic, TopicOverrides, is_companion_topic};
 use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName, TopicName};
 use danube_core::schema::SubjectName;
 
@@ -21,7 +21,7 @@ const PAIR_BYTES: u64 = 96;
 /// The amounts that a namespace, or all of them together, keep in the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Footprint {
-    /// Topics, with each partition counted as one.
+    /// Topics, with each partition counted as one, together with its companions.
     pub topics: u64,
     /// Schema subjects that have a version.
     pub subjects: u64,
@@ -63,6 +63,12 @@ pub fn consumer_bytes(key_filters: &[String]) -> u64 {
 pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
     let consumers = subscription.consumers.values();
     SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
+}
+
+/// A companion counts as nothing. Brokers create it in their own namespace, where no share would
+/// stop one tenant's companions from using up the limit.
+fn topic_count(name: &TopicName) -> u64 {
+    (!is_companion_topic(name)).into()
 }
 
 fn pair_bytes(name: &str, value: &str) -> u64 {
@@ -147,7 +153,7 @@ impl Footprints {
         self.resize_subscriptions(name, 0, subscriptions);
         self.resize_cancellations(name, 0, topic.cancelled.bytes());
         self.resize_overrides(name, 0, topic.overrides.bytes());
-        self.update(Some(name.namespace()), |footprint| footprint.topics += 1);
+        self.update(Some(name.namespace()), |footprint| footprint.topics += topic_count(name));
     }
 
     pub(crate) fn remove_topic(&mut self, name: &TopicName, topic: &Topic) {
@@ -156,7 +162,7 @@ impl Footprints {
         self.resize_cancellations(name, topic.cancelled.bytes(), 0);
         self.resize_overrides(name, topic.overrides.bytes(), 0);
         self.update(Some(name.namespace()), |footprint| {
-            footprint.topics = footprint.topics.saturating_sub(1);
+            footprint.topics = footprint.topics.saturating_sub(topic_count(name));
         });
     }
 

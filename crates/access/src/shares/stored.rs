@@ -10,6 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::Change;
 use danube_catalog::{Catalog, Footprint};
 use danube_core::Fault;
+use danube_core::name::NamespaceName;
 
 /// Returns the amount of `resource` in `footprint`, or 0 if the catalog does not keep it.
 pub(super) fn amount(footprint: Footprint, resource: Resource) -> u64 {
@@ -30,24 +31,27 @@ impl Shares {
     /// # Errors
     /// `Exhausted`, with the names of the limit and its setting, if the namespace has its share.
     pub(crate) fn reserve(&self, view: &Catalog, change: &Change) -> Result<Vec<Permit>, Fault> {
-        let Some(growth) = view.growth(change, Clock::wall()) else { return Ok(Vec::new()) };
-        let own = view.footprint_of(&growth.namespace);
-        let holder = Holder::Namespace(growth.namespace);
-        let take = |resource, added| {
+        let take = |namespace: &NamespaceName, resource, added| {
             let total = amount(view.footprint(), resource);
-            let stored = Stored { total, own: amount(own, resource) };
+            let stored = Stored { total, own: amount(view.footprint_of(namespace), resource) };
+            let holder = Holder::Namespace(namespace.clone());
             self.pool(resource).account(&holder).try_take_beside(stored, added)
         };
+        let growth = view.growth(change, Clock::wall());
         // Each subscription keeps its own state of the stored messages. A partition's first one is
         // admitted, so that its backlog can be worked off.
-        if view.adds_further_subscription(change) {
-            drop(take(Resource::StateBytes, 1)?);
+        if let Some(growth) = &growth
+            && view.adds_further_subscription(change)
+        {
+            drop(take(&growth.namespace, Resource::StateBytes, 1)?);
         }
         let mut permits = Vec::new();
-        for resource in Resource::ALL {
-            let added = amount(growth.added, resource);
-            if added > 0 {
-                permits.push(take(resource, added)?);
+        for growth in growth.into_iter().chain(view.dead_letter_growth(change)) {
+            for resource in Resource::ALL {
+                let added = amount(growth.added, resource);
+                if added > 0 {
+                    permits.push(take(&growth.namespace, resource, added)?);
+                }
             }
         }
         Ok(permits)

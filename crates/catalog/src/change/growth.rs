@@ -18,8 +18,8 @@ pub struct Growth {
 }
 
 impl Catalog {
-    /// Returns what `change` would add to a tenant's namespace `now`, apart from the dead-letter
-    /// topics and companions that come with it. Returns `None` for what only brokers and the
+    /// Returns what `change` would add to a tenant's namespace `now`, apart from a
+    /// [dead-letter topic](Self::dead_letter_growth). Returns `None` for what only brokers and the
     /// cluster's administrators can add: system topics, subjects without a namespace, and
     /// manifests.
     pub fn growth(&self, change: &Change, now: WallMs) -> Option<Growth> {
@@ -59,6 +59,28 @@ impl Catalog {
             _ => return None,
         };
         (growth.namespace.as_str() != SYSTEM_NAMESPACE).then_some(growth)
+    }
+
+    /// Returns the growth by a dead-letter topic that `change` would create. That topic can be in
+    /// another namespace than its source.
+    pub fn dead_letter_growth(&self, change: &Change) -> Option<Growth> {
+        let target = match change {
+            Change::CreateTopic(create) if self.partitions(&create.name).is_empty() => {
+                let origin = create.origin(self);
+                let by_intent = || origin.settings?.dead_letter_topic(&create.name);
+                origin.overrides.dead_letter_topic.or_else(by_intent)
+            }
+            Change::BranchTopic(branch) => {
+                self.first_partition(&branch.source)?.dead_letter_topic(&branch.target)
+            }
+            Change::ConfigureTopic(configure) => configure.set.dead_letter_topic.clone(),
+            Change::SetIntent(set) => {
+                let named = self.first_partition(&set.topic)?.overrides.dead_letter_topic.clone();
+                named.or_else(|| set.intent.expand(&set.topic).dead_letter_topic(&set.topic))
+            }
+            _ => None,
+        }?;
+        self.topic(&target).is_none().then(|| of_topics(&target, 1))
     }
 
     /// Returns whether `change` would add a subscription to a partition that already has one.

@@ -143,6 +143,31 @@ fn every_duration_in_the_catalog_may_be_100_years_and_no_more() {
 }
 
 #[test]
+fn every_topic_that_a_change_adds_is_reserved() {
+    let plain = CreateTopic { delivery: Delivery::Reliable, ..create(T) };
+    let branch =
+        BranchTopic { source: topic(T), target: topic("/default/u"), ends: vec![Offset(0)] };
+    let template = queue_template(TopicOverrides::default());
+    let cases: [(Vec<Change>, Change, u64); 7] = [
+        (vec![], queue(T).into(), 2),
+        (vec![template.into()], implicit(T).into(), 2),
+        (vec![queue(T).into()], branch.into(), 2),
+        (vec![queue(T).into()], overriding(T, sending_to("/default/new")), 1),
+        (vec![queue(T).into()], overriding(T, sending_to("/default/t-dlq")), 0),
+        (vec![plain.into()], SetIntent { topic: topic(T), intent: Intent::TaskQueue }.into(), 1),
+        (vec![queue(T).into()], UpdateQueue::KeepHistory { topic: TopicId(1) }.into(), 0),
+    ];
+    for (mut changes, change, expected) in cases {
+        let before = after(changes.clone());
+        let growths = [before.growth(&change, WallMs(0)), before.dead_letter_growth(&change)];
+        let reserved: u64 = growths.iter().flatten().map(|growth| growth.added.topics).sum();
+        changes.push(change.clone());
+        let added = after(changes).footprint().topics - before.footprint().topics;
+        assert_eq!((reserved, added), (expected, expected), "{change:?}");
+    }
+}
+
+#[test]
 fn a_change_grows_only_the_footprint_of_its_own_namespace() {
     let partitioned: Change = CreateTopic { partitions: Some(3), ..create(T) }.into();
     let growth = Catalog::default().growth(&partitioned, WallMs(0)).expect("it adds topics");
