@@ -98,6 +98,33 @@ class StateShare(unittest.TestCase):
         self.assertFalse(api.settle(ack=[message["receipt"] for message in held]).get("refused"))
         api.pull_all(waiting, 40 - LIMITED_MESSAGES - 1)
 
+    def test_far_past_the_share_a_subscription_stops_until_another_topic_is_deleted(self) -> None:
+        def finish_keyed(topic: str, count: int) -> None:
+            messages = [{"text": "job", "attributes": {"x-danube-dedup-key": f"key{number}"}} for number in range(count)]
+            ok(api.post(f"/topics{topic}:batch", json={"messages": messages}))
+            api.settle(ack=[message["receipt"] for message in api.pull_all(topic, count)])
+
+        self.start(128 << 10)
+        api, topic = self.greedy.api, self.greedy.queue
+        finish_keyed(topic, 300)
+        large = self.greedy.create_queue("large")
+        messages = [{"text": "job", "attributes": {"x-danube-fairness-key": f"{number:0500}"}} for number in range(500)]
+        ok(api.post(f"/topics{large}:batch", json={"messages": messages}))
+        api.pull_all(large, 1)
+
+        def is_stopped() -> bool:
+            api.publish(topic)
+            taken = api.pull(topic, wait_ms=500, max=100)
+            if taken:
+                api.settle(ack=[message["receipt"] for message in taken])
+            return not taken and SETTING in self.broker.ctl("topics", "why", topic)
+
+        wait_until(is_stopped, "the subscription with many deduplication keys has stopped")
+        self.assertIn(f"far past its share of {SETTING}", self.broker.output())
+        self.assertNotIn("defect of the broker", self.broker.output())
+        self.broker.ctl("topics", "delete", large)
+        self.assertTrue(api.pull(topic))
+
 
 class AttachedProducers(unittest.TestCase):
     def test_new_names_are_refused_past_the_share(self) -> None:

@@ -37,8 +37,10 @@ impl DeliveryEngine {
             return None;
         }
         let is_reading = self.reader.retry().is_some() || self.bodies.is_reading();
-        let is_idle =
-            self.slots.len() == 0 && !is_reading && self.deferred_wait_reason(now).is_none();
+        let is_idle = self.slots.len() == 0
+            && !is_reading
+            && self.deferred_wait_reason(now).is_none()
+            && !self.is_held_by_state_limit();
         let is_stalled =
             is_idle || self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
         is_stalled.then_some(WaitReason::Stalled)

@@ -228,7 +228,8 @@ impl fmt::Display for WaitReason {
                 f,
                 "the namespace exceeds its share of `limits.state_bytes`: new messages are \
                  delivered only while fewer than {LIMITED_MESSAGES_MAX} others are unfinished, \
-                 and far past the share they can stop"
+                 and far past the share not at all; finish or cancel tasks, delete subscriptions \
+                 or topics, or raise the limit"
             ),
             WaitReason::Parked { offset } => {
                 write!(f, "offset {offset} is parked until it is resumed")

@@ -16,7 +16,7 @@ use crate::topic::tasks::TaskCall;
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
-use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep, StateLimit};
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
 use danube_core::{
@@ -250,6 +250,14 @@ impl Dispatch for ReliableTopic {
     fn check_share(&mut self, now: Tick) {
         let limit = self.deps.state_limit(&self.topic);
         if limit != self.state_limit {
+            if limit == StateLimit::Stop {
+                tracing::warn!(
+                    topic = %self.topic.name,
+                    "the topic's namespace is far past its share of limits.state_bytes, so its \
+                     subscriptions may stop; finish or cancel tasks, delete subscriptions or \
+                     topics, or raise the limit"
+                );
+            }
             self.state_limit = limit;
             self.with_each(now, |sub, turn| {
                 sub.step(turn, EngineEvent::StateLimitChanged(limit));
