@@ -152,6 +152,7 @@ impl Compactor {
     /// Runs one bounded round of maintenance, after a wake-up or timeout. Backs off exponentially
     /// while the disk is full.
     pub(crate) fn run_round(&mut self) -> Result<(), MaintenanceError> {
+        self.files.close_idle();
         if self.rounds_to_skip > 0 {
             self.rounds_to_skip -= 1;
             return self.throttle.sync_if_due();

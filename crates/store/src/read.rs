@@ -12,7 +12,7 @@ use crate::shared::{ReadKind, ReadRequest, SharedLog, complete};
 use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::topic::{ReadRange, Topic, TopicState};
-use danube_core::Offset;
+use danube_core::{Offset, Tick};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,10 +40,17 @@ pub(crate) use files::FileCache;
 pub(crate) struct Readers {
     shared: Arc<SharedLog>,
     files: FileCache,
-    /// LRU cache of extent readers, most recent last. Each is tagged with the number of journal
-    /// rewrites (after failed fsyncs) at the time it was opened, so that stale ones are not reused.
-    /// A reader is removed from the cache while it is in use.
-    open: Mutex<VecDeque<(u64, ExtentReader)>>,
+    /// LRU cache of extent readers, most recent last. A reader is removed from the cache while it
+    /// is in use.
+    open: Mutex<VecDeque<CachedExtent>>,
+}
+
+struct CachedExtent {
+    reader: ExtentReader,
+    /// The number of journal rewrites (after failed fsyncs) when it was opened, so that a stale
+    /// reader is not reused.
+    rewrites: u64,
+    used_at: Tick,
 }
 
 impl Readers {
@@ -51,6 +58,12 @@ impl Readers {
         let ahead = ReadAheadDisk::new(Arc::clone(&shared.disk), shared.options.background);
         let files = FileCache::new(Arc::clone(&shared), Arc::new(ahead));
         Readers { shared, files, open: Mutex::default() }
+    }
+
+    /// Closes the files that have not been read lately.
+    pub(crate) fn close_idle(&self) {
+        files::close_idle(&self.open, self.shared.options.clock.tick(), |cached| cached.used_at);
+        self.files.close_idle();
     }
 
     /// Serves reads until the queue is closed and empty.
@@ -170,10 +183,12 @@ impl Readers {
         let ReadRange { extent, index } = range;
         let rewrites = self.shared.durability.rewrites();
         let mut open = self.open.lock();
-        let cached = open.iter().position(|(opened_at, open)| {
-            (*opened_at, open.ancestry.topic, open.extent.file) == (rewrites, topic.id, extent.file)
-        });
-        let cached = cached.and_then(|at| open.remove(at)).map(|(_, open)| open);
+        let cached =
+            open.iter().position(|CachedExtent { reader: open, rewrites: opened_at, .. }| {
+                (*opened_at, open.ancestry.topic, open.extent.file)
+                    == (rewrites, topic.id, extent.file)
+            });
+        let cached = cached.and_then(|at| open.remove(at)).map(|cached| cached.reader);
         drop(open);
         match (cached, index) {
             (Some(open), None) if open.extent == *extent => return Ok((rewrites, open)),
@@ -200,12 +215,13 @@ impl Readers {
     }
 
     /// Returns an extent reader to the LRU cache, evicting the oldest one if the cache is full.
-    fn cache_extent(&self, rewrites: u64, extent: ExtentReader) {
+    fn cache_extent(&self, rewrites: u64, reader: ExtentReader) {
+        let used_at = self.shared.options.clock.tick();
         let mut open = self.open.lock();
         if open.len() >= EXTENTS_MAX {
             open.pop_front();
         }
-        open.push_back((rewrites, extent));
+        open.push_back(CachedExtent { reader, rewrites, used_at });
     }
 
     fn offset_at(&self, topic: &Topic, time: u64) -> Result<u64, ReadError> {

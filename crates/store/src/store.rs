@@ -388,6 +388,7 @@ fn start(
     lock: DirLock,
 ) -> io::Result<LogThreads> {
     let writer = Builder::new().name("journal-writer".into()).spawn(|| writer.run())?;
+    let cached_files = Arc::clone(readers);
     let readers = (0..READERS).map(|_| {
         let readers = Arc::clone(readers);
         Builder::new().name("log-reader".into()).spawn(move || readers.run())
@@ -397,6 +398,7 @@ fn start(
     let common = Arc::clone(shared);
     let maintain = move || {
         while common.wake.wait(Compactor::poll_interval(&common)) {
+            cached_files.close_idle();
             if let Err(error) = compactor.lock().run_round() {
                 tracing::warn!(%error, "log maintenance failed; will retry");
             }

@@ -4,6 +4,7 @@ use super::failure::DATA_MOVING;
 use crate::disk::{Disk, DiskFile};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, journal_new_path};
 use crate::shared::SharedLog;
+use danube_core::Tick;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
@@ -11,6 +12,19 @@ use std::sync::Arc;
 
 /// Maximum number of files kept open between reads.
 const OPEN_MAX: usize = 16;
+/// How long a file stays open without a read, in milliseconds. One that is deleted or offloaded
+/// meanwhile keeps its disk space until it is closed.
+const IDLE_MS_MAX: u64 = 2_000;
+
+/// Removes the idle entries of a cache whose most recently used entry is last.
+pub(super) fn close_idle<T>(cache: &Mutex<VecDeque<T>>, now: Tick, used_at: impl Fn(&T) -> Tick) {
+    let mut open = cache.lock();
+    let count = open.iter().take_while(|entry| used_at(entry).after_ms(IDLE_MS_MAX) <= now).count();
+    let idle: Vec<T> = open.drain(..count).collect();
+    // Closing a deleted file frees its blocks, which must not hold up reads.
+    drop(open);
+    drop(idle);
+}
 
 /// An entry of the open-file cache.
 struct CachedFile {
@@ -18,6 +32,7 @@ struct CachedFile {
     rewrites: u64,
     number: u64,
     file: Arc<dyn DiskFile>,
+    used_at: Tick,
 }
 
 /// An LRU cache of open log files.
@@ -41,6 +56,16 @@ impl FileCache {
         self.open.lock().retain(|cached| cached.number != number);
     }
 
+    /// Evicts every file except `number`.
+    pub(crate) fn evict_others(&self, number: u64) {
+        self.open.lock().retain(|cached| cached.number == number);
+    }
+
+    /// Evicts the files that have not been asked for lately.
+    pub(crate) fn close_idle(&self) {
+        close_idle(&self.open, self.shared.options.clock.tick(), |cached| cached.used_at);
+    }
+
     /// Returns a handle to file `number`, opening it if it is not cached.
     pub(crate) fn get(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
         let rewrites = self.shared.durability.rewrites();
@@ -50,11 +75,12 @@ impl FileCache {
         let cached = cached.and_then(|at| open.remove(at));
         // Do not hold the lock while opening a file.
         drop(open);
-        let entry = match cached {
-            Some(entry) => entry,
-            None => CachedFile { rewrites, number, file: self.open_now(number)? },
+        let file = match cached {
+            Some(entry) => entry.file,
+            None => self.open_now(number)?,
         };
-        let file = Arc::clone(&entry.file);
+        let used_at = self.shared.options.clock.tick();
+        let entry = CachedFile { rewrites, number, file: Arc::clone(&file), used_at };
         let mut open = self.open.lock();
         if open.len() >= OPEN_MAX {
             open.pop_front();

@@ -231,3 +231,40 @@ fn a_purge_is_immediate_and_permanent() {
     assert_eq!(put(&log, "next"), Offset(60), "offsets do not restart");
     assert_eq!(texts(&log), ["next"]);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_deleted_file_does_not_stay_open_for_readers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let clock = Arc::new(ManualClock::default());
+    let options = StoreOptions {
+        background: true,
+        sync_interval_ms: 10,
+        journal_files_keep: 0,
+        cache_bytes_max: 0,
+        clock: Arc::<ManualClock>::clone(&clock),
+        ..options(dir.path())
+    };
+    let store = Store::open(options, &mut |_| {}).expect("opens");
+    let open_and_deleted = || {
+        let descriptors = fs::read_dir("/proc/self/fd").expect("Linux lists them").flatten();
+        let paths = descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok());
+        paths.filter(|path| path.starts_with(dir.path()) && !path.exists()).count()
+    };
+    let log = topic(&store, 1);
+    for _ in 0..100 {
+        put(&log, &"x".repeat(10_000));
+    }
+    store.run_maintenance().expect("seals");
+    assert_eq!(texts(&log).len(), 100);
+    store.delete_topic(log.id());
+    store.run_maintenance().expect("deletes");
+    assert!(open_and_deleted() > 0, "the readers have cached no file");
+
+    clock.advance(2_000);
+    let begun = std::time::Instant::now();
+    while open_and_deleted() > 0 {
+        assert!(begun.elapsed() < TIMEOUT, "the deleted files stay open");
+        std::thread::yield_now();
+    }
+}
