@@ -39,6 +39,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -107,8 +108,16 @@ impl Broker {
         if membership.is_some() {
             log_identity::check(&log_dir, &meta)?;
         }
-        let OpenedLog { store, disk, incarnation, accepts_loss } =
-            open_log::open(&options, &meta, replicas, &mut progress).await?;
+        let is_waiting = Notify::new();
+        let public = listeners.public();
+        let member = membership.as_ref();
+        let report =
+            cluster::report_wait_for_replicas(&options, &meta, member, &public, &is_waiting);
+        let opening = open_log::open(&options, &meta, replicas, &is_waiting, &mut progress);
+        let OpenedLog { store, disk, incarnation, accepts_loss } = tokio::select! {
+            opened = opening => opened?,
+            error = report => return Err(error),
+        };
         // Registering cancels the failovers of this broker's topics, so the log must be usable
         // first.
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {

@@ -4,15 +4,17 @@ use crate::error::StartError;
 use crate::options::BrokerOptions;
 use danube_broker_access::budget::PeerBudget;
 use danube_broker_cluster::replication::ReplicationRuntime;
+use danube_broker_cluster::startup_endpoint;
 use danube_broker_cluster::{ClusterJoin, ClusterOptions, JoinError, PeerConnections, PeerGuard};
 use danube_broker_node::storage::{RemoteStorage, release_reserves};
 use danube_broker_node::{Addresses, CatalogClient, data_dir};
 use danube_catalog::BrokerAddresses;
-use danube_meta::Meta;
+use danube_meta::{Meta, StartupWait};
 use danube_replica::Replicas;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
 
 /// How long a broker's first start waits for the other founders, and for its log to be replicated.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,6 +72,26 @@ pub(crate) async fn join(
         .map_err(|error| StartError::DataDir { path: dir.clone(), error })?;
     let replicas = replication.start(&meta, &links, dir, options.storage.journal_file_bytes);
     Ok((meta, Membership { links, guard, raft_address, replicas, _replication: replication }))
+}
+
+/// Once `is_waiting` is notified, tells the clients of `listeners` that this broker waits for its
+/// replicas, until the future is dropped. Returns only if that fails.
+pub(crate) async fn report_wait_for_replicas(
+    options: &BrokerOptions,
+    meta: &Meta,
+    membership: Option<&Membership>,
+    listeners: &[&TcpListener],
+    is_waiting: &Notify,
+) -> StartError {
+    let Some(membership) = membership else { return std::future::pending().await };
+    is_waiting.notified().await;
+    let reason = "waiting for a majority of its log's replicas; start their brokers".to_owned();
+    let (_, status) = watch::channel(Some(StartupWait { node: meta.node(), reason }));
+    let tls = options.security.tls.as_ref();
+    let urls = options.public_urls();
+    let Err(error) =
+        startup_endpoint::serve(listeners, tls, &urls, &membership.raft_address, status).await;
+    StartError::Options(error.to_string())
 }
 
 /// Waits briefly, at a broker's first start, until the other voters have registered and its log is

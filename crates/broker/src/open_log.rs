@@ -19,6 +19,7 @@ use danube_tier::{OwnershipError, TieredDisk};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// How long a broker whose log is unusable waits for a majority of its replicas.
@@ -33,11 +34,13 @@ pub(crate) struct OpenedLog {
     pub(crate) accepts_loss: bool,
 }
 
-/// Opens the log, replacing it first if remote storage has a newer one.
+/// Opens the log, replacing it first if remote storage has a newer one. Notifies `is_waiting` if
+/// that has to wait for the log's replicas.
 pub(crate) async fn open(
     options: &BrokerOptions,
     meta: &Meta,
     replicas: Option<&Replicas>,
+    is_waiting: &Notify,
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<OpenedLog, StartError> {
     let begun = Instant::now();
@@ -52,6 +55,7 @@ pub(crate) async fn open(
             progress(format!(
                 "waiting for the replicas of the log ({why}), which may have what it lacks"
             ));
+            is_waiting.notify_one();
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
@@ -64,10 +68,12 @@ pub(crate) async fn open(
             (Err(error), None) => return Err(error),
             (Ok(Some(opened)), _) => return Ok(opened),
             (Ok(None), _) => {
+                is_waiting.notify_one();
                 wait_for_replicas(options, meta, replicas, progress).await;
                 continue;
             }
         }
+        is_waiting.notify_one();
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

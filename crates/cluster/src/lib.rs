@@ -35,7 +35,7 @@ pub mod replication;
 mod reports;
 pub mod retired;
 mod server;
-mod startup_endpoint;
+pub mod startup_endpoint;
 mod storage_checks;
 mod transfer;
 

@@ -1,5 +1,5 @@
 //! Startup endpoint: answers health checks and reports progress while a broker waits to join its
-//! cluster.
+//! cluster, or for the replicas of its log.
 //!
 //! Clients get an error instead of hanging on an open port. These connections are closed once the
 //! broker starts serving.
@@ -32,7 +32,10 @@ use tonic::service::Routes;
 const CLUSTER_STATUS_PATH: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 
 /// Serves the startup endpoint on `listeners` until the future is dropped.
-pub(crate) async fn serve(
+///
+/// # Errors
+/// If a listener cannot be shared.
+pub async fn serve(
     listeners: &[&TcpListener],
     tls: Option<&TlsServer>,
     public_urls: &[String],

@@ -67,12 +67,12 @@ pub(crate) async fn wait_for_replicas(
     }));
     let dir = options.log_dir();
     loop {
-        progress(format!(
+        progress(
             "waiting for a majority of the log's replicas, which may have the last writes before \
-             a power loss. Start their brokers, or remove those that are lost for good. To start \
-             without those writes, stop this broker and run `danube doctor --accept-lost-log {}`",
-            dir.display()
-        ));
+             a power loss. Start their brokers. If one is lost for good, run `danube ctl cluster \
+             remove-node` at a broker that is running"
+                .to_owned(),
+        );
         tokio::time::sleep(RETRY_DELAY).await;
         let has_replicas = has_replicas(&meta.view(), meta.node());
         if !has_replicas || RemoteLog::find(meta, replicas, &dir).await.is_ok() {

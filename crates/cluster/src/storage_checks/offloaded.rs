@@ -50,7 +50,8 @@ impl StorageChecks {
             0 => Ok(()),
             count => Err(Fault::precondition(format!(
                 "{count} offloaded segments of broker {node} exist only in {location}; \
-                 to restore them to local disk (space permitting), run danube \
+                 after a failover or a repair, wait until it has downloaded them. Otherwise, to \
+                 restore them to local disk (space permitting), run danube \
                  ctl cluster wal --clear-retention and set storage.local_bytes_max to 0"
             ))),
         }

@@ -6,6 +6,7 @@ use super::operator_errors::JOBS;
 use super::power::Power;
 use super::replication::files_below;
 use super::{Cluster, TIMEOUT, pause_between_polls};
+use crate::harness::get;
 use crate::publish_read::{Queues, batch};
 use danube_wire::proto::queue::PublishRequest;
 use std::time::{Duration, Instant};
@@ -150,6 +151,7 @@ async fn after_a_power_loss_a_start_waits_for_its_replicas_and_fetches_their_tai
     let stderr = scene.cluster.nodes[OWNER].stderr_reader();
     let waits = || stderr().matches("waiting for a majority of the log's replicas").count();
     let earlier_waits = waits();
+    let ready = format!("{}/readyz", scene.cluster.nodes[OWNER].addresses().http);
     let [owner, early, late] = &mut scene.cluster.nodes[..] else { panic!("three brokers") };
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| owner.restart());
@@ -158,8 +160,10 @@ async fn after_a_power_loss_a_start_waits_for_its_replicas_and_fetches_their_tai
             pause_between_polls();
         }
         let has_waited = !starting.is_finished();
+        let status = get(&ready);
         late.restart();
         assert!(has_waited, "it started without its replicas");
+        assert!(status.contains("waiting for a majority of its log's replicas"), "{status}");
     });
     scene.until_logged(FETCHED, 2);
     scene.check_kept(offset).await;
