@@ -251,7 +251,7 @@ const FIXED_KEYS: &[Key] = &[
     key(
         "dispatch.unread_timeout_ms",
         Kind::Number,
-        "Time after which a stream or another response that is not read loses its connection, in \
+        "Time after which an unread stream or response loses its gRPC or HTTP/2 connection, in \
          milliseconds, at least 1,000. With 0, a consumer may pause for any time.",
     ),
     key(
