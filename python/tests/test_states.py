@@ -1,6 +1,8 @@
 """Which subscription speaks for a task, and the state of a task that no subscription will get."""
 
 import asyncio
+from typing import Any
+from unittest import mock
 
 from danube_tasks import TaskFailed
 from support import PATIENCE_S, Case, done, soon
@@ -49,3 +51,18 @@ class Subscriptions(Case):
         task = await self.client.submit("unattended")
         await self.broker.ctl("topics", "purge", "unattended", "--yes")
         self.assertEqual(await self.discard_type(task), "Purged")
+
+
+class Doubts(Case):
+    async def test_get_warns_of_a_state_that_the_broker_doubts(self) -> None:
+        task = await self.client.submit("doubted")
+        call = self.client._call
+
+        async def with_gap(method: str, **fields: Any) -> Any:
+            found = await call(method, **fields)
+            found.gaps.append("it may have failed over")
+            return found
+
+        with mock.patch.object(self.client, "_call", with_gap), self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertEqual((await self.client.get(task)).state, "waiting")
+        self.assertIn("it may have failed over", logs.output[0])

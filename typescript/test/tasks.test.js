@@ -327,3 +327,15 @@ test("a retry has its task's key and checkpoint, and gives its result", async (t
   assert.equal((await client.get(retriedAs)).retryOf, task);
   assert.equal(new TestContext(null, { idempotencyKey: key }).idempotencyKey, key);
 });
+
+test("get warns of a state that the broker doubts", async (t) => {
+  const task = await connect(t, broker).submit("doubted");
+  const withGap = async (url, init) => {
+    const response = await fetch(url, init);
+    return Response.json({ ...(await response.json()), gaps: ["it may have failed over"] });
+  };
+  const warnings = [];
+  const logger = { info: () => {}, warn: (text) => warnings.push(text), error: assert.fail };
+  assert.equal((await connect(t, broker, { fetch: withGap, logger }).get(task)).state, "waiting");
+  assert.match(warnings.join(), /it may have failed over/);
+});
