@@ -11,7 +11,8 @@ const fromProxy = (status) => new Response("", { status, headers: { server: "gat
 
 /** Stops the client's clock, so that no queue counts as slow on a busy machine. */
 function stopClock(t) {
-  const clock = { now: performance.now() };
+  // A whole number, so that a step of exactly a limit is not rounded to less.
+  const clock = { now: Math.ceil(performance.now()) };
   t.mock.method(performance, "now", () => clock.now);
   return clock;
 }
