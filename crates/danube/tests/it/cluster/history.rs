@@ -36,7 +36,7 @@ impl History {
             acknowledged.chain(seen.map(|delivery| (delivery.offset, delivery.number)))
         {
             if *number_by_offset.entry(offset).or_insert(number) != number {
-                return Err(format!("offset {offset} was assigned twice"));
+                return Err(format!("offset {offset} was assigned twice: {}", self.around(offset)));
             }
         }
         let kept: BTreeSet<u64> = self.log.iter().map(|delivery| delivery.number).collect();
@@ -61,6 +61,15 @@ impl History {
             finished.extend(is_acked.then_some(message.offset));
         }
         Ok(())
+    }
+
+    /// Describes what each client has seen of the messages near `offset`.
+    fn around(&self, offset: u64) -> String {
+        let near = |seen: u64| seen.abs_diff(offset) <= 2;
+        let published: Vec<_> = self.published.iter().filter(|(_, at)| near(**at)).collect();
+        let deliveries: Vec<_> = self.deliveries.iter().filter(|(at, _)| near(at.offset)).collect();
+        let log: Vec<_> = self.log.iter().filter(|at| near(at.offset)).collect();
+        format!("published {published:?}, delivered {deliveries:?}, in the log {log:?}")
     }
 }
 
