@@ -27,8 +27,8 @@ pub struct History {
 }
 
 impl History {
-    /// Returns an error that describes the first violated guarantee, if there is one.
-    pub fn check(&self) -> Result<(), String> {
+    /// Checks that no offset names two messages. This holds at any time during a run.
+    pub fn check_offsets(&self) -> Result<(), String> {
         let seen = self.deliveries.iter().map(|(delivery, _)| delivery).chain(&self.log);
         let acknowledged = self.published.iter().map(|(number, offset)| (*offset, *number));
         let mut number_by_offset = BTreeMap::new();
@@ -39,6 +39,12 @@ impl History {
                 return Err(format!("offset {offset} was assigned twice: {}", self.around(offset)));
             }
         }
+        Ok(())
+    }
+
+    /// Returns an error that describes the first violated guarantee, if there is one.
+    pub fn check(&self) -> Result<(), String> {
+        self.check_offsets()?;
         let kept: BTreeSet<u64> = self.log.iter().map(|delivery| delivery.number).collect();
         let deliveries: BTreeSet<u64> =
             self.deliveries.iter().map(|(delivery, _)| delivery.number).collect();

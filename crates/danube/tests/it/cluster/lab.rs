@@ -84,6 +84,7 @@ fn run((mut cluster, faults): (Cluster, Faults), has_shared_storage: bool) {
         cluster.until_healthy();
         await_progress(&cluster, TOPICS.len());
         println!("round {round}: broker {victim} {fault}; {:?}", begun.elapsed());
+        traffic.check_offsets();
     }
     traffic.check(&cluster);
 }

@@ -67,6 +67,14 @@ impl Traffic {
         self.runtime.block_on(progress(cluster, &self.histories, &self.topics[..count]));
     }
 
+    /// Checks the offsets that the clients have seen so far.
+    pub(super) fn check_offsets(&self) {
+        let histories = self.histories.borrow().clone();
+        for (topic, history) in histories {
+            assert_eq!(history.check_offsets(), Ok(()), "{topic}");
+        }
+    }
+
     /// Stops the producers, and checks each topic's history against the delivery guarantees.
     pub(super) fn check(self, cluster: &Cluster) {
         let Traffic { topics, histories, client, producers, stop, runtime } = self;
