@@ -7,7 +7,7 @@ import asyncio
 import math
 import secrets
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -18,7 +18,7 @@ from ._io import Promise, log
 from ._message import PARTITION
 from ._proxy import FRAME_LEN, BodyLimit
 from ._session import Session
-from ._wire import INVALID, PASSING
+from ._wire import INVALID, MOVED, PASSING
 
 BATCH_LEN = 1_000
 
@@ -47,6 +47,10 @@ class Entry:
     size: int = 0
 
 
+class _PartitionRemoved(Exception):
+    """Stops a producer whose topic was created again without its partition."""
+
+
 async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[str]:
     """Returns the partitions of a topic, which is created if it does not exist."""
     if not (partitions := await cluster.partitions(topic)):
@@ -57,8 +61,17 @@ async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[s
 
 
 class Producer:
-    def __init__(self, cluster: Cluster, topic: str, on_invalid: Callable[[], None] = lambda: None, owner: Any = None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        topic: str,
+        on_invalid: Callable[[], None] = lambda: None,
+        owner: Any = None,
+        on_open_refused: Callable[[str], Awaitable[bool]] | None = None,
+    ) -> None:
+        """If `on_open_refused` returns True for the topic, the producer stops and keeps its unsent messages for `drain`."""
         self.topic, self._cluster, self._on_invalid = topic, cluster, on_invalid
+        self._on_open_refused = on_open_refused
         # The `PartitionOwner` to try once before a lookup.
         self._owner = owner
         self._is_volatile = False
@@ -69,6 +82,8 @@ class Producer:
         self._batch: list[Entry] = []
         # The number of the batch's first message, 0 until it is sent; and of the last one that is stored.
         self._first = self._last = 0
+        # Whether a failed attempt may have stored some of the batch, so that no other producer may send it.
+        self._is_in_doubt = False
 
     def is_idle(self) -> bool:
         return self._sending is None or self._sending.done()
@@ -84,6 +99,17 @@ class Producer:
         for entry in (*self._batch, *self._waiting):
             entry.stored.set_exception(DanubeError("the client was closed; the message may still be stored"))
         self.detach()
+
+    async def wait_until_idle(self) -> None:
+        if self._sending:
+            await asyncio.wait([self._sending])
+
+    def drain(self) -> list[Entry]:
+        """Detaches an idle producer and returns its remaining messages, in order. None of them is stored."""
+        self.detach()
+        unsent = list(self._waiting)
+        self._waiting.clear()
+        return unsent
 
     def detach(self) -> None:
         if self._open:
@@ -154,11 +180,14 @@ class Producer:
     async def _run(self) -> None:
         while self._waiting:
             self._batch, self._first, size = [], 0, 0
+            self._is_in_doubt = False
             while self._waiting and len(self._batch) < BATCH_LEN and size < FRAME_LEN:
                 self._batch.append(self._waiting.popleft())
                 size += self._batch[-1].size
             try:
                 await self._cluster.persistently(lambda: self._publish(size))
+            except _PartitionRemoved:
+                break
             except Exception as error:
                 for entry in self._batch:
                     entry.stored.set_exception(error)
@@ -170,7 +199,7 @@ class Producer:
         if self._is_volatile and any(entry.purpose is Purpose.TASK for entry in self._batch):
             # The topic may have been replaced by a queue since it was opened.
             self.detach()
-        session, number, answers = self._open or await self.attach(self._batch[0].purpose)
+        session, number, answers = self._open or await self._attach_for_batch()
         if self._is_volatile:
             self._refuse_tasks()
         if not 0 < self._first <= self._last:
@@ -178,6 +207,7 @@ class Producer:
                 size = self._fit_batch(session.limit)
             # Nothing of it is stored, so those are left out whose callers have given up.
             self._batch, self._first = [it for it in self._batch if not it.stored.done()], self._last + 1
+        was_connected = not session.error
         if unanswered := dict(enumerate((entry.stored for entry in self._batch), self._first)):
             messages = [entry.message for entry in self._batch]
             session.frame(size).batches.add(producer=number, first_sequence=self._first, messages=messages)
@@ -185,6 +215,10 @@ class Producer:
             answer = await answers.get()
             is_stored = hasattr(answer, "first_offset")
             if not is_stored and getattr(answer, "refusal", None) != INVALID:
+                # MOVED means that the messages did not reach the log. After RETRY or a lost session, they may have.
+                is_all_moved = getattr(answer, "refusal", None) == MOVED and answer.count == len(self._batch)
+                if was_connected and not is_all_moved:
+                    self._is_in_doubt = True
                 raise self._failed(answer)
             for index in range(answer.count):
                 stored = unanswered.pop(answer.first_sequence + index, None)
@@ -196,6 +230,19 @@ class Producer:
                     self._on_invalid()
                     stored.set_exception(Refused(answer.reason))
         self._last = self._first + len(self._batch) - 1
+
+    async def _attach_for_batch(self) -> tuple[Session, int, asyncio.Queue[Any]]:
+        try:
+            return await self.attach(self._batch[0].purpose)
+        except Refused as error:
+            if not (self._on_open_refused and await self._on_open_refused(self.topic)):
+                raise
+            if self._is_in_doubt:
+                for entry in self._batch:
+                    entry.stored.set_exception(error)
+            else:
+                self._waiting.extendleft(reversed(self._batch))
+            raise _PartitionRemoved from None
 
     def _fit_batch(self, limit: BodyLimit) -> int:
         """Refuses what a proxy would never accept, and puts back what exceeds one frame. Returns the remaining size."""

@@ -51,6 +51,7 @@ class Route:
         self._is_stale = True
         self._refresh_at = 0.0
         self._has_warned = False
+        self._is_closed = False
         self._waiting: list[Entry] = []
         self._lookup: asyncio.Task[None] | None = None
         self._follower: asyncio.Task[None] | None = None
@@ -66,6 +67,7 @@ class Route:
             self._forward(entry)
 
     async def close(self) -> None:
+        self._is_closed = True
         await cancel(*(task for task in (self._lookup, self._follower) if task))
         for entry in self._waiting:
             entry.stored.set_exception(DanubeError("the client was closed"))
@@ -97,11 +99,11 @@ class Route:
         self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
 
     async def _add_first(self, entry: Entry) -> None:
-        producer = Producer(self._cluster, self._topic, self._invalidate)
+        producer = self._new_producer(self._topic)
         # Opening creates a missing topic, which a rejected message must not do.
         owners = await producer.attach_or_locate(entry.purpose) if self._is_valid(entry) else None
         if owners:
-            self._producers = [Producer(self._cluster, owner.topic, self._invalidate, owner) for owner in owners]
+            self._producers = [self._new_producer(owner.topic, owner) for owner in owners]
         elif owners is not None and producer.is_attached():
             self._producers = [producer]
         else:
@@ -125,7 +127,34 @@ class Route:
             self._add(added)
 
     def _add(self, partitions: list[str]) -> None:
-        self._producers += [Producer(self._cluster, partition, self._invalidate) for partition in partitions]
+        self._producers += [self._new_producer(partition) for partition in partitions]
+
+    def _new_producer(self, partition: str, owner: Any = None) -> Producer:
+        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed)
+
+    async def _reroute_if_removed(self, partition: str) -> bool:
+        """Starts to replace the producers if the topic no longer has `partition`, and returns whether it did."""
+        try:
+            partitions = await self._cluster.partitions(self._topic) or [self._topic]
+        except Refused:
+            return False
+        if partition in partitions or self._is_closed:
+            return False
+        if self._lookup:
+            self._lookup.cancel()
+        self._lookup = asyncio.create_task(self._reroute())
+        return True
+
+    async def _reroute(self) -> None:
+        # New messages wait until every producer has finished or stopped, so that they overtake no earlier one.
+        for producer in self._producers:
+            await producer.wait_until_idle()
+        if self._follower:
+            self._follower.cancel()
+        self._waiting[:0] = [entry for producer in self._producers for entry in producer.drain()]
+        self._producers = []
+        self._is_stale = True
+        await self._look_up()
 
     def _invalidate(self) -> None:
         """Has the schema fetched again after a rejected message, because it may have changed."""
