@@ -120,7 +120,7 @@ impl SubscriptionId {
     pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
 
     /// A pseudo-subscription whose cursor stores the log sequence number at which this broker took
-    /// over the topic's segment files from a failed broker.
+    /// over the topic's segment files, or a state without messages, from another broker.
     pub const ADOPTED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
     /// A pseudo-subscription of a dead-letter topic, whose deduplication entries are the

@@ -182,11 +182,12 @@ impl Readers {
     ) -> Result<(u64, ExtentReader), ReadFailure> {
         let ReadRange { extent, index } = range;
         let rewrites = self.shared.durability.rewrites();
+        // The id is not enough: a branch that leaves this log returns without its lineage.
+        let ancestry = topic.ancestry();
         let mut open = self.open.lock();
         let cached =
             open.iter().position(|CachedExtent { reader: open, rewrites: opened_at, .. }| {
-                (*opened_at, open.ancestry.topic, open.extent.file)
-                    == (rewrites, topic.id, extent.file)
+                (*opened_at, open.extent.file, &open.ancestry) == (rewrites, extent.file, &ancestry)
             });
         let cached = cached.and_then(|at| open.remove(at)).map(|cached| cached.reader);
         drop(open);
@@ -200,7 +201,7 @@ impl Readers {
         }
         let fail = |error| ReadFailure::io(range, extent.base, error);
         let file = self.files.get(extent.file).map_err(fail)?;
-        let opened = ExtentReader::open(file, topic.ancestry(), *extent, index.clone());
+        let opened = ExtentReader::open(file, ancestry, *extent, index.clone());
         let (open, corruption) = opened.map_err(fail)?;
         if let Some(corruption) = corruption {
             let path = self.shared.path(extent.file);

@@ -270,6 +270,8 @@ pub(crate) struct SharedLog {
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
+    /// Whether the writer has failed to write the tombstone of a deleted topic, and will try again.
+    pub lacks_tombstones: AtomicBool,
 
     // The journal and the disk.
     pub files: JournalFiles,
@@ -307,8 +309,7 @@ impl SharedLog {
     }
 
     /// Marks a topic as deleted and frees its memory; maintenance then reclaims its disk space.
-    /// Returns whether the log had any data of the topic.
-    pub(crate) fn release(&self, topic: &Topic) -> bool {
+    pub(crate) fn release(&self, topic: &Topic) {
         let mut state = topic.state.lock();
         state.deleted = true;
         state.index = Default::default();
@@ -318,6 +319,5 @@ impl SharedLog {
         state.extents = Default::default();
         state.gaps = Default::default();
         self.has_deleted.store(true, Release);
-        state.recorded
     }
 }

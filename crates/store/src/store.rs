@@ -185,11 +185,11 @@ impl Store {
     /// nothing for an unknown topic.
     pub fn delete_topic(&self, id: TopicId) {
         let Some(topic) = self.shared.topics.write().remove(&id) else { return };
-        if self.shared.release(&topic) {
-            // If the log is closed, no tombstone is written; the next start consults the catalog.
-            let _ = self.shared.commands.push_always(WriterCommand::DeleteTopic(topic));
-            self.shared.wake.notify();
-        }
+        self.shared.release(&topic);
+        // A topic without data needs a tombstone too, because its first write may be under way. If
+        // the log is closed, none is written; the next start consults the catalog.
+        let _ = self.shared.commands.push_always(WriterCommand::DeleteTopic(topic));
+        self.shared.wake.notify();
     }
 
     /// Deletes every topic for which `exists` returns false, and logs the damage of the remaining

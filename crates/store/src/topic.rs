@@ -146,11 +146,17 @@ impl TopicState {
         tracked.map_or(0, |tracked| tracked.progress.cursor().0)
     }
 
-    /// Returns the log sequence number at which the topic took over segments from another broker's
-    /// log, or 0 if it never did. Earlier frames of the topic are obsolete: they date from when it
-    /// was last hosted on this broker.
+    /// Returns the log sequence number at which the topic took over its [`sealed`](Self::sealed)
+    /// offsets from another broker's log, or 0 if it never did. Earlier frames of the topic date
+    /// from when it was last hosted on this broker, and only its branches need them.
     pub(crate) fn adopted_at(&self) -> u64 {
         self.progress.get(&SubscriptionId::ADOPTED).map_or(0, |tracked| tracked.progress.cursor().0)
+    }
+
+    /// Sets the result of [`adopted_at`](Self::adopted_at).
+    pub(crate) fn mark_adopted(&mut self, lsn: u64) {
+        let step = ProgressStep::Moved { cursor: Offset(lsn) };
+        self.apply(&ProgressRecord { subscription: SubscriptionId::ADOPTED, step });
     }
 
     /// Records that the offsets `first..end` were skipped and hold no messages.
@@ -250,14 +256,15 @@ impl TopicState {
         }
     }
 
-    /// Applies metadata imported from another log, after the topic's messages have been imported.
-    pub(crate) fn import_snapshot(&mut self, snapshot: TopicSnapshot) {
+    /// Applies metadata that frame `lsn` has imported from another log, after the topic's messages.
+    pub(crate) fn import_snapshot(&mut self, snapshot: TopicSnapshot, lsn: u64) {
         self.recorded = true;
         self.record_gap(self.committed_end, snapshot.sealed);
         self.committed_end = self.committed_end.max(snapshot.sealed);
         self.written_end = self.committed_end;
-        if self.index.is_empty() {
+        if self.index.is_empty() && self.sealed < self.committed_end {
             self.sealed = self.committed_end;
+            self.mark_adopted(lsn);
         }
         self.offset_min = self.offset_min.max(snapshot.offset_min);
         self.time = self.time.max(snapshot.time);

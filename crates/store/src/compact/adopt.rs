@@ -12,10 +12,9 @@ use crate::error::MaintenanceError;
 use crate::format::extent::Extent;
 use crate::format::header::adopted_number;
 use crate::topic::{Topic, TopicState};
-use danube_core::delivery::{ProgressRecord, ProgressStep};
-use danube_core::{Offset, SubscriptionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::Ordering::Acquire;
 
 impl Compactor {
     /// Gives topics of this log the sealed segments that they had in another broker's log,
@@ -51,6 +50,11 @@ impl Compactor {
         self.dirty = true;
         transfer(&files).and_then(|()| self.shared.disk.sync_dir(&dir)).map_err(failed)?;
         let numbers = files.iter().map(|(source, target)| (source.number, target.number)).collect();
+        // A tombstone that followed the adoption would delete it at the next recovery.
+        flush(&self.shared)?;
+        if self.shared.lacks_tombstones.load(Acquire) {
+            return Err(failed(io::Error::other("the journal refuses writes")));
+        }
         let lsn = flush(&self.shared)?;
         for (from, to) in topics {
             to.state.lock().adopt_extents(&from.state.lock(), &numbers, lsn);
@@ -93,7 +97,6 @@ impl TopicState {
         self.time = from.extents.back().map_or(0, |last| last.last_time);
         [self.sealed, self.committed_end, self.written_end] = [from.sealed; 3];
         self.recorded = true;
-        let step = ProgressStep::Moved { cursor: Offset(lsn) };
-        self.apply(&ProgressRecord { subscription: SubscriptionId::ADOPTED, step });
+        self.mark_adopted(lsn);
     }
 }

@@ -45,6 +45,8 @@ impl Compactor {
         let mut written = 0;
         let mut topics = TopicDirectory::new();
         let mut parts: Vec<(TopicId, ExtentBuilder)> = Vec::new();
+        // Not looked up by id afterwards, because a topic can be deleted and made again meanwhile.
+        let mut retained = Vec::new();
         let mut expired = Vec::new();
         for topic in shared.all_topics() {
             let state = topic.state.lock();
@@ -57,13 +59,14 @@ impl Compactor {
             }
             written += part.extent.bytes;
             if RetainedOffsets::of(&state, now).can_drop(&part.extent) {
-                expired.push(topic.id);
+                expired.push(Arc::clone(&topic));
             } else {
                 let sealed = part.extent.end;
                 let snapshot =
                     state.snapshot().map(|snapshot| TopicSnapshot { sealed, ..snapshot });
                 topics.extend(snapshot.map(|snapshot| (topic.id, snapshot)));
                 parts.push((topic.id, part));
+                retained.push(Arc::clone(&topic));
             }
         }
         if !parts.is_empty() {
@@ -85,14 +88,12 @@ impl Compactor {
                 parts.iter_mut().for_each(|(_, part)| part.extent = part.without_index());
             }
         }
-        let all_topics = shared.topics.read();
-        let extents = parts.into_iter().map(|(topic, part)| (topic, Some(part.extent)));
-        for (topic, extent) in extents.chain(expired.into_iter().map(|topic| (topic, None))) {
-            if let Some(topic) = all_topics.get(&topic) {
-                topic.state.lock().seal(number, extent);
-            }
+        for (topic, (_, part)) in retained.iter().zip(parts) {
+            topic.state.lock().seal(number, Some(part.extent));
         }
-        drop(all_topics);
+        for topic in expired {
+            topic.state.lock().seal(number, None);
+        }
         self.sealed.insert(number, written);
         self.sealed_below = number + 1;
         self.dirty = true;

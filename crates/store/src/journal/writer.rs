@@ -27,7 +27,7 @@ use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
 use danube_core::intent::Persistence;
 use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
 mod commit;
@@ -53,6 +53,9 @@ pub(crate) struct Writer {
     /// Results for sinks. They are delivered before each step that may block on the disk.
     completions: Completions,
     tip: JournalTip,
+    /// Deleted topics whose tombstones could not be written. They open the next group, because
+    /// recovery would otherwise merge such a topic with a later one of the same id.
+    unwritten_tombstones: Vec<Arc<Topic>>,
     /// Number of messages acknowledged without an fsync since the writer last waited for one.
     unsynced_messages: u64,
     /// Timestamp for the frames of the current group commit, in milliseconds since the Unix epoch.
@@ -65,7 +68,17 @@ impl Writer {
         let cache = TailCache::new(shared.options.cache_bytes_max);
         let journal = Journal::new(Arc::clone(&shared), next_sequence, tip.lsn);
         let (group, completions) = Default::default();
-        Writer { shared, journal, cache, group, completions, tip, unsynced_messages: 0, now: 0 }
+        Writer {
+            shared,
+            journal,
+            cache,
+            group,
+            completions,
+            tip,
+            unwritten_tombstones: Vec::new(),
+            unsynced_messages: 0,
+            now: 0,
+        }
     }
 
     fn process_commands(&mut self, commands: Vec<WriterCommand>) {
@@ -81,8 +94,17 @@ impl Writer {
         let CommitPlan { roll, sync_soon, .. } = plan;
         let opens = std::mem::take(&mut plan.opens);
         let confirms = std::mem::take(&mut plan.confirms);
-        if !(plan.before_sync.is_empty() && plan.after_sync.is_empty() && plan.deleted.is_empty()) {
+        if !self.unwritten_tombstones.is_empty() {
+            plan.deleted.append(&mut self.unwritten_tombstones);
+            plan.deleted.sort_by_key(|topic| topic.id);
+            plan.deleted.dedup_by_key(|topic| topic.id);
+        }
+        let has_tombstones = !plan.deleted.is_empty();
+        if has_tombstones || !(plan.before_sync.is_empty() && plan.after_sync.is_empty()) {
             self.write_group(plan, overlap);
+        }
+        if has_tombstones {
+            self.shared.lacks_tombstones.store(!self.unwritten_tombstones.is_empty(), Release);
         }
         opens.into_iter().for_each(|open| open_producer(open, &mut self.completions));
         confirms.into_iter().for_each(|request| self.confirm(request));
@@ -171,11 +193,16 @@ impl Writer {
         let ready = limited.and_then(|()| self.journal.ensure_active_file(plan.bytes(), self.tip));
         if let Err(error) = ready {
             self.record_failure(&error);
-            return plan.reject_if(&error, &mut self.completions, |_| true);
+            plan.reject_if(&error, &mut self.completions, |_| true);
+            self.unwritten_tombstones = plan.deleted;
+            return;
         }
         self.reserve_space(&mut plan);
         let CommitPlan { deleted, before_sync, after_sync, .. } = plan;
-        let Some((file, start)) = self.journal.write_position() else { return };
+        let Some((file, start)) = self.journal.write_position() else {
+            self.unwritten_tombstones = deleted;
+            return;
+        };
         let start_tip = self.tip;
         let tombstones: Vec<_> =
             deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
@@ -194,6 +221,7 @@ impl Writer {
         let will_sync = !after_sync.is_empty() || before_sync.iter().any(|write| write.needs_sync);
         if let Err(error) = self.journal.write(&self.group, will_sync, start_tip.lsn) {
             self.tip = start_tip;
+            self.unwritten_tombstones = deleted;
             self.record_failure(&error);
             let framed = before_sync.into_iter().chain(after_sync).collect();
             return roll_back(framed, &error, &mut self.completions);
@@ -312,7 +340,7 @@ impl Writer {
                 self.completions.add(done, Ok(header.lsn));
             }
             WritePayload::State { point, done, .. } => {
-                state.import_snapshot(*point);
+                state.import_snapshot(*point, lsn);
                 drop(state);
                 acknowledge(done, remote_wait, (), &mut self.completions);
             }

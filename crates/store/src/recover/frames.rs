@@ -32,9 +32,9 @@ impl Recovery<'_> {
         }
     }
 
-    /// Installs the checkpointed state of topics that took over segments from another broker at or
-    /// before log sequence number `lsn`. Doing this only now keeps older frames, from when the
-    /// topic was last hosted on this broker, from affecting that state.
+    /// Installs the checkpointed state of topics that were adopted from another broker at or before
+    /// log sequence number `lsn`. Doing this only now keeps that state apart from older frames,
+    /// which date from when the topic was last hosted on this broker.
     pub(super) fn apply_adoptions_until(&mut self, lsn: u64) {
         while let Some(first) = self.adopted.first_entry().filter(|first| first.key().0 <= lsn) {
             let ((_, topic), state) = first.remove_entry();
@@ -105,7 +105,7 @@ impl Recovery<'_> {
         state.recorded = true;
         state.epoch = state.epoch.max(header.epoch);
         let replayed = if header.kind == FrameKind::State {
-            replay_state(state, payload).map(|()| Vec::new())
+            replay_state(state, header, payload).map(|()| Vec::new())
         } else if header.kind == FrameKind::Messages {
             let next = state.committed_end;
             let replayed = replay_messages(state, location, header, payload);

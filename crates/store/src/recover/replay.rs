@@ -82,10 +82,14 @@ pub(crate) fn replay_progress(
 }
 
 /// Applies a state frame, which holds topic metadata imported from another broker's log.
-pub(crate) fn replay_state(state: &mut TopicState, payload: &[u8]) -> Result<(), String> {
+pub(crate) fn replay_state(
+    state: &mut TopicState,
+    header: &FrameHeader,
+    payload: &[u8],
+) -> Result<(), String> {
     let directory = directory::decode(payload, 1).and_then(|mut one| one.pop_first());
     let (_, snapshot) =
         directory.ok_or_else(|| "what a topic had in another log is not known".to_owned())?;
-    state.import_snapshot(snapshot);
+    state.import_snapshot(snapshot, header.lsn);
     Ok(())
 }

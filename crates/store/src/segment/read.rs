@@ -184,7 +184,8 @@ impl ExtentReader {
                     }
                     next = end;
                 }
-                self.resume_at = (end, position);
+                // Not `end`, which goes back in a frame of a later copy of the branch's source.
+                self.resume_at = (next, position);
             }
         }
         if let Some(position) = hole.filter(|_| next < self.extent.end) {

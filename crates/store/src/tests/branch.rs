@@ -1,12 +1,13 @@
 //! Tests that a branch shares its source topic's messages, whatever later happens to either topic.
 
-use super::{files, open, options, put, read, record, start_append, texts, topic, wait};
+use super::copy::copy;
+use super::{ALL, files, open, options, put, read, record, start_append, texts, topic, wait};
 use crate::disk::OsDisk;
 use crate::topic::read_batch::ReadLimit;
 use crate::{LogRebuilder, Store, StoreOptions, TopicLog, WalChunk, doctor};
 use bytes::Bytes;
 use danube_core::delivery::progress::ProgressStep;
-use danube_core::{Offset, Retention, SubscriptionId, WalSyncMode};
+use danube_core::{Offset, Retention, SubscriptionId, TopicId, WalSyncMode};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::fs;
@@ -208,6 +209,54 @@ fn a_branch_copies_no_message_and_outlives_its_source() {
     let store = open(dir.path());
     store.run_maintenance().expect("runs maintenance");
     assert_eq!(store.stats().segments, 0, "no topic references the segments");
+}
+
+#[test]
+fn a_branch_survives_a_restart_after_its_source_has_returned_without_messages() {
+    let dir = tempfile::tempdir().expect("directory");
+    let mut store = open(dir.path());
+    put(&topic(&store, 1), "shared");
+    branch(&store, 1, 2, 1);
+    let state = topic(&store, 1).export_state();
+    store.delete_topic(TopicId(1));
+    topic(&store, 1).import_frames(&state.into()).expect("imports");
+    put(&topic(&store, 1), "later");
+    for _ in 0..3 {
+        store.run_maintenance().expect("runs maintenance");
+        drop(store);
+        store = open(dir.path());
+        assert_eq!(texts(&topic(&store, 2)), ["shared"]);
+        assert_eq!(texts(&topic(&store, 1)), ["later"]);
+    }
+}
+
+#[test]
+fn a_branch_that_returns_as_a_copy_is_read_without_its_lineage() {
+    let dir = tempfile::tempdir().expect("directory");
+    let store = open(dir.path());
+    put(&topic(&store, 1), "shared");
+    let exported = copy(&branch(&store, 1, 2, 1), Offset(0), 1000);
+    store.delete_topic(TopicId(2));
+    topic(&store, 2).import_frames(&exported.frames.into()).expect("imports");
+    assert_eq!(texts(&topic(&store, 2)), ["shared"]);
+}
+
+#[test]
+fn a_later_copy_of_the_source_hides_no_message_of_a_branch() {
+    let dir = tempfile::tempdir().expect("directory");
+    let options = StoreOptions { cache_bytes_max: 0, ..options(dir.path()) };
+    let store = Store::open(options, &mut |_| {}).expect("opens");
+    put(&topic(&store, 1), "shared");
+    let log = branch(&store, 1, 2, 1);
+    put(&log, "first");
+    let exported = copy(&topic(&store, 1), Offset(0), 1000);
+    store.delete_topic(TopicId(1));
+    topic(&store, 1).import_frames(&exported.frames.into()).expect("imports");
+    put(&log, &"x".repeat(100));
+    // This read stops at the last message, just after the frame of the source's new copy.
+    let limit = ReadLimit { records_max: 3, bytes_max: 50 };
+    assert_eq!(read(&log, 0, limit).expect("reads").next, Offset(2));
+    assert_eq!(read(&log, 1, ALL).expect("reads").records.len(), 2);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn open(dir: &Path) -> Store {
     Store::open(options, &mut |_| {}).expect("opens")
 }
 
-fn copy(log: &TopicLog, from: Offset, bytes_max: usize) -> ExportedFrames {
+pub(super) fn copy(log: &TopicLog, from: Offset, bytes_max: usize) -> ExportedFrames {
     let (tx, rx) = mpsc::sync_channel(1);
     log.export_messages(from, bytes_max, move |outcome| {
         tx.send(outcome).expect("the receiver is alive")
@@ -100,6 +100,45 @@ fn an_imported_topic_matches_its_source_before_and_after_a_restart() {
     assert_eq!(put_numbered(&to, producer, epoch, 1), Offset(300));
     assert_eq!(put_numbered(&to, producer, epoch, 2), Offset(301));
     assert!(append(&topic(&target, 7), "of an old owner", WalSyncMode::FsyncBatch).is_err());
+}
+
+/// Compaction merges messages of one timestamp into larger frames, so an export can resume within
+/// a frame.
+#[test]
+fn a_compaction_between_two_parts_of_an_export_shifts_no_offset() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let [source, target] = dirs.each_ref().map(|dir| open(dir.path()));
+    let from = topic(&source, 7);
+    let to = topic(&target, 7);
+    for number in 0..300 {
+        put(&from, &format!("message {number}"));
+        put(&topic(&source, 8), &"x".repeat(900));
+    }
+    let first_part = copy(&from, Offset(0), 500);
+    to.import_frames(&first_part.frames.into()).expect("imports");
+    source.delete_topic(TopicId(8));
+    source.run_maintenance().expect("runs maintenance");
+    assert!(copy(&from, Offset(0), 1).next > first_part.next, "the frames were merged");
+
+    import_all(&from, &to, 500);
+    assert_eq!(to.bounds(), from.bounds());
+    assert_eq!(texts(&to), texts(&from));
+}
+
+/// Earlier releases export such frames.
+#[test]
+fn import_rejects_frames_that_overlap_the_stored_messages() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let [source, target] = dirs.each_ref().map(|dir| open(dir.path()));
+    let from = topic(&source, 7);
+    let to = topic(&target, 7);
+    put(&from, "first");
+    put(&from, "second");
+    to.import_frames(&copy(&from, Offset(0), 1).frames.into()).expect("imports");
+
+    let imported = to.import_frames(&copy(&from, Offset(0), 1000).frames.into());
+    assert_eq!(imported, Err(ImportError::Overlap { first: Offset(0), end: Offset(1) }));
+    assert_eq!(texts(&to), ["first"]);
 }
 
 #[test]

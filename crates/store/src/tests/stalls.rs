@@ -58,6 +58,70 @@ fn a_stalled_disk_blocks_only_writes() {
     }
 }
 
+/// A move that starts over deletes its partial copy, and makes a new one under the same id.
+#[test]
+fn a_topic_that_is_replaced_while_a_file_is_sealed_gets_none_of_its_old_messages() {
+    let dir = tempfile::tempdir().expect("directory");
+    let disk = FailingDisk::default();
+    let options = StoreOptions { journal_files_keep: 0, ..options(dir.path()) };
+    let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).expect("opens");
+    for _ in 0..100 {
+        put(&topic(&store, 1), &"x".repeat(900));
+    }
+    store.wait_idle();
+    disk.set(|condition| condition.stall_write = true);
+    let new = thread::scope(|scope| {
+        scope.spawn(|| store.run_maintenance().expect("runs maintenance"));
+        disk.wait_for_stall();
+        store.delete_topic(TopicId(1));
+        let new = topic(&store, 1);
+        disk.set(|condition| condition.stall_write = false);
+        new
+    });
+    assert_eq!(put(&new, "new"), Offset(0));
+    assert_eq!((new.count(), texts(&new)), (1, vec!["new".to_owned()]));
+}
+
+/// Gives topic 1 the state of an empty topic, as a move does, and reads it after a restart.
+fn texts_of_an_empty_successor(store: Store, dir: &Path) -> Vec<String> {
+    let log = topic(&store, 1);
+    log.import_frames(&log.export_state().into()).expect("imports");
+    drop(store);
+    texts(&topic(&open(dir), 1))
+}
+
+#[test]
+fn a_topic_that_is_deleted_during_its_first_write_stays_deleted() {
+    let dir = tempfile::tempdir().expect("directory");
+    let disk = FailingDisk::default();
+    let opened = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
+    let store = opened.expect("opens");
+    append(&topic(&store, 2), "opens the journal", WalSyncMode::FsyncBatch).expect("appends");
+    store.wait_idle();
+    disk.set(|condition| condition.stall_sync = true);
+    let text = vec![Bytes::from_static(b"deleted")];
+    let written = start_append(&topic(&store, 1), text, WalSyncMode::FsyncBatch);
+    disk.wait_for_stall();
+    store.delete_topic(TopicId(1));
+    disk.set(|condition| condition.stall_sync = false);
+    assert!(wait(&written).is_err());
+    assert_eq!(texts_of_an_empty_successor(store, dir.path()), [""; 0]);
+}
+
+#[test]
+fn a_topic_that_is_deleted_while_writes_fail_stays_deleted() {
+    let dir = tempfile::tempdir().expect("directory");
+    let disk = FailingDisk::default();
+    let opened = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
+    let store = opened.expect("opens");
+    append(&topic(&store, 1), "deleted", WalSyncMode::FsyncBatch).expect("appends");
+    disk.set(|condition| condition.fail_write = true);
+    store.delete_topic(TopicId(1));
+    assert!(append(&topic(&store, 2), "refused", WalSyncMode::FsyncBatch).is_err());
+    disk.set(|condition| condition.fail_write = false);
+    assert_eq!(texts_of_an_empty_successor(store, dir.path()), [""; 0]);
+}
+
 /// The next owner of a topic relies on seeing all progress that was confirmed to the previous one.
 #[test]
 fn progress_is_visible_by_the_time_its_callback_runs() {

@@ -38,6 +38,9 @@ impl ExportedFrames {
 
     /// Adds `batch` with its first offset and timestamp. Returns `false`, without adding it, if it
     /// would exceed `bytes_max`; the first batch is always added.
+    ///
+    /// Skips the messages below [`next`](Self::next). Compaction merges frames, so an export can
+    /// resume within one.
     pub(crate) fn take(
         &mut self,
         topic: TopicId,
@@ -46,11 +49,16 @@ impl ExportedFrames {
         batch: &RecordBatch,
         bytes_max: usize,
     ) -> bool {
-        let payload = batch.encoded_range(0..batch.len());
+        let skip = usize::try_from(self.next.0.saturating_sub(first)).unwrap_or(usize::MAX);
+        if skip >= batch.len() {
+            return true;
+        }
+        let first = first.max(self.next.0);
+        let payload = batch.encoded_range(skip..batch.len());
         if !self.frames.is_empty() && self.frames.len() + payload.len() > bytes_max {
             return false;
         }
-        let count = batch.len() as u32;
+        let count = (batch.len() - skip) as u32;
         let kind = FrameKind::Messages;
         self.frames.extend(frame(topic, kind, first, time, count, &payload));
         self.next = Offset(first + u64::from(count));

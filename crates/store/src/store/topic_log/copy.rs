@@ -24,6 +24,12 @@ pub enum ImportError {
          Danube; copy it again"
     )]
     Damaged,
+    /// The messages begin at offset `first`, below the `end` of those that the topic has.
+    #[error(
+        "the messages received from another broker's log begin at offset {first}, but this copy \
+         already ends at {end}; copy the topic again"
+    )]
+    Overlap { first: Offset, end: Offset },
     /// The write failed, for example because of a disk error or because the topic was fenced.
     #[error(transparent)]
     Refused(#[from] AppendError),
@@ -74,6 +80,7 @@ impl TopicLog {
     /// and start over.
     pub fn import_frames(&self, frames: &Bytes) -> Result<(), ImportError> {
         let decoded = export::decode_frames(self.topic.id, frames).ok_or(ImportError::Damaged)?;
+        check_no_overlap(&decoded, self.topic.state.lock().written_end)?;
         // One slot per frame, so that the callbacks never block.
         let (tx, rx) = mpsc::sync_channel(decoded.len());
         for frame in decoded {
@@ -109,4 +116,16 @@ impl TopicLog {
         rx.iter().collect::<Result<(), AppendError>>()?;
         Ok(())
     }
+}
+
+/// Checks that the messages of `frames` can keep their offsets in a topic that ends at `end`.
+fn check_no_overlap(frames: &[ImportedFrame], mut end: u64) -> Result<(), ImportError> {
+    for frame in frames {
+        let ImportedFrame::Messages { first, batch, .. } = frame else { continue };
+        if *first < end {
+            return Err(ImportError::Overlap { first: Offset(*first), end: Offset(end) });
+        }
+        end = first.saturating_add(batch.len() as u64);
+    }
+    Ok(())
 }
