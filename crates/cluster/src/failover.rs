@@ -11,8 +11,8 @@ use danube_broker_node::data_dir;
 use danube_broker_node::storage;
 use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::change::TakeOver;
-use danube_catalog::{Catalog, LostOffsets};
-use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
+use danube_catalog::{Catalog, LostOffsets, Topic};
+use danube_core::{Epoch, Fault, Incarnation, NodeId, Offset, TopicId};
 use danube_protocol::claim::recoveries;
 use danube_protocol::takeover::{
     self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -108,6 +109,20 @@ struct RestoredLog {
     journal_bytes: u64,
 }
 
+/// Gives `topic` its source's messages in the restored `log`, if it is a branch whose owner failed
+/// before it had done so. Blocks on disk I/O.
+fn complete_branch(log: &Store, topic: &Topic) -> Result<(), Fault> {
+    let Some(branch) = topic.branch_of.as_ref().filter(|_| !log.has_topic(topic.id)) else {
+        return Ok(());
+    };
+    let (tx, rx) = sync_channel(1);
+    let source = log.topic(branch.id, Epoch(0));
+    let target = log.topic(topic.id, topic.epoch);
+    log.branch(&source, &target, branch.end, move |branched| drop(tx.send(branched)));
+    let branched = rx.recv().map_err(|_| Fault::retry("the restored log is closed"))?;
+    branched.map_err(|error| Fault::retry(error.to_string()))
+}
+
 impl RestoredLog {
     /// Fences and restores the dead broker's log. Fails if the failover is cancelled or this broker
     /// stops meanwhile. Blocks on disk I/O.
@@ -143,15 +158,11 @@ impl RestoredLog {
         let log = Store::open_on(Arc::new(disk), options, &mut |progress| {
             journal_bytes = progress.bytes_total
         });
+        let log = log.map_err(|error| Fault::retry(error.to_string()))?;
+        assignment.topics().try_for_each(|pending| complete_branch(&log, &pending.topic))?;
         let part_bytes =
             PART_BYTES_MAX.min(COPIED_BYTES_MAX / assignment.topics().count().clamp(1, COPIES_MAX));
-        Ok(RestoredLog {
-            log: log.map_err(|error| Fault::retry(error.to_string()))?,
-            content,
-            catalog,
-            part_bytes,
-            journal_bytes,
-        })
+        Ok(RestoredLog { log, content, catalog, part_bytes, journal_bytes })
     }
 
     fn describe(&self, failovers: &Failovers, assignment: &Assignment) -> takeover::RestoredLog {

@@ -1,6 +1,7 @@
 //! Topic failover and disaster recovery after the loss of one or more brokers.
 
 use super::Cluster;
+use super::faults::{Fault, Faults};
 use crate::harness::get;
 use crate::pull::{Puller, idempotency_key};
 use crate::tasks::ScriptedWorker;
@@ -44,6 +45,29 @@ async fn failover_preserves_cursors_and_attempts_and_clients_find_the_new_owner(
         described["subscriptions"][0]["backlog"], 2,
         "skipped offsets do not count as backlog"
     );
+}
+
+#[test]
+fn a_branch_whose_owner_fails_while_creating_it_gets_its_messages() {
+    const BRANCH: &str = "/default/branch";
+    let (mut cluster, faults) = Faults::start(false);
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream --persistence tier"));
+    cluster.ok(&format!("topics publish {JOBS} -m shared"));
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    faults.set(&cluster, owner, Fault::LogStalls);
+    std::thread::scope(|scope| {
+        // It fails, because the owner does not live to confirm the branch.
+        scope.spawn(|| cluster.ctl(&format!("topics branch {JOBS} {BRANCH}")));
+        cluster.until("the catalog has the branch", |cluster| {
+            cluster.ok("topics list").contains(BRANCH)
+        });
+        cluster.nodes[owner].signal(Signal::KILL);
+    });
+    cluster.until_declared_dead(owner);
+    cluster.until("the branch has failed over", |cluster| cluster.owner(BRANCH) != owner);
+    assert_eq!(cluster.payloads(BRANCH), ["shared"]);
 }
 
 #[test]
