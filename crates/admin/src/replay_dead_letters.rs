@@ -625,7 +625,12 @@ impl ReplayCandidate {
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
         let view = deps.catalog.view();
-        let stored_at = plan.log.stored_at(offset, record.publish_time());
+        // A publish time can precede the queue's creation, so it counts only where it must.
+        let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
+            plan.log.stored_at(offset, record.publish_time())
+        } else {
+            *plan.log.stored_between(offset).end()
+        };
         let mut replayed =
             ReplayMessage::from_dead_letter(&view, &record, &plan.dlq, offset, stored_at);
         if let Some(payload) = plan.only.as_ref().and_then(|only| only.payload.clone()) {

@@ -8,6 +8,8 @@ use danube_core::delivery::records::EndReason;
 use danube_core::task::TaskId;
 use danube_wire::proto::task::{Event, TaskEvent};
 
+const CANCELLED: &str = "cancelled";
+
 /// Returns the events up to the time `now` of a task with these notes. `cancellation` is the
 /// tombstone that has ended the task, if one has.
 pub fn of(notes: &[TaskNote], cancellation: Option<&Tombstone>, now: WallMs) -> Vec<Event> {
@@ -22,7 +24,7 @@ pub fn of(notes: &[TaskNote], cancellation: Option<&Tombstone>, now: WallMs) -> 
         started: note.started.0,
     });
     let cancelled = cancellation.map(|tombstone| Event {
-        kind: "cancelled".to_owned(),
+        kind: CANCELLED.to_owned(),
         at: tombstone.at.0,
         principal: tombstone.by.clone(),
         detail: tombstone.reason.clone(),
@@ -65,7 +67,10 @@ pub(crate) fn link(
 pub fn merge(mut stored: Vec<Event>, current: Vec<Event>) -> Vec<Event> {
     let stored_len = stored.len();
     for event in current {
-        if !stored[..stored_len].iter().any(|old| old.kind == event.kind && old.at == event.at) {
+        // A task is cancelled once, even if several tombstones match it.
+        let repeats =
+            |old: &Event| old.kind == event.kind && (old.at == event.at || old.kind == CANCELLED);
+        if !stored[..stored_len].iter().any(repeats) {
             stored.push(event);
         }
     }
@@ -78,5 +83,19 @@ pub fn withhold_answers(events: &mut [Event]) {
     let kinds = [NoteKind::Answered.as_str(), NoteKind::TimedOut.as_str()];
     for event in events.iter_mut().filter(|event| kinds.contains(&event.kind.as_str())) {
         event.detail.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_keeps_each_park_but_one_cancellation() {
+        let event = |kind: &str, at| Event { kind: kind.to_owned(), at, ..Event::default() };
+        let stored = vec![event("parked", 1), event(CANCELLED, 3)];
+        let current = vec![event("parked", 1), event("parked", 2), event(CANCELLED, 4)];
+        let expected = [event("parked", 1), event("parked", 2), event(CANCELLED, 3)];
+        assert_eq!(merge(stored, current), expected);
     }
 }

@@ -85,6 +85,11 @@ fn forget_saved_state(attributes: &mut Attributes) {
     attributes.remove(ORIGINAL_STEPS);
 }
 
+/// Returns whether a dead letter was written by a release whose task ids could name a later task.
+pub fn predates_unique_ids<'a>(attribute: impl Fn(&'static str) -> Option<&'a str>) -> bool {
+    attribute(ORIGINAL_IDEMPOTENCY_KEY).is_none()
+}
+
 /// Turns the attributes of a dead letter into those of its retry. If its topic `runs_tasks`, the
 /// retry stays in the failed task's tree, and a cancellation of that task reaches it. If the
 /// failed task's id `is_reused` by another task, the copy is a new task.

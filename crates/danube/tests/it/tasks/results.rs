@@ -466,3 +466,20 @@ async fn a_task_that_is_cancelled_before_the_first_worker_is_listed() {
     client.cancel_task_tree(JOBS, &id, None).await.expect("cancelled");
     assert!(ctl_ok(&node, "tasks list --state cancelled").contains(&id));
 }
+
+/// A client's clock may be behind, and it stamps the submit that creates a queue before that exists.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_continues_a_task_whose_publish_time_precedes_its_queue() {
+    let (mut node, client) = start().await;
+    let worker = worker(&client).await;
+    let early = NewMessage::new("permanent").publish_time_ms(1_000);
+    let id = client.submit(JOBS, early).await.expect("stored");
+    failure(&client, &id).await;
+    worker.close(LONG_TIME).await;
+    // The restart seals the dead letter's file, and the log then knows only the bounds of its time.
+    assert!(node.terminate().success());
+    node.restart();
+    ctl_ok(&node, &format!("tasks retry {id}"));
+    let retry = client.task("jobs@1").await.expect("found");
+    assert_eq!(retry.retry_of, Some(id.to_string()));
+}

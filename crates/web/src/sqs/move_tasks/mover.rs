@@ -345,10 +345,13 @@ impl Mover {
 fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
+    // A publish time can precede the queue's creation, so it counts only where it must.
+    let may_be_reused = published.0 > 0
+        && retry::predates_unique_ids(|name| copy.attributes.get(name).map(String::as_str));
     retry::continue_task(
         &mut copy.attributes,
         |topic| source.view.runs_tasks(topic),
-        |id| published.0 > 0 && source.view.is_id_reused(id, published),
+        |id| may_be_reused && source.view.is_id_reused(id, published),
     );
     retry::forget_origin(&mut copy.attributes);
     copy.attributes.retain(|name, _| ![DELIVER_AT, EXPIRES_AT, DEDUP_KEY].contains(&name.as_str()));
