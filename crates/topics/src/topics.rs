@@ -265,6 +265,8 @@ impl Topics {
         &self,
         id: TopicId,
     ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
+        // Read this first: a move ends the suspension only when the view has the new owner.
+        let is_suspended = self.suspended.lock().contains(&id);
         let view = self.deps.catalog.view();
         let (name, topic) = view
             .topic_by_id(id)
@@ -275,7 +277,7 @@ impl Topics {
         if let Some(why) = self.availability.may_have_lost(topic) {
             return Err(Fault::retry(format!("topic `{name}`: {why}")));
         }
-        if self.suspended.lock().contains(&id) {
+        if is_suspended {
             return Err(served_by(&view, name, topic.eventual_owner()));
         }
         if self.is_uninitialized_branch(topic) {

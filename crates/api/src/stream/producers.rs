@@ -455,6 +455,7 @@ pub(super) async fn open(
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }
     let enforced = if is_edge { enforced_schema(deps, &handle)? } else { None };
+    deps.topics.confirm_ownership_for_producer(&handle).await?;
     let token = auth.token().map(TokenRef::new);
     let OpenedProducer { id: producer, opened } =
         handle.open_producer(name.clone(), mode, token).await?;

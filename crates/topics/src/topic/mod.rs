@@ -140,7 +140,7 @@ impl TopicIdentity {
 
     /// Returns the topic's current persistence level, which decides where a write must be stored
     /// before it is acknowledged.
-    fn persistence(&self) -> Persistence {
+    pub(crate) fn persistence(&self) -> Persistence {
         self.settings.load().persistence.value
     }
 

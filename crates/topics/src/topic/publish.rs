@@ -17,11 +17,11 @@ use crate::serving_thread::submit_appends;
 use bytes::{BufMut, Bytes};
 use danube_broker_access::shares::{Holder, Resource};
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::name::ProducerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::sequence::BatchOrigin;
-use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
+use danube_core::{Fault, Offset, ProducerId, SubscriptionId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -165,6 +165,17 @@ impl TopicHandle {
         }
         let appended = response.await.unwrap_or(Err(AppendError::Closed)).transpose();
         appended.map_or(Ok(()), |result| self.on_copies_appended(result, count, len, began))
+    }
+
+    /// Writes a record that changes nothing, and waits until remote storage has it.
+    pub(crate) async fn upload_empty_write(&self) -> Result<(), Fault> {
+        let step = ProgressStep::Finished { first: Offset(0), end: Offset(0) };
+        let record = ProgressRecord { subscription: SubscriptionId::PURGED, step };
+        self.append_with_progress(Vec::new(), vec![record]).await?;
+        let (reply, response) = oneshot::channel();
+        self.0.deps.store.when_uploaded(|uploaded| drop(reply.send(uploaded)));
+        let uploaded = response.await.unwrap_or(Err(AppendError::Closed));
+        uploaded.map_err(|error| append_fault(&self.0.topic, &error))
     }
 
     /// Handles the result of appending broker-generated messages: updates the metrics and wakes the

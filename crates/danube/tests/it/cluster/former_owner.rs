@@ -2,9 +2,10 @@
 
 use super::faults::{Fault, Faults};
 use super::operator_errors::ctl;
+use super::{Cluster, TIMEOUT};
 use crate::tasks::{JOBS, ScriptedWorker};
 use crate::wire::{connect, within};
-use danube_sdk::NewMessage;
+use danube_sdk::{Client, NewMessage};
 use danube_wire::proto::task::tasks_client::TasksClient;
 use danube_wire::proto::task::{
     GetResultsRequest, IssueTaskTokenRequest, ListTasksRequest, ReadOutputRequest, ReadStepsRequest,
@@ -24,6 +25,60 @@ async fn final_answer<T: Debug>(
 }
 
 /// Unlike a paused broker that wakes, one that is cut off stays outdated for as long as it takes.
+fn cut_off_until_failover(cluster: &Cluster, faults: &Faults, former: usize) {
+    let others = [(former + 1) % 3, (former + 2) % 3];
+    cluster.until_healthy();
+    faults.set(cluster, former, Fault::PartitionedFrom(&others));
+    for other in others {
+        faults.set(cluster, other, Fault::PartitionedFrom(&[former]));
+    }
+    cluster.until_declared_dead(former);
+    cluster.until("the queue has failed over", |cluster| cluster.owner(JOBS) != former);
+}
+
+/// Opens the producer `app`, publishes one message, and returns its offset.
+async fn publish_once(client: &Client, text: &str) -> u64 {
+    let producer = client.producer(JOBS).name("app").timeout(TIMEOUT).open().await.expect("opens");
+    let id = producer.send(text.to_owned(), None).await.expect("stored");
+    producer.close().await.expect("closes");
+    id.offset()
+}
+
+/// A producer that continued from the former owner's last sequence number would reuse one that the
+/// successor has stored. The successor would confirm the new message as a repeat of the old one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_owner_gives_a_producer_no_outdated_sequence_number() {
+    let (mut cluster, faults) = Faults::start(false);
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let former = cluster.owner(JOBS);
+    cluster.avoid(former);
+    let misled = cluster.client(former);
+    publish_once(&misled, "first").await;
+    cut_off_until_failover(&cluster, &faults, former);
+
+    let second = publish_once(&cluster.client(cluster.owner(JOBS)), "second").await;
+    let third = publish_once(&misled, "third").await;
+    assert_eq!(third, second + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_without_a_quorum_opens_producers() {
+    let (mut cluster, _faults) = Faults::start(false);
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let owner = cluster.owner(JOBS);
+    let client = cluster.client(owner);
+    let first = publish_once(&client, "first").await;
+    for other in [(owner + 1) % 3, (owner + 2) % 3] {
+        cluster.nodes[other].kill();
+    }
+    cluster.until("the lease has expired", |cluster| {
+        cluster.nodes[owner].stderr().contains("lease expired")
+    });
+    assert_eq!(publish_once(&client, "second").await, first + 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
     let (mut cluster, faults) = Faults::start(false);
@@ -31,19 +86,12 @@ async fn a_former_owner_reports_no_gap_no_short_log_and_no_missing_task() {
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     let former = cluster.owner(JOBS);
-    let others = [(former + 1) % 3, (former + 2) % 3];
     cluster.avoid(former);
     let submitter = cluster.client(former);
     submitter.submit(JOBS, NewMessage::new("before")).await.expect("stored");
     let ended = submitter.submit(JOBS, NewMessage::new("cancelled")).await.expect("stored");
     cluster.ok(&format!("tasks cancel {ended}"));
-    cluster.until_healthy();
-    faults.set(&cluster, former, Fault::PartitionedFrom(&others));
-    for other in others {
-        faults.set(&cluster, other, Fault::PartitionedFrom(&[former]));
-    }
-    cluster.until_declared_dead(former);
-    cluster.until("the queue has failed over", |cluster| cluster.owner(JOBS) != former);
+    cut_off_until_failover(&cluster, &faults, former);
 
     let client = cluster.client(cluster.owner(JOBS));
     let mut worker = ScriptedWorker::start(&client, JOBS).await;
