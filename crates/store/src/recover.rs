@@ -39,6 +39,9 @@ mod frames;
 /// The state of the log as recovery found it.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredLog {
+    /// Whether damage has cut the journal before a topic's adoption. The checkpoint must then be
+    /// replaced before the first write, or the next recovery would ignore the topic's new frames.
+    pub needs_checkpoint: bool,
     /// The state of each topic that has data in the log.
     pub topics: HashMap<TopicId, TopicState>,
     /// Maps each unsealed journal file to its first log sequence number.
@@ -368,11 +371,15 @@ impl Recovery<'_> {
                 mark,
             });
         }
+        self.found.tip.lsn = self.expected.unwrap_or(0);
         for state in self.found.topics.values_mut() {
             state.written_end = state.committed_end;
             state.raise_offset_min();
+            if state.adopted_at() > self.found.tip.lsn {
+                state.mark_adopted(self.found.tip.lsn);
+                self.found.needs_checkpoint = true;
+            }
         }
-        self.found.tip.lsn = self.expected.unwrap_or(0);
         self.found
     }
 }

@@ -11,7 +11,7 @@ use crate::options::tuning::Tuning;
 use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
 use crate::read::{READERS, Readers};
 use crate::recover::lock::DirLock;
-use crate::recover::recover;
+use crate::recover::{RecoveredLog, recover};
 use crate::shared::{SharedLog, WriterCommand};
 use crate::ship::WalReader;
 use crate::store::topic_log::TopicLog;
@@ -87,7 +87,7 @@ impl Store {
         sync_parent(&*disk, &dir)?;
         let sealed = std::mem::take(&mut recovered.sealed);
         let next_sequence = recovered.next_sequence;
-        let tip = recovered.tip;
+        let RecoveredLog { tip, needs_checkpoint, .. } = recovered;
         let shared = Arc::new(init_shared(disk, options, recovered));
         ensure_reserve_file(&shared);
         checkpoint::keep_reserve(&*shared.disk, &dir, 0);
@@ -100,7 +100,15 @@ impl Store {
             shared.reads.close();
             OpenError::io("start threads for", &dir, &error)
         })?;
-        Ok(Store { end_at_open: tip.lsn, shared, compactor, running: Mutex::new(Some(running)) })
+        let store =
+            Store { end_at_open: tip.lsn, shared, compactor, running: Mutex::new(Some(running)) };
+        if needs_checkpoint {
+            let stored = store.compactor.lock().checkpoint();
+            stored.map_err(|error| {
+                OpenError::io("write the checkpoint into", &dir, &io::Error::other(error))
+            })?;
+        }
+        Ok(store)
     }
 
     /// Runs all due maintenance and blocks until it is done: sealing, retention, compaction,

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 impl Compactor {
     /// Writes a checkpoint of the current state, then deletes or recycles the files that it no
     /// longer lists.
-    pub(super) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
+    pub(crate) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
         let SharedLog { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;
         let snapshots = self.shared.all_topics().into_iter().filter_map(|topic| {

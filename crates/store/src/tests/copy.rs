@@ -1,7 +1,9 @@
 //! Tests moving a topic between logs, by exporting and importing frames or by adopting segments.
 
 use super::format::hex;
-use super::{ALL, append, open_producer, options, put, read, record, texts, topic, wait};
+use super::{
+    ALL, append, journal_files, open_producer, options, put, read, record, texts, topic, wait,
+};
 use crate::{ExportedFrames, ImportError, Store, StoreOptions, TopicLog};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressStep;
@@ -165,6 +167,30 @@ fn an_imported_empty_topic_continues_at_its_next_offset() {
     assert_eq!(to.bounds(), from.bounds());
     assert_eq!(put(&to, "next"), Offset(1));
     assert_eq!(read(&to, 0, ALL).expect("reads").records.len(), 1);
+}
+
+#[test]
+fn a_topic_whose_import_was_cut_from_the_journal_keeps_its_later_messages() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
+    let source = open(dirs[0].path());
+    put(&topic(&source, 7), "finished");
+    let dir = dirs[1].path();
+    let target = super::open(dir);
+    append(&topic(&target, 8), "early", WalSyncMode::FsyncBatch).expect("appends");
+    let journal = journal_files(dir).pop().expect("a journal file");
+    let early = std::fs::read(&journal).expect("reads");
+    for _ in 0..10 {
+        put(&topic(&target, 9), "lost");
+    }
+    topic(&target, 7).import_frames(&topic(&source, 7).export_state().into()).expect("imports");
+    target.delete_topic(TopicId(9));
+    target.run_maintenance().expect("writes a checkpoint");
+    drop(target);
+    journal_files(dir).iter().for_each(|file| std::fs::remove_file(file).expect("removes"));
+    std::fs::write(&journal, early).expect("writes");
+
+    append(&topic(&super::open(dir), 7), "kept", WalSyncMode::FsyncBatch).expect("appends");
+    assert_eq!(texts(&topic(&super::open(dir), 7)), ["kept"]);
 }
 
 #[test]
