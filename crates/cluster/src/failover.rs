@@ -2,6 +2,8 @@
 //! scratch directory, and copies or adopts its topics. The `recover` module handles messages that
 //! were never uploaded.
 
+mod branches;
+
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
 use crate::transfer::{Transfers, read_frames};
@@ -11,8 +13,8 @@ use danube_broker_node::data_dir;
 use danube_broker_node::storage;
 use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::change::TakeOver;
-use danube_catalog::{Catalog, LostOffsets, Topic};
-use danube_core::{Epoch, Fault, Incarnation, NodeId, Offset, TopicId};
+use danube_catalog::{Catalog, LostOffsets};
+use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
 use danube_protocol::claim::recoveries;
 use danube_protocol::takeover::{
     self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
@@ -28,7 +30,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -101,26 +102,14 @@ impl RemoteContent {
 /// A dead broker's log, restored from remote storage.
 struct RestoredLog {
     log: Store,
+    /// The branches that cannot get their source's messages, each with the reason.
+    incomplete_branches: BTreeMap<TopicId, Fault>,
     content: RemoteContent,
     catalog: Option<Catalog>,
     /// Bytes read from one topic in a single copy step.
     part_bytes: usize,
     /// Size of the restored journal across all topics, excluding sealed segments.
     journal_bytes: u64,
-}
-
-/// Gives `topic` its source's messages in the restored `log`, if it is a branch whose owner failed
-/// before it had done so. Blocks on disk I/O.
-fn complete_branch(log: &Store, topic: &Topic) -> Result<(), Fault> {
-    let Some(branch) = topic.branch_of.as_ref().filter(|_| !log.has_topic(topic.id)) else {
-        return Ok(());
-    };
-    let (tx, rx) = sync_channel(1);
-    let source = log.topic(branch.id, Epoch(0));
-    let target = log.topic(topic.id, topic.epoch);
-    log.branch(&source, &target, branch.end, move |branched| drop(tx.send(branched)));
-    let branched = rx.recv().map_err(|_| Fault::retry("the restored log is closed"))?;
-    branched.map_err(|error| Fault::retry(error.to_string()))
 }
 
 impl RestoredLog {
@@ -159,10 +148,17 @@ impl RestoredLog {
             journal_bytes = progress.bytes_total
         });
         let log = log.map_err(|error| Fault::retry(error.to_string()))?;
-        assignment.topics().try_for_each(|pending| complete_branch(&log, &pending.topic))?;
+        let view = failovers.catalog.view();
+        let incomplete_branches = assignment
+            .topics()
+            .filter_map(|pending| {
+                let fault = branches::complete(&log, &view, &pending.topic).err()?;
+                Some((pending.topic.id, fault))
+            })
+            .collect();
         let part_bytes =
             PART_BYTES_MAX.min(COPIED_BYTES_MAX / assignment.topics().count().clamp(1, COPIES_MAX));
-        Ok(RestoredLog { log, content, catalog, part_bytes, journal_bytes })
+        Ok(RestoredLog { log, incomplete_branches, content, catalog, part_bytes, journal_bytes })
     }
 
     fn describe(&self, failovers: &Failovers, assignment: &Assignment) -> takeover::RestoredLog {
@@ -224,9 +220,14 @@ impl RestoredLog {
     }
 
     fn prepare_group(&self, failovers: &Failovers, group: &[FailoverTopic]) -> PreparedGroup {
-        let prepare = |pending: &FailoverTopic| match self.source_log(pending).damage() {
-            Some(damage) => Err(Fault::internal(damage.to_string())),
-            None => failovers.transfers.begin_failover(&pending.topic),
+        let prepare = |pending: &FailoverTopic| {
+            if let Some(fault) = self.incomplete_branches.get(&pending.topic.id) {
+                return Err(fault.clone());
+            }
+            match self.source_log(pending).damage() {
+                Some(damage) => Err(Fault::internal(damage.to_string())),
+                None => failovers.transfers.begin_failover(&pending.topic),
+            }
         };
         group.iter().map(prepare).collect()
     }

@@ -1,0 +1,34 @@
+//! Completes, in a restored log, the branches that its broker was creating when it failed.
+
+use danube_catalog::{Catalog, Topic};
+use danube_core::{Epoch, Fault, Offset};
+use danube_store::Store;
+use std::sync::mpsc::sync_channel;
+
+/// Gives `topic` its source's messages, if it is a branch that `log` does not have yet. Blocks on
+/// disk I/O.
+///
+/// # Errors
+/// The source is damaged, or the log refuses the write.
+pub(super) fn complete(log: &Store, view: &Catalog, topic: &Topic) -> Result<(), Fault> {
+    // The source may be such a branch too.
+    let mut missing = Vec::new();
+    let mut next = Some(topic);
+    while let Some(topic) = next.filter(|topic| !log.has_topic(topic.id))
+        && let Some(branch) = topic.branch_of.as_ref().filter(|branch| branch.end > Offset(0))
+    {
+        missing.push((topic, branch));
+        next = view.topic_by_id(branch.id).map(|(_, source)| source);
+    }
+    for (topic, branch) in missing.into_iter().rev() {
+        let source = log.topic(branch.id, Epoch(0));
+        if let Some(damage) = source.damage() {
+            return Err(Fault::internal(damage.to_string()));
+        }
+        let (tx, rx) = sync_channel(1);
+        let target = log.topic(topic.id, topic.epoch);
+        log.branch(&source, &target, branch.end, move |branched| drop(tx.send(branched)));
+        rx.recv().map_err(|_| Fault::retry("the restored log is closed"))??;
+    }
+    Ok(())
+}
