@@ -44,10 +44,10 @@ impl Topics {
     }
 
     /// Checks that a producer may continue from the sequence numbers that this broker has. If those
-    /// were outdated, it would reuse a number, and the successor would drop its message as a repeat.
+    /// were outdated, it would reuse one, and the successor would drop its message as a repeat.
     ///
-    /// Publishing needs no lease, so an upload counts as proof too: a successor fences this broker's
-    /// log before it serves the topic.
+    /// Publishing needs no lease, so an upload counts as proof too: a successor fences this
+    /// broker's log before it serves the topic.
     ///
     /// # Errors
     /// As [`confirm_ownership`](Self::confirm_ownership).

@@ -467,7 +467,7 @@ async fn a_task_that_is_cancelled_before_the_first_worker_is_listed() {
     assert!(ctl_ok(&node, "tasks list --state cancelled").contains(&id));
 }
 
-/// A client's clock may be behind, and it stamps the submit that creates a queue before that exists.
+/// A client's clock may be behind. A submit that creates its queue is also stamped before that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_continues_a_task_whose_publish_time_precedes_its_queue() {
     let (mut node, client) = start().await;
