@@ -26,7 +26,9 @@ const CONSUMED_EVERY: usize = 5;
 const PUBLISHERS: usize = 8;
 /// Number of kills.
 const ROUNDS: u32 = 6;
-/// Maximum time under load before a kill.
+/// Number of further kills, each after twice the time, while most topics have no message.
+const EXTRA_ROUNDS_MAX: u32 = 5;
+/// Maximum time under load before a kill, except in those further rounds.
 const UPTIME_MAX_US: u64 = 700_000;
 /// Number of topics that are read back concurrently.
 const READERS: usize = 16;
@@ -51,8 +53,13 @@ async fn two_hundred_topics_keep_their_guarantees_across_kills() {
     let mut node = block_in_place(|| Node::start_with(&["--config-file", config]));
     let addresses = node.addresses().clone();
     let mut topics = set_up(&addresses).await;
-    for round in 1..=ROUNDS {
-        let uptime = if round % 3 == 0 { UPTIME_MAX_US } else { random.below(UPTIME_MAX_US) };
+    for round in 1..=ROUNDS + EXTRA_ROUNDS_MAX {
+        let uptime = match round.saturating_sub(ROUNDS) {
+            0 if round % 3 == 0 => UPTIME_MAX_US,
+            0 => random.below(UPTIME_MAX_US),
+            _ if most_have_messages(&topics) => break,
+            extra => UPTIME_MAX_US << extra,
+        };
         let killing = async {
             tokio::time::sleep(Duration::from_micros(uptime)).await;
             block_in_place(|| node.kill());
@@ -62,9 +69,13 @@ async fn two_hundred_topics_keep_their_guarantees_across_kills() {
         let acknowledged: usize = topics.iter().map(|topic| topic.history.acknowledged.len()).sum();
         println!("round {round}: killed after {uptime} us, {acknowledged} acknowledged");
     }
-    let busy = topics.iter().filter(|topic| !topic.history.acknowledged.is_empty()).count();
-    assert!(busy > topics.len() / 2, "{busy} of {} topics were written to", topics.len());
+    assert!(most_have_messages(&topics), "most topics were never written to");
     check(&addresses, topics).await;
+}
+
+fn most_have_messages(topics: &[Topic]) -> bool {
+    let busy = topics.iter().filter(|topic| !topic.history.acknowledged.is_empty()).count();
+    busy > topics.len() / 2
 }
 
 async fn set_up(at: &Addresses) -> Vec<Topic> {
