@@ -120,9 +120,11 @@ impl SmallDisk {
         let root = self.path_from_host();
         let (file, _) =
             tempfile::NamedTempFile::new_in(&root).expect("created").keep().expect("created");
+        // Measure once. A failed attempt fills the disk for a moment, so that a broker may release
+        // its reserve, which the next attempt must leave to it.
+        let found = rustix::fs::statvfs(&root).expect("it is mounted");
         let mut spared = 0;
         loop {
-            let found = rustix::fs::statvfs(&root).expect("it is mounted");
             let len = (found.f_bavail * found.f_frsize).saturating_sub(spared);
             if len == 0 || rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len).is_ok() {
                 return;
