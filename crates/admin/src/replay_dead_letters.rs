@@ -625,7 +625,8 @@ impl ReplayCandidate {
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
         let view = deps.catalog.view();
-        // A publish time can precede the queue's creation, so it counts only where it must.
+        // The producer's time can precede the queue's creation, which would make the id look
+        // reused. Only the dead letters of earlier releases rely on it.
         let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
             plan.log.stored_at(offset, record.publish_time())
         } else {

@@ -45,7 +45,7 @@ impl Compactor {
         let mut written = 0;
         let mut topics = TopicDirectory::new();
         let mut parts: Vec<(TopicId, ExtentBuilder)> = Vec::new();
-        // Not looked up by id afterwards, because a topic can be deleted and made again meanwhile.
+        // Keep the topics, not their ids: a topic can be replaced under its id during the write.
         let mut retained = Vec::new();
         let mut expired = Vec::new();
         for topic in shared.all_topics() {

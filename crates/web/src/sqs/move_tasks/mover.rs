@@ -345,7 +345,8 @@ impl Mover {
 fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
-    // A publish time can precede the queue's creation, so it counts only where it must.
+    // The producer's time can precede the queue's creation, which would make the id look reused.
+    // Only the dead letters of earlier releases rely on it.
     let may_be_reused = published.0 > 0
         && retry::predates_unique_ids(|name| copy.attributes.get(name).map(String::as_str));
     retry::continue_task(
