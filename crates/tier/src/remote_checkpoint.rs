@@ -83,7 +83,8 @@ pub(crate) struct CheckpointName {
 /// full, and then only a newer checkpoint, which needs fewer segments, can free its space.
 ///
 /// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
-/// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.
+/// store is listed. `has_journal` waits for the WAL chunks that follow the checkpoint. If it says
+/// that some are missing, this returns `None` too.
 pub(crate) async fn upload_checkpoint(
     store: &RemoteStore,
     CheckpointName { generation, next }: CheckpointName,
@@ -91,7 +92,7 @@ pub(crate) async fn upload_checkpoint(
     catalog_snapshot: Vec<u8>,
     snapshot: LogSnapshot,
     uploaded: Option<BTreeSet<Path>>,
-    mut journal_end: watch::Receiver<u64>,
+    has_journal: impl Future<Output = bool>,
 ) -> Option<UploadedCheckpoint> {
     let has_adopted = |uploaded: &BTreeSet<Path>| {
         snapshot
@@ -151,7 +152,6 @@ pub(crate) async fn upload_checkpoint(
         catalog_snapshot: catalog_snapshot.into(),
     };
     let lsn = snapshot.lsn;
-    let end = snapshot.end;
     let stored = |file: &SnapshotSegment| UploadedSegment {
         path: file.path.clone(),
         object: segment_path(file).to_string(),
@@ -163,7 +163,9 @@ pub(crate) async fn upload_checkpoint(
     // A restore uses the newest checkpoint and ignores earlier generations. Uploading the
     // checkpoint before the journal that follows it would hide writes that an earlier generation
     // acknowledged.
-    let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
+    if !has_journal.await {
+        return None;
+    }
     let id = random_write_id();
     let at = self::checkpoint_path(generation, next);
     let remote_checkpoint = encode_object(ObjectKind::Checkpoint, id, &remote_checkpoint.encode());

@@ -316,6 +316,7 @@ impl LogUploader {
             return Ok((wal_reader, 0));
         };
         self.restorability.on_chunk(chunk.begin, chunk.end);
+        self.reporter.publish_checkpoint_lsn_min(self.restorability.checkpoint_lsn_min());
         self.costs.add(&chunk.topics);
         let len = chunk.bytes.len();
         let sync = may_be_unsynced.then(|| {
@@ -472,7 +473,8 @@ impl LogUploader {
         if let Some(scrubber) = &mut self.scrubber {
             self.checkpointer.forget_segments(&scrubber.begin_checkpoint());
         }
-        self.checkpointer.upload(taken, from, next_number, self.reporter.watch_journal_end())
+        let has_journal = self.reporter.until_uploaded(taken.snapshot.lsn..taken.snapshot.end);
+        self.checkpointer.upload(taken, from, next_number, has_journal)
     }
 
     fn finish_checkpoint(&mut self, uploaded: UploadedCheckpoint) {
@@ -488,6 +490,7 @@ impl LogUploader {
         self.checkpointer.finish(files, objects);
         self.reporter.record_checkpoint(lsn, bytes);
         self.restorability.on_checkpoint(lsn);
+        self.reporter.publish_checkpoint_lsn_min(self.restorability.checkpoint_lsn_min());
     }
 
     fn scrub_if_due(&mut self) {

@@ -149,7 +149,7 @@ impl Checkpointer {
         taken: TakenCheckpoint,
         from: u64,
         next_number: u64,
-        journal_end: watch::Receiver<u64>,
+        has_journal: impl Future<Output = bool> + Send + 'static,
     ) -> PendingStep {
         let TakenCheckpoint { snapshot, catalog_snapshot } = taken;
         let uploaded_segments = self.uploaded_segments.take();
@@ -164,7 +164,7 @@ impl Checkpointer {
                 catalog_snapshot,
                 snapshot,
                 uploaded_segments,
-                journal_end,
+                has_journal,
             )
             .await;
             Ok(stored.map_or(CheckpointStep::GivenUp, CheckpointStep::Uploaded))

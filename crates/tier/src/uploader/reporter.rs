@@ -4,6 +4,7 @@ use super::object_writer::InFlightObject;
 use super::options::UploadMode;
 use crate::pacing::{JournalMark, Pacer, Transfer};
 use crate::progress::UploadProgress;
+use std::ops::Range;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -13,6 +14,8 @@ pub(super) struct ProgressReporter {
     /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
     /// yet restorable.
     journal_end: watch::Sender<u64>,
+    /// The lowest log sequence number from which a checkpoint may be replayed.
+    checkpoint_lsn_min: watch::Sender<u64>,
     /// Number of the last committed object, published once the log is restorable.
     committed: watch::Sender<u64>,
     progress: UploadProgress,
@@ -32,6 +35,7 @@ impl ProgressReporter {
         ProgressReporter {
             pacer,
             journal_end: watch::Sender::new(0),
+            checkpoint_lsn_min: watch::Sender::new(0),
             committed: watch::Sender::new(0),
             progress: UploadProgress { is_replicated, ..UploadProgress::default() },
             progress_tx,
@@ -45,6 +49,21 @@ impl ProgressReporter {
 
     pub(super) fn watch_journal_end(&self) -> watch::Receiver<u64> {
         self.journal_end.subscribe()
+    }
+
+    /// Waits until the WAL chunks are committed up to the end of `frames`, which a checkpoint must
+    /// replay. Returns false if the checkpoint must be given up, because some were skipped.
+    pub(super) fn until_uploaded(&self, frames: Range<u64>) -> impl Future<Output = bool> + use<> {
+        let mut journal_end = self.watch_journal_end();
+        let lsn_min = self.checkpoint_lsn_min.subscribe();
+        async move {
+            let _ = journal_end.wait_for(|stored| frames.start.max(*stored) >= frames.end).await;
+            frames.is_empty() || frames.start >= *lsn_min.borrow()
+        }
+    }
+
+    pub(super) fn publish_checkpoint_lsn_min(&self, lsn: u64) {
+        self.checkpoint_lsn_min.send_replace(lsn);
     }
 
     pub(super) fn watch_committed(&self) -> watch::Receiver<u64> {

@@ -1,5 +1,7 @@
 //! Tracks whether the uploaded objects are enough to restore the log.
 
+use std::ops::Range;
+
 /// A generation is restorable once it has a checkpoint, that checkpoint covers every gap in the
 /// uploaded frames, and an object written after it is committed.
 #[derive(Default)]
@@ -11,9 +13,10 @@ pub(super) struct Restorability {
     /// Whether a checkpoint has been uploaded and the object that confirms it (`confirmed_by`) is
     /// still to be queued.
     is_confirming: bool,
-    /// Log sequence number at which the next WAL chunk should start. A later start means that the
-    /// journal dropped frames before they were uploaded.
-    chunk_end: Option<u64>,
+    has_checkpoint: bool,
+    /// The frames of the latest WAL chunks that have no gap between them. If the next chunk starts
+    /// after their end, the journal has dropped frames before they were uploaded.
+    run: Option<Range<u64>>,
     /// Log sequence number after a gap in the uploaded frames. The log is not restorable until a
     /// checkpoint covers the gap.
     gap_end: Option<u64>,
@@ -44,16 +47,64 @@ impl Restorability {
 
     /// Records a WAL chunk with the frames `begin..end`.
     pub(super) fn on_chunk(&mut self, begin: u64, end: u64) {
-        if self.chunk_end.is_some_and(|previous_end| previous_end < begin) {
-            self.gap_end = Some(begin);
-            self.confirmed_by = None;
+        match &mut self.run {
+            Some(run) if begin <= run.end => run.end = end,
+            Some(_) => {
+                self.gap_end = Some(begin);
+                self.confirmed_by = None;
+                self.run = Some(begin..end);
+            }
+            None => self.run = Some(begin..end),
         }
-        self.chunk_end = Some(end);
+    }
+
+    /// Returns the log sequence number up to which a checkpoint must cover the frames to be worth
+    /// storing. The first one replaces the previous generation, which may have acknowledged the
+    /// frames of a gap.
+    pub(super) fn checkpoint_lsn_min(&self) -> u64 {
+        self.run.as_ref().filter(|_| !self.has_checkpoint).map_or(0, |run| run.start)
     }
 
     /// Records an uploaded checkpoint that covers the frames below `lsn`.
     pub(super) fn on_checkpoint(&mut self, lsn: u64) {
-        self.gap_end = self.gap_end.filter(|gap_end| *gap_end > lsn);
+        self.has_checkpoint = true;
+        let run = self.run.get_or_insert(lsn..lsn);
+        self.gap_end = Some(run.start).filter(|start| *start > lsn);
         self.is_confirming = self.confirmed_by.is_none() && self.gap_end.is_none();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_checkpoint_must_cover_a_gap() {
+        let mut state = Restorability::default();
+        state.on_chunk(100, 110);
+        state.on_chunk(110, 120);
+        assert_eq!(state.checkpoint_lsn_min(), 100);
+        state.on_chunk(180, 200);
+        assert_eq!(state.checkpoint_lsn_min(), 180);
+        state.on_checkpoint(180);
+        assert!(state.is_confirming());
+        state.on_chunk(250, 260);
+        assert!(state.has_gap());
+        assert_eq!(state.checkpoint_lsn_min(), 0, "a later checkpoint hides nothing");
+    }
+
+    #[test]
+    fn frames_between_the_checkpoint_and_the_first_chunk_are_a_gap() {
+        let mut checkpoint_first = Restorability::default();
+        checkpoint_first.on_checkpoint(100);
+        checkpoint_first.on_read(1);
+        assert!(checkpoint_first.is_restorable(1));
+        checkpoint_first.on_chunk(180, 200);
+        assert!(checkpoint_first.has_gap() && !checkpoint_first.is_restorable(2));
+
+        let mut chunk_first = Restorability::default();
+        chunk_first.on_chunk(180, 200);
+        chunk_first.on_checkpoint(100);
+        assert!(chunk_first.has_gap() && !chunk_first.is_confirming());
     }
 }
