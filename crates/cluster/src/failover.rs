@@ -14,7 +14,7 @@ use danube_broker_node::storage;
 use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::change::TakeOver;
 use danube_catalog::{Catalog, LostOffsets};
-use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
+use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId, WalSyncMode};
 use danube_protocol::claim::recoveries;
 use danube_protocol::takeover::{
     self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
@@ -258,7 +258,8 @@ impl RestoredLog {
             at = next;
         }
         self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
-        let rest = [last, from.export_state()].concat();
+        // That offset already skips whatever the former owner may have acknowledged.
+        let rest = [last, from.export_state(WalSyncMode::FsyncBatch)].concat();
         failovers.transfers.append_frames(&to, rest.into()).await?;
         Ok(end)
     }

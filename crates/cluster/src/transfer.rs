@@ -226,11 +226,7 @@ impl Transfers {
                     self.topics.assign(id, attempt.to).await;
                     Ok(Event::TopicStopped)
                 }
-                Effect::SendState => {
-                    let frames = log.export_state().into();
-                    let part = LogPart { frames, is_last: true, ..LogPart::default() };
-                    self.send_part(attempt, part).await.map(|_| Event::StateSent)
-                }
+                Effect::SendState => self.send_state(attempt, &log).await,
                 Effect::Release { change, retried } => {
                     if let Some(fault) = retried {
                         tracing::warn!(
@@ -272,6 +268,8 @@ impl Transfers {
         target: &mut TargetLimit,
     ) -> Result<Event, Fault> {
         self.topics.branch(attempt.topic.id).await?;
+        // If uploads have stalled, the attempt fails here, while the topic is still served.
+        self.wait_for_companions(attempt).await?;
         let taken =
             self.send_part(attempt, LogPart { is_first: true, ..LogPart::default() }).await?;
         target.update(&taken);
@@ -293,6 +291,22 @@ impl Transfers {
             target.update(&self.send_part(attempt, part).await?);
         }
         Ok(Event::MessagesSent { next, bytes })
+    }
+
+    async fn send_state(&self, attempt: &OutgoingMove, log: &TopicLog) -> Result<Event, Fault> {
+        self.wait_for_companions(attempt).await?;
+        let frames = log.export_state(attempt.topic.wal_sync_mode()).into();
+        self.send_part(attempt, LogPart { frames, is_last: true, ..LogPart::default() }).await?;
+        Ok(Event::StateSent)
+    }
+
+    /// Waits until the records that the topic's state refers to would survive this broker.
+    async fn wait_for_companions(&self, attempt: &OutgoingMove) -> Result<(), Fault> {
+        tokio::select! {
+            biased;
+            () = self.catalog.until(|view| !attempt.needs_upload(view)) => Ok(()),
+            uploaded = wait_until_uploaded(&self.store) => uploaded,
+        }
     }
 
     async fn send_part(&self, attempt: &OutgoingMove, part: LogPart) -> Result<PartTaken, Fault> {

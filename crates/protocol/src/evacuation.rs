@@ -155,12 +155,13 @@ impl Evacuation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::outgoing::OutgoingMove;
     use danube_catalog::change::{
-        Command, ConfigureTopic, CreateTopic, LEVEL, RegisterBroker, UpdateQueue,
+        Command, ConfigureTopic, CreateTopic, LEVEL, RegisterBroker, ReleaseTopic, UpdateQueue,
     };
     use danube_catalog::{BrokerAddresses, TopicOverrides, is_companion_topic};
     use danube_core::intent::Persistence;
-    use danube_core::{Delivery, TopicName, WallMs};
+    use danube_core::{Delivery, Incarnation, TopicName, WallMs};
 
     fn apply(view: &mut Catalog, node: u64, change: impl Into<Change>) {
         view.apply(&Command::new(change.into(), WallMs(1)).from_node(NodeId(node))).unwrap();
@@ -222,5 +223,31 @@ mod tests {
         let names = moves.iter().map(|assign| view.topic_by_id(assign.topic).unwrap().0);
         let order = names.filter(|name| !name.is_dead_letter()).map(is_companion_topic);
         assert_eq!(order.collect::<Vec<_>>(), [false, true].repeat(2));
+    }
+
+    #[test]
+    fn a_wal_shipped_queue_needs_an_upload_until_its_history_has_left() {
+        let mut view = six_queues();
+        let moves = Evacuation::new(NodeId(7)).moves(&view);
+        let name_of = |assign: &AssignTopic| view.topic_by_id(assign.topic).unwrap().0.clone();
+        let at = moves.iter().position(|assign| is_companion_topic(&name_of(assign))).unwrap();
+        let history = moves[at];
+        let topic = view.placement_group(&name_of(&history));
+        let queue = view.topic(&topic).unwrap().id;
+        moves.into_iter().for_each(|assign| apply(&mut view, 7, assign));
+        let needs_upload = |view: &Catalog| {
+            let attempt = OutgoingMove::scheduled(view, NodeId(7), queue, Incarnation(1), 1);
+            attempt.unwrap().needs_upload(view)
+        };
+        assert!(!needs_upload(&view), "a replicated queue acknowledges only what is uploaded");
+
+        let persistence = Some(Persistence::WalShipped);
+        let set = TopicOverrides { persistence, ..TopicOverrides::default() };
+        apply(&mut view, 7, ConfigureTopic { topic, set, clear: Vec::new() });
+        assert!(needs_upload(&view));
+
+        let AssignTopic { topic, epoch, to, .. } = history;
+        apply(&mut view, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
+        assert!(!needs_upload(&view));
     }
 }

@@ -8,6 +8,7 @@
 
 use danube_catalog::change::{AssignTopic, HANDOVER_LEVEL, Handover, ReleaseTopic};
 use danube_catalog::{Catalog, Topic};
+use danube_core::intent::Persistence;
 use danube_core::{Delivery, Epoch, Fault, Incarnation, NodeId, Offset, TopicId, TopicName};
 use std::ops::Range;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub enum Effect {
     /// Stop serving the topic until [`Effect::Finish`], and wait for its last write.
     StopTopic,
     /// Send the subscriptions' progress and the producers' sequence numbers, as the last part.
+    /// Wait first while [`OutgoingMove::needs_upload`] holds and the log is not uploaded.
     SendState,
     /// Commit the release. If `retried` holds the last error, wait [`RETRY_BACKOFF_MIN`] or for a
     /// catalog change first.
@@ -116,6 +118,14 @@ impl OutgoingMove {
         let identity = |topic: &Topic| (topic.epoch, topic.assigned_at, topic.moving_to);
         view.topic_by_id(self.topic.id)
             .is_some_and(|(_, now)| identity(now) == identity(&self.topic))
+    }
+
+    /// Returns whether this broker's log must be uploaded before the topic's state leaves. A
+    /// queue's state refers to results and steps in its companions, and a failover of those that
+    /// are still here would lose the records that are acknowledged but not uploaded.
+    pub fn needs_upload(&self, view: &Catalog) -> bool {
+        self.topic.persistence() == Persistence::WalShipped
+            && view.companions(self.topic.id).any(|(_, other)| other.owner == self.topic.owner)
     }
 
     /// Returns the first effect. `is_log_current` is false while remote storage may have a newer

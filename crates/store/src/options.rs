@@ -66,6 +66,10 @@ pub struct StoreOptions {
     /// object store. Beyond it, or on a full disk, they are sealed anyway and the uploader must
     /// take a new [`LogSnapshot`](crate::LogSnapshot).
     pub journal_files_held_max: usize,
+    /// Whether a log that may have lost whole topics seals no journal file until
+    /// [`register_topics`](crate::Store::register_topics) is called. Until then only those files
+    /// show the loss, so a start that is interrupted must find them again.
+    pub awaits_topics: bool,
     /// Number of obsolete journal files kept for reuse while the log is idle, because overwriting a
     /// file is cheaper than extending one. Under load, spares and journal files together may reach
     /// `journal_files_max`. 0 disables reuse.
@@ -105,6 +109,7 @@ impl StoreOptions {
             journal_files_keep: 2,
             journal_files_max: 8,
             journal_files_held_max: 64,
+            awaits_topics: false,
             spare_files_max: 2,
             compacted_bytes_max: 128 << 20,
             large_frame_bytes_min: 32 << 10,

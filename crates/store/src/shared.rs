@@ -270,6 +270,8 @@ pub(crate) struct SharedLog {
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
+    /// Whether the caller has said which topics exist.
+    pub has_registered: AtomicBool,
     /// Whether the writer has failed to write the tombstone of a deleted topic, and will try again.
     pub lacks_tombstones: AtomicBool,
 

@@ -22,7 +22,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::thread::{Builder, JoinHandle};
 
 mod branch;
@@ -151,6 +151,9 @@ impl Store {
             let missing = || Arc::new(Topic::new(id, losses.state_of_missing_topic(id)));
             table.entry(id).or_insert_with(missing);
         }
+        drop(table);
+        self.shared.has_registered.store(true, Release);
+        self.shared.wake.notify();
     }
 
     /// Sets the minimum offset for new messages of each topic, so that offsets of an earlier log

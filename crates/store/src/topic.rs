@@ -187,11 +187,14 @@ impl TopicState {
         self.sealed = if self.index.is_empty() { self.committed_end } else { end.max(self.sealed) };
     }
 
-    /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted or has no
-    /// data.
+    /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted, or has no
+    /// data and cannot have lost any.
     pub(crate) fn snapshot(&self) -> Option<TopicSnapshot> {
-        if !self.recorded || self.deleted {
+        if self.deleted {
             return None;
+        }
+        if !self.recorded {
+            return self.tail_lost.then(TopicSnapshot::possibly_lost);
         }
         let exists = |id: &SubscriptionId| {
             let current = self.subscriptions.as_ref();
@@ -222,6 +225,7 @@ impl TopicState {
     /// Builds the topic's state from its checkpointed metadata, before journal replay.
     pub(crate) fn restore(snapshot: TopicSnapshot) -> TopicState {
         TopicState {
+            recorded: snapshot != TopicSnapshot::possibly_lost(),
             epoch: snapshot.epoch,
             committed_end: snapshot.sealed,
             written_end: snapshot.sealed,
@@ -235,19 +239,18 @@ impl TopicState {
             lineage: snapshot.lineage,
             progress: snapshot.progress.into_iter().collect(),
             sequences: snapshot.sequences,
-            recorded: true,
             ..TopicState::default()
         }
     }
 
     /// Returns the metadata that another log needs to continue this topic after importing its
-    /// messages.
-    pub(crate) fn export_snapshot(&self) -> TopicSnapshot {
+    /// messages. `synced_mode` is as for [`next_free`](Self::next_free).
+    pub(crate) fn export_snapshot(&self, synced_mode: bool) -> TopicSnapshot {
         let mut snapshot = self.snapshot().unwrap_or_default();
         snapshot.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
         TopicSnapshot {
             sealed: self.committed_end,
-            offset_min: self.next_free(true),
+            offset_min: self.next_free(synced_mode),
             tail_lost: false,
             extents: Vec::new(),
             lineage: Lineage::default(),

@@ -10,7 +10,7 @@ use super::{RestoreFailed, restore_failed, storage_at};
 use crate::options::BrokerOptions;
 use danube_broker_node::storage::log_location;
 use danube_catalog::{Catalog, Topic};
-use danube_core::{Incarnation, NodeId, TopicName};
+use danube_core::{Incarnation, NodeId, TopicName, WalSyncMode};
 use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
 use danube_tier::{RestoreError, RestoreMode, StorageLocation};
 use futures::{StreamExt, TryStreamExt};
@@ -140,7 +140,9 @@ async fn import_all(
 ) -> Result<(), RestoreFailed> {
     source.register_topics(topics.iter().map(|(_, topic)| topic.id));
     let mut imports = Vec::new();
-    for (name, Topic { id, epoch, branch_of, .. }) in topics {
+    for (name, topic) in topics {
+        let sync = topic.wal_sync_mode();
+        let Topic { id, epoch, branch_of, .. } = topic;
         // A branch that its log does not have yet gets its messages when it is first loaded.
         if branch_of.is_some() && !source.has_topic(id) {
             continue;
@@ -148,7 +150,9 @@ async fn import_all(
         let from = source.topic(id, epoch);
         let to = target.topic(id, epoch);
         let location = location.to_owned();
-        imports.push(async move { blocking(move || import(&name, &from, &to, &location)).await? });
+        imports.push(
+            async move { blocking(move || import(&name, &from, &to, sync, &location)).await? },
+        );
     }
     futures::stream::iter(imports).buffer_unordered(CONCURRENT_IMPORTS).try_collect().await
 }
@@ -158,6 +162,7 @@ fn import(
     name: &TopicName,
     from: &TopicLog,
     to: &TopicLog,
+    sync: WalSyncMode,
     location: &str,
 ) -> Result<(), RestoreFailed> {
     let unreadable = |cause: String| RestoreFailed::NotCopied {
@@ -180,7 +185,7 @@ fn import(
         }
         at = next;
     }
-    to.import_frames(&from.export_state().into()).map_err(not_written)
+    to.import_frames(&from.export_state(sync).into()).map_err(not_written)
 }
 
 async fn open(options: StoreOptions) -> Result<Store, RestoreFailed> {

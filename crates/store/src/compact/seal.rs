@@ -17,7 +17,7 @@ use crate::segment;
 use crate::shared::SharedLog;
 use danube_core::{TopicId, WallMs};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 impl Compactor {
     /// Seals up to `files_max` full journal files, oldest first.
@@ -28,7 +28,11 @@ impl Compactor {
 
     /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
-        let SharedLog { files, space, options, .. } = &*self.shared;
+        let SharedLog { files, space, options, losses, has_registered, .. } = &*self.shared;
+        let must_keep = options.awaits_topics && losses.may_include_whole_topics();
+        if must_keep && !has_registered.load(Acquire) {
+            return Vec::new();
+        }
         files.sealable(self.sealed_below, options.journal_files_held_max, space)
     }
 

@@ -202,8 +202,8 @@ fn recovery_findings(
         let torn = damage(path, Some(position), what, impact, Vec::new());
         report.problems.push(LogProblem { is_damage: false, ..torn });
     }
-    report.topics =
-        recovered.topics.iter().map(|(id, state)| summarize_topic(*id, state)).collect();
+    let recorded = recovered.topics.iter().filter(|(_, state)| state.recorded);
+    report.topics = recorded.map(|(id, state)| summarize_topic(*id, state)).collect();
     report.topics.sort_by_key(|topic| topic.id);
     report.problems.sort_by(|a, b| (&a.path, a.position).cmp(&(&b.path, b.position)));
     Ok(Inspection { report, recovered: Some(recovered), intact_extents: intact })

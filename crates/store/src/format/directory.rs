@@ -50,6 +50,13 @@ pub(crate) struct TopicSnapshot {
     pub damage: Option<RecordedDamage>,
 }
 
+impl TopicSnapshot {
+    /// Returns the metadata of a topic that has no data, possibly because a power loss took it all.
+    pub(crate) fn possibly_lost() -> TopicSnapshot {
+        TopicSnapshot { tail_lost: true, ..TopicSnapshot::default() }
+    }
+}
+
 /// The location and description of corruption, as a [`TopicSnapshot`] stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordedDamage {

@@ -46,6 +46,7 @@ pub(super) fn init_shared(
         space: DiskSpace::new(recovered.spares, recovered.obsolete),
         can_defer_sync: disk.boot_id().is_some(),
         has_deleted: AtomicBool::new(false),
+        has_registered: AtomicBool::new(false),
         lacks_tombstones: AtomicBool::new(false),
         losses: RecoveryLosses {
             tail_lost: recovered.tail_lost,

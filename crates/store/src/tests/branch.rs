@@ -217,7 +217,7 @@ fn a_branch_survives_a_restart_after_its_source_has_returned_without_messages() 
     let mut store = open(dir.path());
     put(&topic(&store, 1), "shared");
     branch(&store, 1, 2, 1);
-    let state = topic(&store, 1).export_state();
+    let state = topic(&store, 1).export_state(WalSyncMode::FsyncBatch);
     store.delete_topic(TopicId(1));
     topic(&store, 1).import_frames(&state.into()).expect("imports");
     put(&topic(&store, 1), "later");

@@ -36,7 +36,7 @@ pub(super) fn import_all(from: &TopicLog, to: &TopicLog, bytes_max: usize) {
         to.import_frames(&copied.frames.into()).expect("imports");
         next = copied.next;
     }
-    to.import_frames(&from.export_state().into()).expect("imports");
+    to.import_frames(&from.export_state(WalSyncMode::FsyncBatch).into()).expect("imports");
 }
 
 /// Appends one message with a producer sequence number and returns its offset.
@@ -182,7 +182,9 @@ fn a_topic_whose_import_was_cut_from_the_journal_keeps_its_later_messages() {
     for _ in 0..10 {
         put(&topic(&target, 9), "lost");
     }
-    topic(&target, 7).import_frames(&topic(&source, 7).export_state().into()).expect("imports");
+    topic(&target, 7)
+        .import_frames(&topic(&source, 7).export_state(WalSyncMode::FsyncBatch).into())
+        .expect("imports");
     target.delete_topic(TopicId(9));
     target.run_maintenance().expect("writes a checkpoint");
     drop(target);
@@ -202,7 +204,8 @@ fn exported_frames_match_the_golden_file() {
     put_numbered(&log, ProducerId(9), epoch, 1);
     put(&log, "plain");
     record(&log, 1, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
-    let frames = [copy(&log, Offset(0), 1000).frames, log.export_state()].concat();
+    let frames =
+        [copy(&log, Offset(0), 1000).frames, log.export_state(WalSyncMode::FsyncBatch)].concat();
     expect_file!["testdata/copy.hex"].assert_eq(&hex(&frames));
 }
 

@@ -126,6 +126,45 @@ fn offsets_jump_only_where_a_power_loss_may_have_lost_acknowledged_messages() {
 }
 
 #[test]
+fn a_power_loss_is_remembered_across_interrupted_starts_and_restarts() {
+    let dir = tempfile::tempdir().expect("directory");
+    let (_disk, store) = open_without_boot_id(dir.path());
+    put(&topic(&store, 1), "zero");
+    let copy = lose_power(dir.path(), 0..0);
+    let reopen = || {
+        let options = StoreOptions { awaits_topics: true, ..options(copy.path()) };
+        Store::open_on(Arc::new(FailingDisk::default()), options, &mut |_| {}).expect("opens")
+    };
+    let stop = |store: Store| {
+        drop(store.wal_reader());
+        store.run_maintenance().expect("maintenance succeeds");
+        store.close().expect("closes");
+    };
+    stop(reopen());
+
+    let store = reopen();
+    assert!(store.may_lack_tail(), "the interrupted start has sealed nothing");
+    store.register_topics([TopicId(1), TopicId(7)]);
+    stop(store);
+
+    let store = reopen();
+    assert!(!store.may_lack_tail(), "the complete start has sealed the journal");
+    store.register_topics([TopicId(1), TopicId(7), TopicId(8)]);
+    assert!(!store.has_topic(TopicId(7)));
+    for (sync, first) in
+        [(WalSyncMode::FsyncBatch, 0), (WalSyncMode::OsCacheFlush, UNSYNCED_MESSAGES_MAX)]
+    {
+        let elsewhere = tempfile::tempdir().expect("directory");
+        let target = open(elsewhere.path());
+        let state = topic(&store, 7).export_state(sync);
+        topic(&target, 7).import_frames(&state.into()).expect("imports");
+        assert_eq!(put(&topic(&target, 7), "after a move"), Offset(first));
+    }
+    assert_eq!(put(&topic(&store, 7), "all of it may be lost"), Offset(UNSYNCED_MESSAGES_MAX));
+    assert_eq!(put(&topic(&store, 8), "a new topic"), Offset(0));
+}
+
+#[test]
 fn unsynced_frames_are_rewritten_after_a_failed_sync() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_without_boot_id(dir.path());

@@ -85,7 +85,7 @@ fn a_topic_that_is_replaced_while_a_file_is_sealed_gets_none_of_its_old_messages
 /// Gives topic 1 the state of an empty topic, as a move does, and reads it after a restart.
 fn texts_of_an_empty_successor(store: Store, dir: &Path) -> Vec<String> {
     let log = topic(&store, 1);
-    log.import_frames(&log.export_state().into()).expect("imports");
+    log.import_frames(&log.export_state(WalSyncMode::FsyncBatch).into()).expect("imports");
     drop(store);
     texts(&topic(&open(dir), 1))
 }

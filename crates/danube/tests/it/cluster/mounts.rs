@@ -3,22 +3,56 @@
 use super::Cluster;
 use super::operator_errors::{JOBS, assert_has};
 use crate::harness::{Node, danube};
+#[cfg(target_os = "linux")]
+use crate::tasks::results::Finished;
 use std::os::unix::fs::symlink;
+
+/// A shared directory that each of three brokers reaches through a link of its own.
+#[cfg(target_os = "linux")]
+struct Mounts {
+    volume: tempfile::TempDir,
+    machines: [tempfile::TempDir; 3],
+}
+
+#[cfg(target_os = "linux")]
+impl Mounts {
+    fn new() -> Mounts {
+        let temp_dir = || tempfile::tempdir().expect("a temporary directory");
+        Mounts { volume: temp_dir(), machines: [(); 3].map(|()| temp_dir()) }
+    }
+
+    fn start_cluster(&self) -> Cluster {
+        let start = |at: usize, flags: &[&str]| {
+            self.mount(at);
+            let machine = self.machines[at].path().to_str().expect("text");
+            Node::start_under(&["env", "-C", machine], flags)
+        };
+        let mut cluster = Cluster::start_with_launcher(false, &start);
+        cluster.ok("cluster storage shared-fs --root /proc/self/cwd/shared");
+        (0..3).for_each(|at| cluster.until_uploaded(at));
+        cluster
+    }
+
+    fn point(&self, at: usize) -> std::path::PathBuf {
+        self.machines[at].path().join("shared")
+    }
+
+    fn mount(&self, at: usize) {
+        symlink(self.volume.path(), self.point(at)).expect("mounted");
+    }
+
+    fn unmount(&self, at: usize) {
+        std::fs::remove_file(self.point(at)).expect("unmounted");
+        std::fs::create_dir(self.point(at)).expect("the empty mount point");
+    }
+}
 
 /// Loses the owner's mount while it runs or while it is down, and mounts it again later.
 #[cfg(target_os = "linux")]
 fn lose_the_mount_of_the_owner(restarts: bool) {
-    let volume = temp_dir();
-    let machines = [(); 3].map(|()| temp_dir());
-    let mount_point = |at: usize| machines[at].path().join("shared");
-    let start = |at: usize, flags: &[&str]| {
-        symlink(volume.path(), mount_point(at)).expect("mounted");
-        Node::start_under(&["env", "-C", machines[at].path().to_str().expect("text")], flags)
-    };
-    let mut cluster = Cluster::start_with_launcher(false, &start);
+    let mounts = Mounts::new();
+    let mut cluster = mounts.start_cluster();
     let mut acknowledged = Vec::new();
-    cluster.ok("cluster storage shared-fs --root /proc/self/cwd/shared");
-    (0..3).for_each(|at| cluster.until_uploaded(at));
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
     cluster.publish_jobs(5, &mut acknowledged);
     let owner = cluster.owner(JOBS);
@@ -27,8 +61,7 @@ fn lose_the_mount_of_the_owner(restarts: bool) {
     if restarts {
         cluster.kill_all();
     }
-    std::fs::remove_file(mount_point(owner)).expect("unmounted");
-    std::fs::create_dir(mount_point(owner)).expect("the empty mount point");
+    mounts.unmount(owner);
     if restarts {
         cluster.restart_all();
     }
@@ -43,17 +76,33 @@ fn lose_the_mount_of_the_owner(restarts: bool) {
         assert_ne!(cluster.owner(&topic), owner);
     }
 
-    std::fs::remove_dir(mount_point(owner)).expect("nothing was written below the mount point");
-    symlink(volume.path(), mount_point(owner)).expect("mounted");
+    std::fs::remove_dir(mounts.point(owner)).expect("nothing was written below the mount point");
+    mounts.mount(owner);
     cluster.until("the broker accepts topics again", |cluster| {
         !cluster.ok("cluster status").contains("accepts no new topics")
     });
     cluster.until_healthy();
 }
 
+#[tokio::test(flavor = "multi_thread")]
 #[cfg(target_os = "linux")]
-fn temp_dir() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary directory")
+async fn a_queue_leaves_a_broker_without_its_mount_only_with_its_results() {
+    let mounts = Mounts::new();
+    let mut cluster = mounts.start_cluster();
+    let queue = crate::tasks::JOBS;
+    cluster.ok(&format!("topics create {queue} --intent task_queue --persistence wal_shipped"));
+    let owner = cluster.owner(queue);
+    cluster.avoid(owner);
+    let client = cluster.client(cluster.ctl_target);
+    let uploaded = Finished::run(&client).await;
+    mounts.unmount(owner);
+    let not_uploaded = Finished::run(&client).await;
+
+    cluster.until("the queue has left", |cluster| cluster.owner(queue) != owner);
+    cluster.nodes[owner].kill();
+    cluster.until_declared_dead(owner);
+    uploaded.check(&client).await;
+    not_uploaded.check(&client).await;
 }
 
 #[test]

@@ -65,9 +65,10 @@ impl TopicLog {
     }
 
     /// Encodes the topic's subscription progress and producer state as a frame for another log.
-    /// Call it after writes have stopped, and import it last.
-    pub fn export_state(&self) -> Vec<u8> {
-        let snapshot = self.topic.state.lock().export_snapshot();
+    /// Call it after writes have stopped, and import it last. The topic's `sync` mode decides
+    /// whether the other log skips offsets that a power loss may have taken here.
+    pub fn export_state(&self, sync: WalSyncMode) -> Vec<u8> {
+        let snapshot = self.topic.state.lock().export_snapshot(sync == WalSyncMode::FsyncBatch);
         export::encode_state(self.topic.id, snapshot)
     }
 
