@@ -6,9 +6,11 @@
 //! with replicas waits for them instead.
 
 mod replace;
+mod swap;
 mod tail;
 
 pub(crate) use replace::{ReplaceError, Replacement};
+pub(crate) use swap::finish_interrupted_swap;
 pub(crate) use tail::wait_for_replicas;
 
 use crate::error::StartError;

@@ -1,6 +1,8 @@
 //! Opens a starting broker's log. `danube_protocol::startup` decides whether it may be used.
 
-use crate::catch_up::{RemoteLog, ReplaceError, Replacement, wait_for_replicas};
+use crate::catch_up::{
+    RemoteLog, ReplaceError, Replacement, finish_interrupted_swap, wait_for_replicas,
+};
 use crate::error::StartError;
 use crate::options::BrokerOptions;
 use crate::start_commit::{RETRY_DELAY, commit};
@@ -45,6 +47,13 @@ pub(crate) async fn open(
 ) -> Result<OpenedLog, StartError> {
     let begun = Instant::now();
     loop {
+        finish_interrupted_swap(&options.log_dir()).map_err(|error| {
+            StartError::Options(format!(
+                "cannot finish the replacement of the log in {}: {error}. Fix that, and start \
+                 again",
+                options.log_dir().display()
+            ))
+        })?;
         let found = RemoteLog::find(meta, replicas, &options.log_dir()).await;
         let has_replicas = meta.view().replica_set(meta.node()).is_some();
         let may_wait = has_replicas && begun.elapsed() < REPLICAS_TIMEOUT;
@@ -134,8 +143,6 @@ async fn open_with(
     let is_sole_writer = !meta.node().is_alone() && recorded_start.0 > 0;
     let remote_start = remote.as_ref().map_or(0, |remote| remote.end().last_start.0);
     let remote = || remote.as_ref().expect("the decision rests on a remote log");
-    // Keeps the journal unsealed, since only its files show a power loss to the next attempt.
-    let mut _journal_hold = None;
     let mut opened = None;
     let mut error = mismatch.map(StartError::from);
     loop {
@@ -175,7 +182,6 @@ async fn open_with(
                 let disk = TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current());
                 let disk = Arc::new(disk);
                 let store = open_store(options, &dir, incarnation, &disk, progress);
-                _journal_hold = store.as_ref().ok().map(Store::wal_reader);
                 let damage = match (&store, unused_copy.filter(|_| is_complete)) {
                     (Ok(store), Some(copy)) => copy.find_local_damage(meta, store, &dir).await,
                     (
@@ -291,6 +297,7 @@ fn open_store(
     // A machine with one serving thread has no processor to spare for a sync thread.
     store.overlap_syncs = tokio::runtime::Handle::try_current()
         .is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
+    store.awaits_topics = true;
     store.file_bytes_max = options.storage.journal_file_bytes;
     store.space_limits = options.cluster.as_ref().and_then(|_| initial_space_limits(dir));
     store.flush_interval_ms = options.storage.flush_interval_ms;

@@ -5,8 +5,8 @@
 //! known to have all their frames. An interrupted replacement is repeated at the next start.
 
 use super::RemoteLog;
+use super::swap::{self, RESTORING_DIR, remove_dir};
 use crate::error::StartError;
-use danube_broker_node::set_aside::SetAside;
 use danube_broker_node::storage;
 use danube_catalog::Catalog;
 use danube_core::Incarnation;
@@ -16,11 +16,9 @@ use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_store::{JournalSuffix, RebuildError};
 use danube_tier::{RestoreError, RestoreMode, RestoredLog};
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
-/// The subdirectory of the log into which the remote log is restored.
-const RESTORING_DIR: &str = "restoring";
 /// The subdirectory of the log with the replaced files, if nothing in them is needed.
 const OUTDATED_DIR: &str = "outdated";
 
@@ -91,10 +89,7 @@ impl RemoteLog {
         // Without this record, a later failover's losses would not be recognised as acknowledged.
         let confirmed_end = danube_tier::read_confirmed_end(dir).min(rebuilt.end);
         danube_tier::write_confirmed_end(&restoring, confirmed_end).map_err(interrupted)?;
-        let outdated = StartMarker { incarnation: Incarnation(0), accepted: false };
-        outdated.write(&OsDisk, dir).map_err(interrupted)?;
-        let mut replaced = SetAside::of_log(dir).create_log_dir().map_err(interrupted)?;
-        swap_files(dir, &restoring, &replaced).map_err(interrupted)?;
+        let mut replaced = swap::run(dir).map_err(interrupted)?;
         let incarnation = rebuilt.last_start.max(view.log_opened_by(meta.node()));
         if replacement.accepts_loss {
             StartMarker { incarnation, accepted: true }.write(&OsDisk, dir).map_err(interrupted)?;
@@ -202,25 +197,5 @@ impl RemoteLog {
         }
         rebuilt.is_complete = suffix.end <= diverged_at.unwrap_or(rebuilt.end);
         Ok(rebuilt)
-    }
-}
-
-/// Moves the log files in `dir` to `replaced`, and those in `restored` into their place.
-fn swap_files(dir: &Path, restored: &Path, replaced: &Path) -> io::Result<()> {
-    for (from, to) in [(dir, replaced), (restored, dir)] {
-        for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-            if entry.file_type()?.is_file() && entry.file_name() != "started" {
-                fs::rename(entry.path(), to.join(entry.file_name()))?;
-            }
-        }
-        fs::File::open(to)?.sync_all()?;
-    }
-    remove_dir(restored)
-}
-
-fn remove_dir(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
     }
 }
