@@ -361,13 +361,12 @@ impl<'a> Poll<'a> {
             self.report(*broker).is_none()
                 && !(self.view.is_declared_dead(*broker) && is_dispensable(*broker))
         };
-        if best.voters.is_empty() {
-            !self.set.members.iter().any(may_return)
-        } else {
-            !best.has_quorum(|replica| {
+        // The best replica may still be catching up, and have only an earlier membership. A silent
+        // member can have a majority in a later one, whatever its role in this one.
+        !self.set.members.iter().any(may_return)
+            && !best.has_quorum(|replica| {
                 self.responds(replica) || best.nodes.get(&replica).is_some_and(may_return)
             })
-        }
     }
 }
 

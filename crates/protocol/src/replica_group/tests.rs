@@ -221,6 +221,24 @@ fn an_owner_without_its_replica_waits_for_a_dead_broker_until_that_is_removed() 
 }
 
 #[test]
+fn a_replica_that_has_only_an_earlier_membership_waits_for_the_present_members() {
+    let mut scene = Scene::new();
+    scene.register(5, 5);
+    scene.kill(3);
+    scene.apply(2, RemoveBroker { broker: NodeId(3) });
+    scene.record(|set| set.members = [2, 4, 5].map(NodeId).into());
+    // The owner's new replica has copied the log up to a point before broker 5 replaced broker 3.
+    *scene.report(2) = Report { replica: 202, is_leader: false, ..scene.report(2).clone() };
+    scene.reports.remove(&4);
+    assert_eq!(scene.actions(), [], "brokers 4 and 5 are a majority, and have later writes");
+    for node in [4, 5] {
+        scene.kill(node);
+        scene.apply(2, RemoveBroker { broker: NodeId(node) });
+    }
+    assert!(matches!(scene.actions()[..], [(2, Action::Restart(_))]));
+}
+
+#[test]
 fn a_leader_does_not_remove_itself() {
     let mut scene = Scene::new();
     scene.register(5, 5);
