@@ -5,7 +5,8 @@
 
 use super::clippy;
 use crate::workspace::Workspace;
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+use cargo_metadata::Message;
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
@@ -53,6 +54,30 @@ pub fn unit_tests(workspace: &Workspace) -> Result<()> {
 pub fn integration_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
     Ok(cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast").run()?)
+}
+
+/// Runs the tests of every package but `danube`. Cargo cannot leave out a package's tests without
+/// changing the selection, so this starts the test binaries itself.
+pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
+    let messages = cmd!(shell, "cargo test --quiet --locked --workspace --tests --no-run")
+        .arg("--message-format=json-render-diagnostics")
+        .read()?;
+    let mut has_run = false;
+    for message in Message::parse_stream(messages.as_bytes()) {
+        let Message::CompilerArtifact(built) = message? else { continue };
+        let Some(tests) = built.executable.filter(|_| built.profile.test) else { continue };
+        let package = built.manifest_path.parent().context("a manifest has no directory")?;
+        if package == workspace.root.join("crates/danube") {
+            continue;
+        }
+        let _in_package = shell.push_dir(package);
+        cmd!(shell, "{tests} --quiet").env("CARGO_MANIFEST_DIR", package).run()?;
+        has_run = true;
+    }
+    if !has_run {
+        bail!("cargo built no library tests");
+    }
+    Ok(())
 }
 
 /// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that

@@ -88,9 +88,8 @@ pub fn properties(workspace: &Workspace) -> Result<()> {
     shell.set_var("DANUBE_TEST_INTERLEAVINGS", INTERLEAVINGS);
     for seed in first..first + PROPERTY_PASSES {
         eprintln!("-- library tests with seed {seed}");
-        cmd!(shell, "cargo test --quiet --locked --workspace --exclude danube --tests")
-            .envs(SEED_VARIABLES.map(|name| (name, seed.to_string())))
-            .run()?;
+        let _seeds = SEED_VARIABLES.map(|name| shell.push_env(name, seed.to_string()));
+        build::library_tests(workspace, &shell)?;
     }
     shell.set_var("PROPTEST_CASES", HOSTILE_STRINGS);
     build::matching_tests(&shell, "untrusted::")
