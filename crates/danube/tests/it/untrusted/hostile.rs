@@ -68,7 +68,7 @@ fn hostile_texts() -> Vec<String> {
     };
     let generated = (0..cases).map(|_| text.new_tree(&mut runner).expect("a text").current());
     let long = ["x".repeat(70_000), "ä ".repeat(1_300)];
-    let fixed = [CONTROL, SHELL, &long[0], &long[1], PLAIN_SHELL, "..", "\0"];
+    let fixed = [CONTROL, SHELL, &long[0], &long[1], PLAIN_SHELL, "..", "\0", "9999999999"];
     fixed.map(str::to_owned).into_iter().chain(generated).collect()
 }
 
@@ -93,7 +93,9 @@ fn manifests_with(text: &str) -> Vec<String> {
     };
     let manifests = [
         json!({text: text}),
-        json!({"metadata": {"owner": text}, "namespaces": [text]}),
+        // The owner gets no object: a valid name would make the export conflict with its manifest.
+        json!({"metadata": {"owner": text}}),
+        json!({"namespaces": [text]}),
         json!({"topics": [{"name": text}], "templates": [{"pattern": text}]}),
         json!({"roles": [{"name": text, "permissions": ["Lookup"]}]}),
         topic("labels", json!({"label": text})),
@@ -197,7 +199,7 @@ impl Fixture {
                 }
                 (_, Some(mut values)) => base.insert(name.into(), values.remove(0)),
                 ("manifest", _) => {
-                    base.insert(name.into(), manifests_with("plain")[4].clone().into())
+                    base.insert(name.into(), manifests_with("plain")[5].clone().into())
                 }
                 ("schema", _) => base.insert(name.into(), schema_with("a").into()),
                 ("schema_type", _) => base.insert(name.into(), "json_schema".into()),
@@ -486,13 +488,15 @@ async fn hostile_text_stays_text_in_every_operation_and_every_view() {
     let difference = fixture.direct.run_ok("diff", json!({"manifest": exported})).await;
     assert_eq!(difference.refused, None, "{}", difference.text);
 
+    // The number among the texts is a valid namespace, with which `topics pause` has succeeded.
+    fixture.direct.run_ok("topics_resume", json!({"topic": JOBS})).await;
     let request =
         ExplainConsumerStallRequest { topic: JOBS.into(), subscription: PLAIN_SHELL.into() };
     fixture.direct.run_ok("topics_publish", json!({"topic": JOBS, "message": "waits"})).await;
     let mut topics = fixture.direct.0.topics().await.expect("connected");
     let stall = topics.explain_consumer_stall(request).await.expect("explained").into_inner();
     let (_, command) = stall.suggestions[0].split_once(": ").expect("advice and a command");
-    assert!(command.ends_with(&format!("'{PLAIN_SHELL}'")), "{command}");
+    assert!(command.ends_with(&format!("'{PLAIN_SHELL}'")), "{stall:?}");
     fixture.commands.extend([command.to_owned()]);
 
     fixture.feed(&texts, |op| op.spec.effect == Effect::Destructive).await;
