@@ -3,12 +3,27 @@
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { DanubeError } from "./errors.js";
 
 const LOG_LEN_MAX = 16 << 10;
+
+/** Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it. */
+async function reservePort(url: string): Promise<void> {
+  const { hostname, port } = new URL(url);
+  const server = createServer((socket) => socket.destroy());
+  try {
+    await once(server.listen(Number(port), hostname), "listening");
+    await once(connect(Number(port), hostname).resume(), "close");
+  } catch {
+    // If the port is taken, the next start reports that.
+  } finally {
+    await once(server.close(), "close");
+  }
+}
 
 /** A broker on free loopback ports, with a temporary directory. */
 export class LocalBroker implements AsyncDisposable {
@@ -63,8 +78,10 @@ export class LocalBroker implements AsyncDisposable {
 
   /** Ends the broker as a crash would. */
   async kill(): Promise<void> {
-    this.#child?.kill("SIGKILL");
-    if (this.#child) await once(this.#child, "close");
+    if (!this.#child) return;
+    this.#child.kill("SIGKILL");
+    await once(this.#child, "close");
+    await Promise.all([this.grpcUrl, this.url].map(reservePort));
   }
 
   /** Returns what `danube ctl` prints. */

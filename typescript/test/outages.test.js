@@ -2,12 +2,25 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { LeaseLost, ResponderLost, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { connect, puppet, range, sharedBroker, until } from "./support.js";
 
 const broker = await sharedBroker();
+
+test("a killed broker's ports stay reserved for its restart", { skip: process.platform !== "linux" }, async (t) => {
+  const unused = await localBroker();
+  t.after(() => unused.close());
+  await unused.kill();
+  const sockets = readFileSync("/proc/net/tcp", "utf8");
+  for (const url of [unused.url, unused.grpcUrl]) {
+    const port = Number(new URL(url).port).toString(16).toUpperCase().padStart(4, "0");
+    assert.match(sockets, new RegExp(`^ *\\d+: \\w+:${port} `, "m"));
+  }
+  await unused.start();
+});
 
 test("a running task, a submit and a result wait survive a killed broker", async (t) => {
   const client = connect(t, broker);

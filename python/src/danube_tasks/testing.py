@@ -3,10 +3,11 @@
 import asyncio
 import os
 import shutil
+import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from importlib import metadata
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -47,6 +48,8 @@ class LocalBroker:
         if self._process and self._process.returncode is None:
             self._process.kill()
             await self._process.wait()
+            _reserve_port(self.url)
+            _reserve_port(self.console_url)
 
     async def ctl(self, *arguments: str) -> str:
         """What `danube ctl` prints."""
@@ -99,6 +102,16 @@ def sync_local_broker(*arguments: str) -> Iterator[SyncLocalBroker]:
 
     with in_background(started()) as broker:
         yield broker
+
+
+def _reserve_port(url: str) -> None:
+    """Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it."""
+    host, _, port = url.split("//")[1].rpartition(":")
+    # If the port is taken, the next start reports that.
+    with suppress(OSError), socket.create_server((host, int(port))) as server:
+        server.settimeout(1)
+        with socket.create_connection(server.getsockname(), timeout=1):
+            server.accept()[0].close()
 
 
 def _from_wheel() -> str | None:
