@@ -3,6 +3,7 @@
 The exporter is named by DANUBE_LAKEHOUSE_BIN. Cluster, catalog and store are a port that refuses connections.
 """
 
+import contextlib
 import json
 import os
 import pathlib
@@ -24,9 +25,11 @@ def queries(dashboard: str) -> list[str]:
     return [re.sub(r"\$\w+", ".*", query.replace("$__rate_interval", base.RATE_INTERVAL)) for _, query in found]
 
 
-def free_address() -> str:
-    with socket.create_server((base._own_loopback_address(), 0)) as probe:
-        return "{}:{}".format(*probe.getsockname())
+def free_addresses(count: int) -> list[str]:
+    """The probes are open together, so that their ports differ."""
+    with contextlib.ExitStack() as held:
+        probes = [held.enter_context(socket.create_server((base._own_loopback_address(), 0))) for _ in range(count)]
+        return ["{}:{}".format(*probe.getsockname()) for probe in probes]
 
 
 class EdgeAndLakehouse(unittest.TestCase):
@@ -50,7 +53,7 @@ class EdgeAndLakehouse(unittest.TestCase):
         closed = self.enterContext(socket.socket())
         closed.bind(("127.0.0.1", 0))
         away = f"http://127.0.0.1:{closed.getsockname()[1]}"
-        broker, http, mqtt, exporter, prometheus = (free_address() for _ in range(5))
+        broker, http, mqtt, exporter, prometheus = free_addresses(5)
         edge = self.start(
             base._named("DANUBE_BIN"), "start", "--data-dir", self.home / "data", "--broker-addr", broker, "--http-addr", http,
             "--mode", "edge", "--edge-name", "plant", "--cloud-endpoint", away, "--mqtt-addr", mqtt, stdout=subprocess.PIPE,

@@ -1,8 +1,7 @@
 """The lookup and create calls that a client makes for its first message to a topic."""
 
 import asyncio
-import socket
-from contextlib import ExitStack
+import os
 from unittest.mock import patch
 
 from danube_tasks import Client, Refused
@@ -55,9 +54,7 @@ class Opening(Counted):
 
 class InCluster(Counted):
     async def connect(self) -> None:
-        with ExitStack() as held:
-            ports = [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
-        seeds = [f"127.0.0.1:{port}" for port in ports]
+        seeds = [f"127.{1 + os.getpid() % 250}.{os.getpid() // 250 % 250}.{n}:7653" for n in (1, 2, 3)]
         starting = (local_broker("--raft-addr", seed, "--seed-nodes", ",".join(seeds)) for seed in seeds)
         self.brokers = await soon(asyncio.gather(*map(self.enterAsyncContext, starting)))
 

@@ -1,28 +1,22 @@
 // Three brokers that replicate their logs.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:net";
 import { test } from "node:test";
 import { NoResponder, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { lossyProxy } from "./proxy.js";
 import { connect, puppet, range, until } from "./support.js";
 
-async function freeAddresses(count) {
-  const servers = range(count).map(() => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const addresses = servers.map((server) => `127.0.0.1:${server.address().port}`);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
-  return addresses;
-}
+/** An address of this process alone, so that no other server takes a port before its broker starts. */
+const HOST = process.platform === "linux" ? `127.253.${(process.pid >> 8) & 255}.${process.pid & 255}` : "127.0.0.1";
+let nextPort = 7700;
 
 async function startCluster(t) {
-  const seeds = await freeAddresses(3);
-  const brokers = await Promise.all(
-    seeds.map((seed) => localBroker("--raft-addr", seed, "--seed-nodes", seeds.join())),
-  );
-  t.after(() => Promise.all(brokers.map((broker) => broker.close())));
+  const seeds = range(3).map(() => `${HOST}:${nextPort++}`);
+  const starts = seeds.map((seed) => localBroker("--raft-addr", seed, "--seed-nodes", seeds.join()));
+  // If one start fails, the other brokers must end too.
+  t.after(async () => Promise.all((await Promise.allSettled(starts)).map(({ value }) => value?.close())));
+  const brokers = await Promise.all(starts);
   await until(async () => /\bhealthy/.test(await brokers[0].ctl("cluster", "status").catch(() => "")));
   return brokers;
 }

@@ -11,6 +11,14 @@ import { localBroker } from "danube-tasks/testing";
 export const CLI = "node_modules/.bin/danube-tasks";
 export const range = (length) => Array.from({ length }, (_, index) => index);
 
+// Node.js limits the time of each test, but would wait for ever for a process that outlives its tests.
+after(() => {
+  setTimeout(() => {
+    console.error("the tests have ended, but these are still open:", process.getActiveResourcesInfo());
+    process.exit(1);
+  }, 60_000).unref();
+});
+
 export async function sharedBroker() {
   const broker = await localBroker();
   after(() => broker.close());

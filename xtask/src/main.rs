@@ -7,6 +7,7 @@ mod bench;
 mod checks;
 mod fix;
 mod node;
+mod ports;
 mod report;
 mod runner;
 mod step;

@@ -6,7 +6,6 @@ use crate::tour::{Action, Block};
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -22,22 +21,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(50);
 const SIGTERM: i32 = 15;
 /// Capacity of the queue of unread output lines of one terminal.
 const LINES_MAX: usize = 4096;
-
-/// Returns environment variables that point the broker and the CLI at free loopback ports.
-pub fn free_addresses() -> Result<Vec<(&'static str, String)>> {
-    // Both listeners are open at the same time, so their ports differ.
-    let free = || TcpListener::bind("127.0.0.1:0").context("cannot find a free port");
-    let broker = free()?;
-    let http = free()?;
-    let broker = broker.local_addr()?;
-    let http = http.local_addr()?;
-    Ok(vec![
-        ("DANUBE_BROKER_ADDR", broker.to_string()),
-        ("DANUBE_SERVICE_ADDR", format!("http://{broker}")),
-        ("DANUBE_ADMIN_ENDPOINT", format!("http://{broker}")),
-        ("DANUBE_HTTP_ADDR", http.to_string()),
-    ])
-}
 
 /// Runs the code blocks of one documentation page.
 pub struct PageRunner<'g> {

@@ -7,11 +7,11 @@
 
 use super::outbox::Database;
 use super::{build, interop, tools};
-use crate::terminal::{PageRunner, free_addresses};
+use crate::ports::PagePorts;
+use crate::terminal::PageRunner;
 use crate::tour::{self, Action, Block};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 /// Directories under `docs/` whose code blocks are not meant to be run.
@@ -60,17 +60,8 @@ fn run_page(
     binaries: &[&Path],
     blocks: Vec<Block>,
 ) -> Result<()> {
-    // A second broker and an MQTT listener. They stay bound until the other ports are chosen.
-    let [broker, http, mqtt] = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
-    let mut environment = free_addresses()?;
-    let mut ports = port_replacements(&environment);
-    let mqtt = mqtt?.local_addr()?;
-    ports.extend([
-        ("127.0.0.1:6651", broker?.local_addr()?.to_string()),
-        ("127.0.0.1:8081", http?.local_addr()?.to_string()),
-        ("127.0.0.1:1883", mqtt.to_string()),
-        ("-p 1883", format!("-p {}", mqtt.port())),
-    ]);
+    let ports = PagePorts::reserve()?;
+    let mut environment = ports.environment();
     // Environment variables would override a CLI context that the page saves.
     if any_script_contains(&blocks, "context set mine https://127.0.0.1:6650") {
         environment
@@ -91,7 +82,7 @@ fn run_page(
     // Keep saved CLI contexts out of the real home directory.
     environment.push(("HOME", folder.display().to_string()));
     environment.push(("XDG_CONFIG_HOME", folder.display().to_string()));
-    let blocks = with_broker(blocks).into_iter().map(|block| replace_ports(block, &ports));
+    let blocks = with_broker(blocks).into_iter().map(|block| ports.replace_in(block));
     PageRunner::new(name, folder, &workspace.target, environment).run(&blocks.collect::<Vec<_>>())
 }
 
@@ -116,31 +107,6 @@ fn with_broker(mut blocks: Vec<Block>) -> Vec<Block> {
         blocks.insert(0, Block { line: 0, terminal: BROKER_TERMINAL, action });
     }
     blocks
-}
-
-/// Pairs each default address with the free one that `environment` gives the broker.
-pub fn port_replacements(environment: &[(&str, String)]) -> Vec<(&'static str, String)> {
-    environment
-        .iter()
-        .filter_map(|(variable, address)| match *variable {
-            "DANUBE_BROKER_ADDR" => Some(("127.0.0.1:6650", address.clone())),
-            "DANUBE_HTTP_ADDR" => Some(("127.0.0.1:8080", address.clone())),
-            _ => None,
-        })
-        .collect()
-}
-
-pub fn replace_ports(block: Block, ports: &[(&str, String)]) -> Block {
-    let action = match block.action {
-        Action::Run { mut script, until } => {
-            for (default, free) in ports {
-                script = script.replace(default, free);
-            }
-            Action::Run { script, until }
-        }
-        expect => expect,
-    };
-    Block { action, ..block }
 }
 
 /// Returns the Markdown files under a directory, sorted by path.

@@ -3,8 +3,8 @@
 //! The commands run exactly as written. Environment variables move the broker to free ports, in
 //! case a developer's own broker has the default ones.
 
-use super::docs::{port_replacements, replace_ports};
-use crate::terminal::{PageRunner, free_addresses};
+use crate::ports::PagePorts;
+use crate::terminal::PageRunner;
 use crate::tour;
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
@@ -30,10 +30,9 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     if blocks.is_empty() {
         bail!("README.md has no code blocks marked `tour`");
     }
-    let environment = free_addresses()?;
-    let ports = port_replacements(&environment);
-    let blocks: Vec<_> = blocks.into_iter().map(|block| replace_ports(block, &ports)).collect();
-    PageRunner::new("README.md", &clone.root, &clone.target, environment).run(&blocks)
+    let ports = PagePorts::reserve()?;
+    let blocks: Vec<_> = blocks.into_iter().map(|block| ports.replace_in(block)).collect();
+    PageRunner::new("README.md", &clone.root, &clone.target, ports.environment()).run(&blocks)
 }
 
 /// A clone of the repository that contains exactly the files of HEAD.

@@ -82,6 +82,7 @@ pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
         .run()
         .context("failed to read the release; in a shallow clone, run git fetch --unshallow")?;
     cmd!(shell, "tar -xf {archive} -C {test_dir}").run()?;
+    use_own_peer_address(&shell, &test_dir)?;
     if packages == Packages::Current {
         use_current_packages(&shell, &test_dir)?;
     }
@@ -96,6 +97,20 @@ pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
     cmd!(shell, "ln -s {tools}/node_modules node_modules").run()?;
     let Node { program, npm } = &node;
     Ok(cmd!(shell, "{program} {npm} run build").run()?)
+}
+
+/// Moves the peer ports of the release's TypeScript clusters to a loopback address of their own.
+///
+/// The test chooses them before the brokers start, so on 127.0.0.1 another listener could take one.
+/// Only Linux treats all of 127.0.0.0/8 as loopback.
+fn use_own_peer_address(shell: &Shell, test_dir: &Path) -> Result<()> {
+    if cfg!(target_os = "linux") {
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let host = format!("127.254.{high}.{low}");
+        let file = test_dir.join("typescript/test/cluster.test.js");
+        shell.write_file(&file, shell.read_file(&file)?.replace("127.0.0.1", &host))?;
+    }
+    Ok(())
 }
 
 /// Replaces the packages in `test_dir` with those of the checkout, and keeps tests and examples.
