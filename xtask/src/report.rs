@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The length at which a line is cut when it is repeated from a step's log.
+const LINE_CHARS_MAX: usize = 300;
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Passed,
@@ -74,7 +77,6 @@ impl Report {
 pub fn failure_messages(log: &str) -> String {
     const FAILURES_MAX: usize = 4;
     const LINES_EACH: usize = 4;
-    const LINE_CHARS_MAX: usize = 300;
     let lines: Vec<&str> = log.lines().collect();
     let is_start =
         |line: &str| line.contains(" panicked at ") || line.starts_with("AssertionError");
@@ -82,11 +84,21 @@ pub fn failure_messages(log: &str) -> String {
     let mut text = String::new();
     for start in (0..lines.len()).filter(|at| is_start(lines[*at])).take(FAILURES_MAX) {
         for line in lines[start..].iter().copied().take(LINES_EACH).take_while(is_message) {
-            text.push_str("\n   ");
-            text.extend(line.chars().take(LINE_CHARS_MAX));
+            text.push_str(&indented(line));
         }
     }
     text
+}
+
+/// Returns the end of a step's log, each line after a line break.
+pub fn last_lines(log: &str) -> String {
+    const LINES: usize = 8;
+    let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty()).collect();
+    lines[lines.len().saturating_sub(LINES)..].iter().copied().map(indented).collect()
+}
+
+fn indented(line: &str) -> String {
+    "\n   ".chars().chain(line.chars().take(LINE_CHARS_MAX)).collect()
 }
 
 fn seconds(elapsed: Duration) -> String {
@@ -105,6 +117,13 @@ mod tests {
             "\n   thread 'b' panicked at b.rs:1:\n   timed out\n   AssertionError: 1 != 2";
         assert_eq!(failure_messages(log), expected);
         assert_eq!(failure_messages("test a ... ok\n"), "");
+    }
+
+    #[test]
+    fn the_end_of_a_log_has_its_last_lines_even_if_one_is_unfinished() {
+        let log = format!("{}\ntest b ... ", "test a ... ok\n".repeat(20));
+        assert_eq!(last_lines(&log), format!("{}\n   test b ... ", "\n   test a ... ok".repeat(7)));
+        assert_eq!(last_lines(""), "");
     }
 
     #[test]

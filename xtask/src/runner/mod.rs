@@ -6,7 +6,7 @@ mod suite;
 pub use job::{JobOptions, SEED_VARIABLES, run_job, seed};
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
-use crate::report::{Outcome, Report, failure_messages};
+use crate::report::{Outcome, Report, failure_messages, last_lines};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use job::{Job, Launcher};
@@ -18,6 +18,8 @@ use xshell::cmd;
 
 /// How often to list the running steps while their output goes to log files.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// A step that has printed nothing for this long may hang.
+const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -175,12 +177,28 @@ fn run_jobs(
                 }
                 report.add(job.step.name, job.label(), outcome, elapsed);
             } else if launcher.captures_output {
-                let labels: Vec<String> = running.iter().map(|job| job.label()).collect();
-                eprintln!("== still running: {}", labels.join(", "));
+                print_progress(launcher, &running);
             }
         }
     });
     report
+}
+
+/// Lists the running jobs, and shows the end of each log that has stopped growing. If CI ends the
+/// run at its time limit, the output then says where a step hung.
+fn print_progress(launcher: &Launcher<'_>, running: &[Job]) {
+    let labels: Vec<String> = running.iter().map(|job| job.label()).collect();
+    eprintln!("== still running: {}", labels.join(", "));
+    for &job in running {
+        let path = launcher.log_path(job);
+        let modified = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
+        let silence = modified.ok().and_then(|time| time.elapsed().ok()).unwrap_or_default();
+        if silence >= SILENCE_MAX {
+            let log = std::fs::read(&path).unwrap_or_default();
+            let lines = last_lines(&String::from_utf8_lossy(&log));
+            eprintln!("== {}: no output for {} min:{lines}", job.label(), silence.as_secs() / 60);
+        }
+    }
 }
 
 fn git_status(workspace: &Workspace) -> Result<String> {
