@@ -91,6 +91,12 @@ pub enum Start {
         epoch: u64,
         change: UpdateReplication,
     },
+    /// Commit the change, which gives up founding, and then join. The founder has lost its log, and
+    /// a learner may have a copy.
+    Resign {
+        epoch: u64,
+        change: UpdateReplication,
+    },
 }
 
 /// Decides what `node` does with a replica of the log of `owner` from `stored_epoch`.
@@ -103,10 +109,25 @@ pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now
     if !is_new && before.founder != Some(node) {
         return Start::Join { epoch: before.epoch };
     }
+    if !is_new && before.is_incomplete && stored_epoch == 0 {
+        let epoch = before.epoch;
+        let after = ReplicaSet { founder: None, ..before.clone() };
+        let change = UpdateReplication::Replicas { owner, before, after };
+        return Start::Resign { epoch, change };
+    }
     let epoch = before.epoch.max(stored_epoch) + 1;
-    let members = view.wanted_replicas(owner, now).into_iter().chain([node]).collect();
+    let mut members = view.wanted_replicas(owner, now);
+    members.insert(node);
+    members.extend(blob_sources(view, owner, &before));
     let after = ReplicaSet { epoch, members, founder: Some(node), is_incomplete: epoch > 1 };
     Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
+}
+
+/// Returns the members that may have blobs from before the group was formed again. They must stay
+/// listed until the leader has those, because a broker deletes its replica when it leaves.
+fn blob_sources(view: &Catalog, owner: NodeId, set: &ReplicaSet) -> Vec<NodeId> {
+    let members = set.members.iter().copied();
+    members.filter(|member| set.is_incomplete && !is_copy_abandoned(view, owner, *member)).collect()
 }
 
 /// What a member must do after a poll.
@@ -218,6 +239,13 @@ impl<'a> Poll<'a> {
         self.best_of(|_| true)
     }
 
+    /// Returns the member from whose replica the group is formed again. The others then discard
+    /// their logs, so a learner's later entries count for more than being a voter.
+    fn next_founder(&self) -> NodeId {
+        let latest = self.reports().map(|(_, report)| report.last).max().flatten();
+        self.best_of(|broker| self.report(broker).is_some_and(|report| report.last == latest)).0
+    }
+
     /// Returns the member that leads, unless it is sidelined or one of its followers has seen a
     /// later election.
     pub fn leader(&self) -> Option<NodeId> {
@@ -284,7 +312,7 @@ impl<'a> Poll<'a> {
     /// Returns this member's next action, if there is one.
     pub fn decide(&self) -> Option<Action> {
         if self.must_restart() {
-            let founder = Some(self.best().0);
+            let founder = Some(self.next_founder());
             let after = ReplicaSet {
                 epoch: self.set.epoch + 1,
                 founder,

@@ -16,6 +16,7 @@ use crate::storage::record::{is_damage, is_unreadable};
 use crate::storage::{Storage, blocking};
 use crate::types::{Entry, LogId, Vote};
 use danube_catalog::Catalog;
+use danube_catalog::change::UpdateReplication;
 use danube_core::NodeId;
 use danube_meta::raft_proto::{log_id, members};
 use danube_protocol::replica_group::{GroupHealth, Start, start};
@@ -226,10 +227,12 @@ impl Supervisor {
                 storage.save_state(epoch, Vote::new(0, 0)).await?;
             }
             Start::Found { epoch, change } => {
-                let committed =
-                    self.stopping.run_until_cancelled(options.cluster.commit(change)).await;
-                committed.ok_or(io::ErrorKind::Interrupted)?.map_err(io::Error::other)?;
+                self.commit(change).await?;
                 self.become_sole_voter(&storage, epoch).await?;
+            }
+            Start::Resign { epoch, change } => {
+                self.commit(change).await?;
+                storage.save_state(epoch, Vote::new(0, 0)).await?;
             }
         }
         let dir = self.groups.dir(owner);
@@ -242,6 +245,12 @@ impl Supervisor {
             options.started,
         )
         .await
+    }
+
+    async fn commit(&self, change: UpdateReplication) -> io::Result<()> {
+        let committing = self.groups.options.cluster.commit(change);
+        let committed = self.stopping.run_until_cancelled(committing).await;
+        committed.ok_or(io::ErrorKind::Interrupted)?.map_err(io::Error::other)
     }
 
     async fn open_files(&self, resets: bool) -> io::Result<(Arc<Storage>, ObjectIndex)> {

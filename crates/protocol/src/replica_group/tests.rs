@@ -239,6 +239,24 @@ fn a_replica_that_has_only_an_earlier_membership_waits_for_the_present_members()
 }
 
 #[test]
+fn a_founder_without_its_log_resigns_once_even_if_no_member_has_a_log() {
+    let mut scene = Scene::new();
+    scene.record(|set| set.founder = Some(OWNER));
+    let starts = |scene: &Scene, stored| start(&scene.view, OWNER, OWNER, stored, WallMs(1));
+    assert!(matches!(starts(&scene, 0), Start::Found { .. }), "a first group has no writes yet");
+    scene.record(|set| set.is_incomplete = true);
+    let Start::Resign { epoch: 1, change } = starts(&scene, 0) else { panic!("it founds") };
+    scene.apply(2, change);
+    assert_eq!(starts(&scene, 0), Start::Join { epoch: 1 });
+    for node in 2..5 {
+        *scene.report(node) = Report { replica: 200 + node, ..Report::default() };
+    }
+    let [(2, Action::Restart(change))] = &scene.actions()[..] else { panic!("no restart") };
+    scene.apply(2, change.clone());
+    assert!(matches!(starts(&scene, 1), Start::Found { .. }));
+}
+
+#[test]
 fn a_leader_does_not_remove_itself() {
     let mut scene = Scene::new();
     scene.register(5, 5);

@@ -1,12 +1,14 @@
 //! Faults that the random histories do not reach.
 
 use super::world::{World, wait_ms};
+use danube_catalog::change::LoseBroker;
 use danube_core::NodeId;
 use object_store::{Error, ObjectStore, ObjectStoreExt};
 use std::sync::Arc;
 
 const NODES: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
 const OWNER: NodeId = NODES[0];
+const CHUNK_BYTES: usize = 10_000;
 
 fn store(world: &World) -> Arc<dyn ObjectStore> {
     world.machine(OWNER).replicas.store(OWNER, world.view().recorded_replica_set(OWNER).epoch)
@@ -44,8 +46,7 @@ async fn an_object_outlives_its_majority_only_if_a_replica_has_its_blobs() {
         for (node, lost) in
             NODES.into_iter().zip([lost_by_owner, "/replicas/2", "/replicas/2/blobs"])
         {
-            world.kill(node);
-            world.machine(node).disk.device.lock().content.remove_below(lost);
+            kill_and_remove(&world, node, lost);
         }
         settle(&world).await;
         match store(&world).get(&"segment".into()).await {
@@ -53,4 +54,73 @@ async fn an_object_outlives_its_majority_only_if_a_replica_has_its_blobs() {
             Err(error) => assert!(!survives && matches!(error, Error::NotFound { .. }), "{error}"),
         }
     }
+}
+
+/// Stores an object in the Raft log that is larger than the rest of that log.
+async fn put_chunk(world: &World) {
+    store(world).put(&"chunk".into(), vec![7; CHUNK_BYTES].into()).await.unwrap();
+}
+
+/// Waits until a learner has the chunk. It fetches the segment, and then votes, 500 ms later.
+async fn until_chunk_is_on(world: &World, node: NodeId) {
+    let stored = || world.machine(node).disk.device.lock().content.bytes_below("/replicas/2/raft");
+    for _ in 0..6_000 {
+        wait_ms(10).await;
+        if stored() > CHUNK_BYTES {
+            return wait_ms(50).await;
+        }
+    }
+    panic!("broker {node} has not copied the log");
+}
+
+fn kill_and_remove(world: &World, node: NodeId, lost: &str) {
+    world.kill(node);
+    world.machine(node).disk.device.lock().content.remove_below(lost);
+}
+
+async fn assert_nothing_is_lost(world: &World) {
+    for (name, len) in [("chunk", CHUNK_BYTES), ("segment", "messages".len())] {
+        let found = store(world).get(&name.into()).await.unwrap();
+        assert_eq!(found.bytes().await.unwrap().len(), len);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_is_formed_again_from_a_learner_that_has_more_than_the_last_voter() {
+    for is_voter_wanted_again in [true, false] {
+        let world = with_segment().await;
+        let (voter, learner) = (NODES[1], NodeId(5));
+        world.start(learner);
+        world.kill(voter);
+        world.apply(OWNER, LoseBroker { broker: voter }).unwrap();
+        put_chunk(&world).await;
+        until_chunk_is_on(&world, learner).await;
+        // Only the learner now has the chunk, and only the voter has the segment.
+        for node in [OWNER, NODES[2]] {
+            kill_and_remove(&world, node, "/replicas/2");
+        }
+        if is_voter_wanted_again {
+            world.register(voter);
+        }
+        settle(&world).await;
+        assert_nothing_is_lost(&world).await;
+        assert_eq!(world.view().recorded_replica_set(OWNER).members.len(), 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_loses_its_log_gives_way_to_a_learner_that_has_copied_it() {
+    let world = with_segment().await;
+    put_chunk(&world).await;
+    wait_ms(1_000).await;
+    let founder = NODES[1];
+    for node in [OWNER, NODES[2]] {
+        kill_and_remove(&world, node, "/replicas/2");
+        world.start(node);
+    }
+    until_chunk_is_on(&world, NODES[2]).await;
+    assert_eq!(world.view().recorded_replica_set(OWNER).founder, Some(founder));
+    kill_and_remove(&world, founder, "/replicas/2/raft");
+    settle(&world).await;
+    assert_nothing_is_lost(&world).await;
 }
