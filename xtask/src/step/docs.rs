@@ -128,19 +128,21 @@ fn pages(docs: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     #[test]
     fn a_page_without_a_broker_gets_one_and_ports_are_replaced() {
         let blocks = tour::parse_page("```sh\ncurl 127.0.0.1:8080/metrics\n```\n").expect("good");
         let blocks = with_broker(blocks);
         assert_eq!((blocks.len(), blocks[0].terminal), (2, BROKER_TERMINAL));
-        let ports = [("127.0.0.1:8080", "127.0.0.1:9".to_owned())];
+        let ports = PagePorts::reserve().expect("free ports");
+        let environment = BTreeMap::from_iter(ports.environment());
         let Action::Run { script, .. } =
-            replace_ports(blocks.into_iter().nth(1).expect("two"), &ports).action
+            ports.replace_in(blocks.into_iter().nth(1).expect("two")).action
         else {
             panic!("expected a command")
         };
-        assert_eq!(script, "curl 127.0.0.1:9/metrics");
+        assert_eq!(script, format!("curl {}/metrics", environment["DANUBE_HTTP_ADDR"]));
         let page = "```sh terminal=1 until=\"danube ready\"\ndanube start\n```\n";
         assert_eq!(with_broker(tour::parse_page(page).expect("good")).len(), 1);
     }
