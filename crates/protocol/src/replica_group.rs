@@ -66,6 +66,13 @@ impl Report {
         self.voters.iter().any(|voters| voters.contains(&replica))
     }
 
+    /// Returns whether it has applied the log up to its own addition, and has all blobs.
+    fn has_complete_copy(&self) -> bool {
+        self.nodes.contains_key(&self.replica)
+            && self.applied >= self.membership_at
+            && self.missing_bytes == 0
+    }
+
     fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
         !self.voters.is_empty()
             && self.voters.iter().all(|voters| is_majority(voters, |voter| counts(*voter)))
@@ -109,7 +116,12 @@ pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now
     if !is_new && before.founder != Some(node) {
         return Start::Join { epoch: before.epoch };
     }
-    if !is_new && before.is_incomplete && stored_epoch == 0 {
+    let may_have_lost_log = !is_new && before.is_incomplete && stored_epoch == 0;
+    // An owner has no log either if its first founding was interrupted. It must not resign then,
+    // since the next founding would wait for a dead member that never had a copy.
+    let would_wait = node == owner
+        && members_with_copies(view, owner, &before).any(|member| view.is_declared_dead(member));
+    if may_have_lost_log && !would_wait {
         let epoch = before.epoch;
         let after = ReplicaSet { founder: None, ..before.clone() };
         let change = UpdateReplication::Replicas { owner, before, after };
@@ -118,16 +130,19 @@ pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now
     let epoch = before.epoch.max(stored_epoch) + 1;
     let mut members = view.wanted_replicas(owner, now);
     members.insert(node);
-    members.extend(blob_sources(view, owner, &before));
+    members.extend(members_with_copies(view, owner, &before));
     let after = ReplicaSet { epoch, members, founder: Some(node), is_incomplete: epoch > 1 };
     Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
 }
 
-/// Returns the members that may have blobs from before the group was formed again. They must stay
-/// listed until the leader has those, because a broker deletes its replica when it leaves.
-fn blob_sources(view: &Catalog, owner: NodeId, set: &ReplicaSet) -> Vec<NodeId> {
-    let members = set.members.iter().copied();
-    members.filter(|member| set.is_incomplete && !is_copy_abandoned(view, owner, *member)).collect()
+/// Returns the members whose copies are not abandoned. They must stay listed while the leader may
+/// lack blobs, because a broker deletes its replica when it leaves.
+fn members_with_copies(
+    view: &Catalog,
+    owner: NodeId,
+    set: &ReplicaSet,
+) -> impl Iterator<Item = NodeId> {
+    set.members.iter().copied().filter(move |member| !is_copy_abandoned(view, owner, *member))
 }
 
 /// What a member must do after a poll.
@@ -239,11 +254,14 @@ impl<'a> Poll<'a> {
         self.best_of(|_| true)
     }
 
-    /// Returns the member from whose replica the group is formed again. The others then discard
-    /// their logs, so a learner's later entries count for more than being a voter.
+    /// Returns the member from whose replica the group is formed again: the best one, unless a
+    /// learner has a complete copy of a later log. A partial copy can have less than an older one,
+    /// because its log has deleted the WAL chunks of the segments that it has yet to fetch.
     fn next_founder(&self) -> NodeId {
-        let latest = self.reports().map(|(_, report)| report.last).max().flatten();
-        self.best_of(|broker| self.report(broker).is_some_and(|report| report.last == latest)).0
+        let (best_broker, best) = self.best();
+        let later = self.reports().filter(|(_, report)| report.last > best.last);
+        let complete = later.filter(|(_, report)| report.has_complete_copy());
+        complete.max_by_key(|(_, report)| report.last).map_or(best_broker, |(broker, _)| broker)
     }
 
     /// Returns the member that leads, unless it is sidelined or one of its followers has seen a

@@ -3,7 +3,7 @@
 //! A broker is listed in the catalog, becomes a learner, copies the log and becomes a voter. Only
 //! then is the one that it replaces removed, first from Raft and then from the catalog.
 
-use super::{Action, Poll, Report, blob_sources, is_majority};
+use super::{Action, Poll, Report, is_majority, members_with_copies};
 use danube_catalog::ReplicaSet;
 use danube_core::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ impl Poll<'_> {
             || is_majority(&self.wanted, |broker| self.voter_on(*broker).is_some());
         let mut members: BTreeSet<_> = in_raft.chain(&self.wanted).copied().collect();
         if self.own.missing_bytes > 0 {
-            members.extend(blob_sources(self.view, self.owner, self.set));
+            members.extend(members_with_copies(self.view, self.owner, self.set));
         }
         ReplicaSet { members, founder: self.set.founder.filter(|_| !is_formed), ..*self.set }
     }

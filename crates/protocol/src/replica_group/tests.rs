@@ -257,6 +257,38 @@ fn a_founder_without_its_log_resigns_once_even_if_no_member_has_a_log() {
 }
 
 #[test]
+fn an_owner_repeats_an_interrupted_founding_while_a_member_is_dead() {
+    let mut scene = Scene::new();
+    scene.record(|set| (set.founder, set.is_incomplete) = (Some(OWNER), true));
+    scene.kill(4);
+    assert!(matches!(start(&scene.view, OWNER, OWNER, 0, WallMs(1)), Start::Found { .. }));
+}
+
+#[test]
+fn a_learner_with_a_later_log_founds_the_group_only_if_its_copy_is_complete() {
+    let founder = |change: fn(&mut Report)| {
+        let mut scene = Scene::new();
+        scene.register(5, 5);
+        scene.record(|set| _ = set.members.insert(NodeId(5)));
+        let mut learner = Report { replica: 105, last: at(20), ..scene.reports[&3].clone() };
+        learner.nodes.insert(105, NodeId(5));
+        change(&mut learner);
+        scene.reports.insert(5, learner);
+        for node in [2, 4] {
+            *scene.report(node) = Report { replica: 200 + node, ..Report::default() };
+        }
+        let [(2, Action::Restart(change))] = &scene.actions()[..] else { panic!("no restart") };
+        scene.apply(2, change.clone());
+        scene.view.recorded_replica_set(OWNER).founder.unwrap().0
+    };
+    assert_eq!(founder(|_| ()), 5);
+    assert_eq!(founder(|learner| learner.last = at(9)), 3);
+    assert_eq!(founder(|learner| learner.missing_bytes = 1), 3);
+    assert_eq!(founder(|learner| learner.membership_at = at(20)), 3);
+    assert_eq!(founder(|learner| _ = learner.nodes.remove(&105)), 3);
+}
+
+#[test]
 fn a_leader_does_not_remove_itself() {
     let mut scene = Scene::new();
     scene.register(5, 5);

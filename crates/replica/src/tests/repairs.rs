@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 const NODES: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
 const OWNER: NodeId = NODES[0];
+const LEARNER: NodeId = NodeId(5);
 const CHUNK_BYTES: usize = 10_000;
 
 fn store(world: &World) -> Arc<dyn ObjectStore> {
@@ -21,12 +22,16 @@ async fn settle(world: &Arc<World>) {
     assert_eq!(world.machine(OWNER).replicas.health().unwrap().problem(), None);
 }
 
+async fn put_segment(world: &World, name: &str) {
+    let mut upload = store(world).put_multipart(&name.into()).await.unwrap();
+    upload.put_part("messages".into()).await.unwrap();
+    upload.complete().await.unwrap();
+}
+
 async fn with_segment() -> Arc<World> {
     let world = World::new(0);
     settle(&world).await;
-    let mut upload = store(&world).put_multipart(&"segment".into()).await.unwrap();
-    upload.put_part("messages".into()).await.unwrap();
-    upload.complete().await.unwrap();
+    put_segment(&world, "segment").await;
     wait_ms(5_000).await;
     world
 }
@@ -73,6 +78,13 @@ async fn until_chunk_is_on(world: &World, node: NodeId) {
     panic!("broker {node} has not copied the log");
 }
 
+/// Kills a voter, whose place [`LEARNER`] then takes after 30 s.
+fn replace_with_learner(world: &Arc<World>, voter: NodeId) {
+    world.start(LEARNER);
+    world.kill(voter);
+    world.apply(OWNER, LoseBroker { broker: voter }).unwrap();
+}
+
 fn kill_and_remove(world: &World, node: NodeId, lost: &str) {
     world.kill(node);
     world.machine(node).disk.device.lock().content.remove_below(lost);
@@ -86,26 +98,34 @@ async fn assert_nothing_is_lost(world: &World) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_is_formed_again_from_a_learner_that_has_more_than_the_last_voter() {
-    for is_voter_wanted_again in [true, false] {
-        let world = with_segment().await;
-        let (voter, learner) = (NODES[1], NodeId(5));
-        world.start(learner);
-        world.kill(voter);
-        world.apply(OWNER, LoseBroker { broker: voter }).unwrap();
-        put_chunk(&world).await;
-        until_chunk_is_on(&world, learner).await;
-        // Only the learner now has the chunk, and only the voter has the segment.
-        for node in [OWNER, NODES[2]] {
-            kill_and_remove(&world, node, "/replicas/2");
-        }
-        if is_voter_wanted_again {
-            world.register(voter);
-        }
-        settle(&world).await;
-        assert_nothing_is_lost(&world).await;
-        assert_eq!(world.view().recorded_replica_set(OWNER).members.len(), 3);
+async fn a_learner_that_lacks_a_segment_does_not_replace_the_voter_that_has_its_chunk() {
+    let world = with_segment().await;
+    put_chunk(&world).await;
+    wait_ms(1_000).await;
+    replace_with_learner(&world, NODES[1]);
+    put_segment(&world, "segment of the chunk").await;
+    store(&world).delete(&"chunk".into()).await.unwrap();
+    until_chunk_is_on(&world, LEARNER).await;
+    for node in [OWNER, NODES[2]] {
+        kill_and_remove(&world, node, "/replicas/2");
     }
+    settle(&world).await;
+    assert_nothing_is_lost(&world).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leaving_member_stays_until_the_founder_has_its_blobs() {
+    let world = with_segment().await;
+    let (leaving, founder) = (NODES[1], NODES[2]);
+    replace_with_learner(&world, leaving);
+    put_chunk(&world).await;
+    until_chunk_is_on(&world, LEARNER).await;
+    kill_and_remove(&world, OWNER, "/replicas/2");
+    kill_and_remove(&world, leaving, "/replicas/2/raft");
+    kill_and_remove(&world, founder, "/replicas/2/blobs");
+    settle(&world).await;
+    assert_nothing_is_lost(&world).await;
+    assert_eq!(world.view().recorded_replica_set(OWNER).members, [OWNER, founder, LEARNER].into());
 }
 
 #[tokio::test(start_paused = true)]
