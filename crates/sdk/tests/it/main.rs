@@ -3,6 +3,7 @@
 
 mod consume;
 mod open;
+mod patterns;
 mod publish;
 mod resend;
 mod secured;

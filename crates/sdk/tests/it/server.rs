@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
@@ -46,6 +46,9 @@ pub struct MockBroker {
     runtime: Option<Runtime>,
 }
 
+/// Delays the response to a lookup until it is dropped.
+pub type HeldLookup = oneshot::Sender<()>;
+
 /// The schema id and version of one request to the mock registry.
 type SchemaRequest = (u64, Option<u32>);
 
@@ -59,6 +62,8 @@ pub struct Topology {
     /// Whether lookup responses report the broker as standalone.
     pub is_standalone: Arc<AtomicBool>,
     pub lookups: Arc<AtomicU32>,
+    /// If set, the next lookup sends a handle here, and is answered only once that is dropped.
+    held_lookup: Arc<Mutex<Option<oneshot::Sender<HeldLookup>>>>,
     /// The response headers of a session. Without any, the mock is a broker of an earlier release.
     pub session_metadata: Arc<Mutex<MetadataMap>>,
     pub partition_lookups: Arc<AtomicU32>,
@@ -152,6 +157,13 @@ impl MockBroker {
         }
     }
 
+    /// Delays the next lookup. The returned future waits until that has arrived.
+    pub fn hold_next_lookup(&self) -> impl Future<Output = HeldLookup> + use<> {
+        let (sender, arrived) = oneshot::channel();
+        *self.topology.held_lookup.lock().expect("no panic") = Some(sender);
+        async { wait_for("a lookup", arrived).await.expect("the server runs") }
+    }
+
     /// Waits for the next session that a client opens.
     pub async fn session(&mut self) -> MockSession {
         wait_for("a session", self.sessions.recv()).await.expect("the server runs")
@@ -225,6 +237,12 @@ impl Discovery for MockDiscovery {
             ..Default::default()
         });
         self.topology.lookups.fetch_add(1, Ordering::Relaxed);
+        let holder = self.topology.held_lookup.lock().expect("no panic").take();
+        if let Some(holder) = holder {
+            let (held, released) = oneshot::channel();
+            drop(holder.send(held));
+            let _ = released.await;
+        }
         if self.topology.is_standalone.load(Ordering::Relaxed) {
             response.metadata_mut().insert(danube_wire::peer::ALONE, 1.into());
         }

@@ -100,6 +100,10 @@ impl TopicEntry {
         }
     }
 
+    fn is_attached(&self) -> bool {
+        matches!(self.status, JoinStatus::Joining(..) | JoinStatus::Joined(_))
+    }
+
     fn is_attached_through(&self, consumer: &SessionConsumer) -> bool {
         match &self.status {
             JoinStatus::Joining(attached, _) | JoinStatus::Joined(attached) => {
@@ -111,6 +115,15 @@ impl TopicEntry {
 }
 
 impl SupervisorState {
+    /// Stops tracking the topics that rejoining the patterns will rediscover. Keeps those that are
+    /// joined through another broker. Keeps all if a pattern is still joined, because that one will
+    /// not report its topics again.
+    fn remove_topics_to_rediscover(&mut self) {
+        if !self.topics.iter().any(|(topic, entry)| is_pattern(topic) && entry.is_attached()) {
+            self.topics.retain(|_, entry| !entry.is_from_pattern || entry.is_attached());
+        }
+    }
+
     /// Stops tracking the topics that matched a topic pattern and have failed permanently, usually
     /// because they were deleted.
     fn remove_ended_pattern_topics(&mut self) {
@@ -287,14 +300,9 @@ impl ConsumerSupervisor {
             let affected =
                 state.topics.iter_mut().filter(|(_, entry)| entry.is_attached_through(consumer));
             affected.for_each(|(topic, entry)| self.failed(topic, entry, failure));
-            // Rejoining a pattern rediscovers its topics. Keep those that are joined through
-            // another broker, because the pattern will not report them again.
-            let is_joined = |entry: &TopicEntry| {
-                matches!(entry.status, JoinStatus::Joining(..) | JoinStatus::Joined(_))
-            };
-            state
-                .topics
-                .retain(|_, entry| !(had_pattern && entry.is_from_pattern) || is_joined(entry));
+            if had_pattern {
+                state.remove_topics_to_rediscover();
+            }
             state.remove_ended_pattern_topics();
         }
         drop(state);
@@ -461,6 +469,12 @@ impl ConsumerSupervisor {
         route: Result<BrokerRoute, Error>,
     ) {
         let mut state = self.state.lock();
+        // A topic that was rediscovered during a lookup has two. A second join would replace the
+        // first, which the broker reports as a takeover by another consumer.
+        let entry = state.topics.get(topic);
+        if !entry.is_some_and(|entry| matches!(entry.status, JoinStatus::LookingUp)) {
+            return;
+        }
         let consumer = match route {
             Ok(route) => Ok(self.session_consumer(&mut state, route)),
             Err(error) => Err(SessionFailure::from_error(error)),
