@@ -66,7 +66,8 @@ impl Report {
         self.voters.iter().any(|voters| voters.contains(&replica))
     }
 
-    /// Returns whether it has applied the log up to its own addition, and has all blobs.
+    /// Returns whether the replica has all blobs, and has applied the membership change that added
+    /// it to the group.
     fn has_complete_copy(&self) -> bool {
         self.nodes.contains_key(&self.replica)
             && self.applied >= self.membership_at
@@ -98,8 +99,8 @@ pub enum Start {
         epoch: u64,
         change: UpdateReplication,
     },
-    /// Commit the change, which gives up founding, and then join. The founder has lost its log, and
-    /// a learner may have a copy.
+    /// Commit the change, which clears the group's founder, and then join as a new replica. This
+    /// member was the founder but has lost its Raft log, and a learner may have a copy.
     Resign {
         epoch: u64,
         change: UpdateReplication,
@@ -117,8 +118,8 @@ pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now
         return Start::Join { epoch: before.epoch };
     }
     let may_have_lost_log = !is_new && before.is_incomplete && stored_epoch == 0;
-    // An owner has no log either if its first founding was interrupted. It must not resign then,
-    // since the next founding would wait for a dead member that never had a copy.
+    // The owner's replica is also empty if the group's first bootstrap was interrupted. Resigning
+    // would then make the group wait for a dead member that never had a copy.
     let would_wait = node == owner
         && members_with_copies(view, owner, &before).any(|member| view.is_declared_dead(member));
     if may_have_lost_log && !would_wait {

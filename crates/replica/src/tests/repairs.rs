@@ -116,7 +116,8 @@ async fn a_learner_that_lacks_a_segment_does_not_replace_the_voter_that_has_its_
 #[tokio::test(start_paused = true)]
 async fn a_leaving_member_stays_until_the_founder_has_its_blobs() {
     let world = with_segment().await;
-    let (leaving, founder) = (NODES[1], NODES[2]);
+    let leaving = NODES[1];
+    let founder = NODES[2];
     replace_with_learner(&world, leaving);
     put_chunk(&world).await;
     until_chunk_is_on(&world, LEARNER).await;

@@ -469,8 +469,9 @@ impl ConsumerSupervisor {
         route: Result<BrokerRoute, Error>,
     ) {
         let mut state = self.state.lock();
-        // A topic that was rediscovered during a lookup has two. A second join would replace the
-        // first, which the broker reports as a takeover by another consumer.
+        // If a pattern rediscovered the topic during this lookup, a second lookup has started. Only
+        // the first result may join: a second join would replace the first, which the broker
+        // reports as a takeover by another consumer.
         let entry = state.topics.get(topic);
         if !entry.is_some_and(|entry| matches!(entry.status, JoinStatus::LookingUp)) {
             return;
