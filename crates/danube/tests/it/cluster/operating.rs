@@ -6,6 +6,7 @@ use crate::harness::get;
 use crate::lost_machine::count_offloaded_files;
 use crate::wire::within;
 use rustix::process::Signal;
+use std::cell::Cell;
 use std::time::Duration;
 
 const JOBS: &str = "/default/jobs";
@@ -173,11 +174,16 @@ fn a_broker_with_a_full_disk_hands_over_its_topics_with_all_acknowledged_message
         topics.iter().find(|topic| cluster.owner(topic) == 0).expect("each broker owns a topic");
     tight.fill();
     let publish = format!("topics publish {topic} -m {}", "x".repeat(100_000));
-    let acknowledged = (0..).take_while(|_| cluster.ctl(&publish).code == 0).count();
-    cluster.until("a retried publish succeeds", |cluster| cluster.ctl(&publish).code == 0);
-    assert_ne!(cluster.owner(topic), 0);
+    let acknowledged = Cell::new((0..).take_while(|_| cluster.ctl(&publish).code == 0).count());
+    // After a refusal the log deletes its spare files, so the full broker may accept a few more.
+    cluster.until("another broker accepts a publish", |cluster| {
+        let has_moved = cluster.owner(topic) != 0;
+        let is_accepted = cluster.ctl(&publish).code == 0;
+        acknowledged.set(acknowledged.get() + usize::from(is_accepted));
+        has_moved && is_accepted
+    });
     assert_eq!(cluster.member(0)["reason"], "its disk refuses writes");
-    assert_eq!(cluster.payloads(topic).len(), acknowledged + 1);
+    assert_eq!(cluster.payloads(topic).len(), acknowledged.get());
 }
 
 #[test]
