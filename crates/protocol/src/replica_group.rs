@@ -85,6 +85,15 @@ pub fn is_majority<T>(all: impl IntoIterator<Item = T>, condition: impl Fn(T) ->
     all.into_iter().map(|item| if condition(item) { 1 } else { -1 }).sum::<i64>() > 0
 }
 
+/// What a replica has on its disk when it is opened.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StoredState {
+    /// Zero if the replica is new or was reset, until it has joined or founded a group.
+    pub epoch: u64,
+    /// Whether it has stored a vote. In epoch zero, only an interrupted founding leaves one.
+    pub has_voted: bool,
+}
+
 /// What a member does with its stored replica when it opens it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
@@ -94,7 +103,8 @@ pub enum Start {
         epoch: u64,
     },
     /// Commit the change and, only if that call succeeds, become the sole voter. No epoch is then
-    /// founded twice, even from an older copy of the disk.
+    /// founded twice, even from an older copy of the disk. A replica in epoch zero must store a
+    /// vote before the commit.
     Found {
         epoch: u64,
         change: UpdateReplication,
@@ -107,28 +117,31 @@ pub enum Start {
     },
 }
 
-/// Decides what `node` does with a replica of the log of `owner` from `stored_epoch`.
-pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now: WallMs) -> Start {
+/// Decides what `node` does with its replica of the log of `owner`.
+pub fn start(
+    view: &Catalog,
+    node: NodeId,
+    owner: NodeId,
+    stored: StoredState,
+    now: WallMs,
+) -> Start {
     let before = view.recorded_replica_set(owner);
     let is_new = before.members.is_empty() && node == owner;
-    if !is_new && stored_epoch == before.epoch {
+    if !is_new && stored.epoch == before.epoch {
         return Start::Resume;
     }
     if !is_new && before.founder != Some(node) {
         return Start::Join { epoch: before.epoch };
     }
-    let may_have_lost_log = !is_new && before.is_incomplete && stored_epoch == 0;
-    // The owner's replica is also empty if the group's first bootstrap was interrupted. Resigning
-    // would then make the group wait for a dead member that never had a copy.
-    let would_wait = node == owner
-        && members_with_copies(view, owner, &before).any(|member| view.is_declared_dead(member));
-    if may_have_lost_log && !would_wait {
+    // An interrupted founding is repeated instead, because no learner has copied anything yet.
+    let has_lost_log = stored.epoch == 0 && !stored.has_voted;
+    if !is_new && before.is_incomplete && has_lost_log {
         let epoch = before.epoch;
         let after = ReplicaSet { founder: None, ..before.clone() };
         let change = UpdateReplication::Replicas { owner, before, after };
         return Start::Resign { epoch, change };
     }
-    let epoch = before.epoch.max(stored_epoch) + 1;
+    let epoch = before.epoch.max(stored.epoch) + 1;
     let mut members = view.wanted_replicas(owner, now);
     members.insert(node);
     members.extend(members_with_copies(view, owner, &before));

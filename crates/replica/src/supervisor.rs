@@ -19,7 +19,7 @@ use danube_catalog::Catalog;
 use danube_catalog::change::UpdateReplication;
 use danube_core::NodeId;
 use danube_meta::raft_proto::{log_id, members};
-use danube_protocol::replica_group::{GroupHealth, Start, start};
+use danube_protocol::replica_group::{GroupHealth, Start, StoredState, start};
 use danube_wire::peer::{GetObject, ReplicaState};
 use openraft::{BasicNode, EntryPayload, LogIdOptionExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,25 +211,20 @@ impl Supervisor {
             }
             opened => opened?,
         };
-        match start(
-            &options.cluster.view(),
-            options.node,
-            owner,
-            storage.epoch(),
-            options.cluster.now(),
-        ) {
+        let stored =
+            StoredState { epoch: storage.epoch(), has_voted: storage.vote().leader_id.term > 0 };
+        match start(&options.cluster.view(), options.node, owner, stored, options.cluster.now()) {
             Start::Resume => {}
             Start::Join { epoch } => {
-                if storage.epoch() > 0 {
-                    self.set_aside_if_left_behind(storage.epoch(), storage.id()).await?;
+                if stored.epoch > 0 {
+                    self.set_aside_if_left_behind(stored.epoch, storage.id()).await?;
+                }
+                if stored.epoch > 0 || stored.has_voted {
                     (storage, index) = self.open_files(true).await?;
                 }
                 storage.save_state(epoch, Vote::new(0, 0)).await?;
             }
-            Start::Found { epoch, change } => {
-                self.commit(change).await?;
-                self.become_sole_voter(&storage, epoch).await?;
-            }
+            Start::Found { epoch, change } => self.found(&storage, epoch, change).await?,
             Start::Resign { epoch, change } => {
                 self.commit(change).await?;
                 storage.save_state(epoch, Vote::new(0, 0)).await?;
@@ -266,10 +261,20 @@ impl Supervisor {
 
     /// Bootstraps a new incarnation (`epoch`) of the Raft group, by appending a membership entry
     /// that makes this replica its only member.
-    async fn become_sole_voter(&self, storage: &Arc<Storage>, epoch: u64) -> io::Result<()> {
+    async fn found(
+        &self,
+        storage: &Arc<Storage>,
+        epoch: u64,
+        change: UpdateReplication,
+    ) -> io::Result<()> {
         let vote = Vote::new(storage.vote().leader_id.term + 1, storage.id());
         let nodes = BTreeMap::from([(storage.id(), BasicNode::new(self.groups.options.node))]);
         let members = members(vec![BTreeSet::from([storage.id()])], nodes);
+        if storage.epoch() == 0 {
+            // Otherwise a crash after the commit would be mistaken for the loss of the log.
+            storage.save_state(0, vote).await?;
+        }
+        self.commit(change).await?;
         // Store the group's new epoch number last, so that after a crash the whole bootstrap is
         // repeated.
         storage.save_state(storage.epoch(), vote).await?;

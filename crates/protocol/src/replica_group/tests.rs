@@ -152,7 +152,7 @@ fn only_the_owner_restarts_a_group_and_only_if_its_majority_cannot_return() {
     scene.apply(2, change.clone());
     assert!(scene.view.replica_set(OWNER).unwrap().is_incomplete);
     assert!(matches!(
-        start(&scene.view, OWNER, OWNER, 1, WallMs(1)),
+        start(&scene.view, OWNER, OWNER, StoredState { epoch: 1, has_voted: true }, WallMs(1)),
         Start::Found { epoch: 3, .. }
     ));
 }
@@ -242,7 +242,9 @@ fn a_replica_that_has_only_an_earlier_membership_waits_for_the_present_members()
 fn a_founder_without_its_log_resigns_once_even_if_no_member_has_a_log() {
     let mut scene = Scene::new();
     scene.record(|set| set.founder = Some(OWNER));
-    let starts = |scene: &Scene, stored| start(&scene.view, OWNER, OWNER, stored, WallMs(1));
+    let starts = |scene: &Scene, epoch| {
+        start(&scene.view, OWNER, OWNER, StoredState { epoch, has_voted: false }, WallMs(1))
+    };
     assert!(matches!(starts(&scene, 0), Start::Found { .. }), "a first group has no writes yet");
     scene.record(|set| set.is_incomplete = true);
     let Start::Resign { epoch: 1, change } = starts(&scene, 0) else { panic!("it founds") };
@@ -257,11 +259,19 @@ fn a_founder_without_its_log_resigns_once_even_if_no_member_has_a_log() {
 }
 
 #[test]
-fn an_owner_repeats_an_interrupted_founding_while_a_member_is_dead() {
-    let mut scene = Scene::new();
-    scene.record(|set| (set.founder, set.is_incomplete) = (Some(OWNER), true));
-    scene.kill(4);
-    assert!(matches!(start(&scene.view, OWNER, OWNER, 0, WallMs(1)), Start::Found { .. }));
+fn an_owner_repeats_an_interrupted_founding_but_resigns_if_it_has_lost_its_log() {
+    for dead in [None, Some(2), Some(4)] {
+        let mut scene = Scene::new();
+        scene.record(|set| (set.founder, set.is_incomplete) = (Some(OWNER), true));
+        if let Some(node) = dead {
+            scene.kill(node);
+        }
+        let starts = |has_voted| {
+            start(&scene.view, OWNER, OWNER, StoredState { epoch: 0, has_voted }, WallMs(1))
+        };
+        assert!(matches!(starts(true), Start::Found { .. }), "{dead:?}");
+        assert!(matches!(starts(false), Start::Resign { .. }), "{dead:?}");
+    }
 }
 
 #[test]

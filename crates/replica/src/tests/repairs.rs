@@ -1,7 +1,7 @@
 //! Faults that the random histories do not reach.
 
 use super::world::{World, wait_ms};
-use danube_catalog::change::LoseBroker;
+use danube_catalog::change::{LoseBroker, UpdateReplication};
 use danube_core::NodeId;
 use object_store::{Error, ObjectStore, ObjectStoreExt};
 use std::sync::Arc;
@@ -144,4 +144,44 @@ async fn a_founder_that_loses_its_log_gives_way_to_a_learner_that_has_copied_it(
     kill_and_remove(&world, founder, "/replicas/2/raft");
     settle(&world).await;
     assert_nothing_is_lost(&world).await;
+}
+
+/// Turns replication off and on again, without the brokers `down`. The owner crashes
+/// after `calls` disk operations and restarts. Returns `None` if it had founded the group by then.
+async fn interrupt_founding(calls: usize, down: &[NodeId]) -> Option<Arc<World>> {
+    let world = World::new(0);
+    let replicate = |is_enabled| {
+        world.apply(OWNER, UpdateReplication::Enabled { is_enabled, force: true }).unwrap();
+    };
+    NODES.into_iter().for_each(|node| world.start(node));
+    down.iter().for_each(|node| world.kill(*node));
+    wait_ms(1_000).await;
+    replicate(false);
+    wait_ms(1_000).await;
+    let disk = world.machine(OWNER).disk;
+    disk.device.lock().calls_left = Some(calls);
+    replicate(true);
+    wait_ms(400).await;
+    let is_formed = world.view().replica_set(OWNER).is_some_and(|set| set.founder.is_none());
+    if disk.is_alive() || is_formed {
+        NODES.into_iter().for_each(|node| world.kill(node));
+        return None;
+    }
+    world.start(OWNER);
+    wait_ms(2_000).await;
+    Some(world)
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_an_interrupted_founding_a_group_accepts_writes_only_with_a_majority() {
+    for (down, has_majority) in [(&NODES[2..], true), (&NODES[1..], false)] {
+        let mut calls = 0;
+        while let Some(world) = interrupt_founding(calls, down).await {
+            let written = store(&world).put(&"chunk".into(), "messages".into()).await;
+            assert_eq!(written.is_ok(), has_majority, "after {calls} calls: {written:?}");
+            NODES.into_iter().for_each(|node| world.kill(node));
+            calls += 1;
+        }
+        assert!(calls > 10, "the founding took only {calls} disk operations");
+    }
 }
