@@ -1,4 +1,4 @@
-//! Tests of a pattern's topics on other brokers, when the pattern's session ends during a lookup.
+//! Tests of pattern consumers whose lookups lead to several brokers.
 
 use crate::server::{MockBroker, MockSession, wait_for};
 use danube_wire::proto::stream::Refusal;
@@ -58,24 +58,26 @@ async fn a_lookup_from_an_earlier_session_does_not_join_its_topic_again() {
     assert_eq!(next_join(&mut at_owner).await, ["/default/second"]);
 }
 
+/// On two brokers, patterns that overlap would each join the same topic.
 #[tokio::test]
-async fn the_end_of_one_patterns_session_keeps_the_topics_of_another_pattern() {
+async fn all_patterns_of_a_consumer_are_joined_through_one_broker() {
     let mut home = MockBroker::start().await;
     let mut other = MockBroker::start().await;
-    for topic in ["/default/b/*", "/default/b/jobs"] {
-        place(topic, &home, &other);
+    let patterns = ["/default/*", "/default/**"];
+    place(patterns[1], &home, &other);
+    let builder = home.client().consumer(patterns[0], "s").and(patterns[1]);
+    let _subscribing = tokio::spawn(builder.subscribe());
+    // The second session follows the end of the first.
+    for _ in 0..2 {
+        let mut session = tokio::select! {
+            session = home.session() => session,
+            session = other.session() => session,
+        };
+        let mut joined = session.next_subscribe().await.topics;
+        if joined.len() < patterns.len() {
+            joined.extend(next_join(&mut session).await);
+        }
+        joined.sort();
+        assert_eq!(joined, patterns);
     }
-    let builder = home.client().consumer("/default/a/*", "s").and("/default/b/*");
-    let subscribing = tokio::spawn(builder.subscribe());
-    let ending = PatternSession::accept(&mut home).await;
-    let mut lasting = PatternSession::accept(&mut other).await;
-    let _consumer = wait_for("the consumer", subscribing).await.unwrap().expect("subscribed");
-    let arriving = home.hold_next_lookup();
-    lasting.report("/default/b/jobs").await;
-    let held = arriving.await;
-    drop(ending);
-
-    let _rejoined = PatternSession::accept(&mut home).await;
-    drop(held);
-    assert_eq!(next_join(&mut lasting.session).await, ["/default/b/jobs"]);
 }

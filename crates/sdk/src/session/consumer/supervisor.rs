@@ -100,28 +100,30 @@ impl TopicEntry {
         }
     }
 
-    fn is_attached(&self) -> bool {
-        matches!(self.status, JoinStatus::Joining(..) | JoinStatus::Joined(_))
+    fn session(&self) -> Option<&Arc<SessionConsumer>> {
+        match &self.status {
+            JoinStatus::Joining(attached, _) | JoinStatus::Joined(attached) => Some(attached),
+            _ => None,
+        }
     }
 
     fn is_attached_through(&self, consumer: &SessionConsumer) -> bool {
-        match &self.status {
-            JoinStatus::Joining(attached, _) | JoinStatus::Joined(attached) => {
-                std::ptr::eq(&**attached, consumer)
-            }
-            _ => false,
-        }
+        self.session().is_some_and(|attached| std::ptr::eq(&**attached, consumer))
     }
 }
 
 impl SupervisorState {
+    /// Returns the session through which the consumer's patterns are joined. They all share one,
+    /// because a broker reports a topic only once even if several patterns match it.
+    fn pattern_session(&self) -> Option<Arc<SessionConsumer>> {
+        let mut patterns = self.topics.iter().filter(|(topic, _)| is_pattern(topic));
+        patterns.find_map(|(_, entry)| entry.session()).cloned()
+    }
+
     /// Stops tracking the topics that rejoining the patterns will rediscover. Keeps those that are
-    /// joined through another broker. Keeps all if a pattern is still joined, because that one will
-    /// not report its topics again.
+    /// joined through another broker.
     fn remove_topics_to_rediscover(&mut self) {
-        if !self.topics.iter().any(|(topic, entry)| is_pattern(topic) && entry.is_attached()) {
-            self.topics.retain(|_, entry| !entry.is_from_pattern || entry.is_attached());
-        }
+        self.topics.retain(|_, entry| !entry.is_from_pattern || entry.session().is_some());
     }
 
     /// Stops tracking the topics that matched a topic pattern and have failed permanently, usually
@@ -476,9 +478,11 @@ impl ConsumerSupervisor {
         if !entry.is_some_and(|entry| matches!(entry.status, JoinStatus::LookingUp)) {
             return;
         }
-        let consumer = match route {
-            Ok(route) => Ok(self.session_consumer(&mut state, route)),
-            Err(error) => Err(SessionFailure::from_error(error)),
+        let shared = if is_pattern(topic) { state.pattern_session() } else { None };
+        let consumer = match (route, shared) {
+            (Ok(_), Some(consumer)) => Ok(consumer),
+            (Ok(route), None) => Ok(self.session_consumer(&mut state, route)),
+            (Err(error), _) => Err(SessionFailure::from_error(error)),
         };
         let Some(entry) = state.topics.get_mut(topic) else { return };
         match consumer {
