@@ -65,10 +65,12 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     let is_failing_over = current_catalog(world)
         .topics()
         .any(|(_, topic)| topic.owner == node && topic.failover.is_some());
-    let is_noticed = (kept as u64) < recorded_end && !is_failing_over;
-    ledger::roll_back(world, &before.frames[kept..], is_noticed);
+    let recorded_end = (recorded_end as usize).min(before.frames.len()).max(kept);
+    let unrecorded = &before.frames[recorded_end..];
+    ledger::roll_back(world, &before.frames[kept..recorded_end], !is_failing_over);
+    // A request that lands late can restore the log up to its recorded end, which hides the rest.
+    ledger::roll_back(world, unrecorded, false);
     // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
-    let unrecorded = before.frames.get(kept.max(recorded_end as usize)..).unwrap_or_default();
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));
     ledger::excuse_rolled_back(world, &gone.collect::<Vec<_>>());
