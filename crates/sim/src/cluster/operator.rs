@@ -278,7 +278,7 @@ impl Operator {
         machine.crash(world.now());
         world.has_destroyed_data.set(true);
         // The catalog knows the log's end as of a moment ago. Only a loss after that may be silent.
-        let recorded_end = current_catalog(world).log_end_of(machine.node()) as usize;
+        let recorded_end = self.verifiable_end(&now) as usize;
         let kept =
             now.frames.iter().zip(&snapshot.frames).take_while(|(now, then)| now == then).count();
         machine.destroyed.borrow_mut().extend(&now.frames[kept..]);
@@ -290,6 +290,24 @@ impl Operator {
             format_args!("{kept} of {} frames are kept", now.frames.len()),
         );
         machine.disk.replace(snapshot);
+    }
+
+    /// Returns the end up to which a start would notice that frames of `disk` are gone.
+    ///
+    /// That is the end that the catalog records, with one exception. If the disk was put back
+    /// before and written to without a comparison, the remote log has other frames under the same
+    /// numbers. They pass for the lost ones if they reach the recorded end.
+    fn verifiable_end(&self, disk: &Disk) -> u64 {
+        let node = NodeId(disk.node);
+        let recorded_end = current_catalog(&self.world).log_end_of(node);
+        let stores = self.world.stores.borrow();
+        let remote = stores[SHARED_STORE].logs.get(&node).and_then(|log| log.end());
+        match disk.ownership.resumed_at.zip(remote) {
+            Some((resumed_at, remote)) if remote.end >= recorded_end => {
+                resumed_at.min(recorded_end)
+            }
+            _ => recorded_end,
+        }
     }
 
     /// Deletes an object whose existence the store has recorded. Nothing can show the loss of one
