@@ -6,7 +6,7 @@ use super::consensus::current_catalog;
 use super::disk::Frame;
 use super::ledger;
 use super::remote::Body;
-use super::world::{Machine, SHARED_STORE, World};
+use super::world::{LATE_MS, Machine, SHARED_STORE, World};
 
 /// Damages one message on the machine's disk, and runs `danube doctor --repair` on it.
 pub(super) fn repair_disk(world: &World, machine: &Machine, until: u64) {
@@ -67,9 +67,12 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
         .any(|(_, topic)| topic.owner == node && topic.failover.is_some());
     let recorded_end = (recorded_end as usize).min(before.frames.len()).max(kept);
     let unrecorded = &before.frames[recorded_end..];
-    ledger::roll_back(world, &before.frames[kept..recorded_end], !is_failing_over);
+    let is_noticed = kept < recorded_end && !is_failing_over;
+    ledger::roll_back(world, &before.frames[kept..recorded_end], is_noticed);
     // A request that lands late can restore the log up to its recorded end, which hides the rest.
-    ledger::roll_back(world, unrecorded, false);
+    let flaky_until = world.flaky_until.get();
+    let may_land_late = flaky_until > 0 && world.now() <= flaky_until + LATE_MS;
+    ledger::roll_back(world, unrecorded, is_noticed && !may_land_late);
     // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));

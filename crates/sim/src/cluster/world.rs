@@ -17,6 +17,8 @@ use std::rc::Rc;
 
 /// The index of the object store that the catalog names.
 pub(super) const SHARED_STORE: usize = 0;
+/// How late a create that timed out may still take effect.
+pub(super) const LATE_MS: u64 = 5_000;
 
 /// A machine, with the faults that currently affect it. Each fault lasts until the given time.
 #[derive(Default)]

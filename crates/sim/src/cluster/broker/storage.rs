@@ -2,7 +2,7 @@
 
 use crate::cluster::Bug;
 use crate::cluster::remote::{Body, Object, RemoteLog, Store, StoredClaim};
-use crate::cluster::world::{Machine, World};
+use crate::cluster::world::{LATE_MS, Machine, World};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_core::upload::{CreateOutcome, LogFencer, ObjectContent, ObjectRequest};
@@ -11,8 +11,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 const RETRY_DELAY_MS: u64 = 300;
-/// How late a create that timed out may still take effect.
-const LATE_MS: u64 = 5_000;
 
 /// A request failed or timed out.
 #[derive(Debug, Clone, Copy)]
