@@ -9,6 +9,7 @@ mod availability;
 mod catalog;
 mod change_turns;
 pub mod data_dir;
+pub mod fault_points;
 mod options;
 mod rejoin;
 pub mod set_aside;

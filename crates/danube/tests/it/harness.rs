@@ -140,6 +140,19 @@ impl Node {
         move || stderr.lock().expect("a reader never panics").clone()
     }
 
+    /// Replaces the broker's fault points, each given as `POINT=ACTIONS`. They outlast a restart.
+    pub fn set_fault_points(&self, points: &[&str]) {
+        let file = fault_points_file(&self.data_dir);
+        let draft = file.with_extension("draft");
+        std::fs::write(&draft, points.join("\n")).expect("the fault points are written");
+        std::fs::rename(draft, file).expect("the fault points are replaced");
+    }
+
+    /// Returns how often the broker has reached `point` while it was set.
+    pub fn times_reached(&self, point: &str) -> usize {
+        self.stderr().matches(&format!("reached fault point `{point}`")).count()
+    }
+
     /// Sends a signal and does not wait.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
@@ -233,6 +246,10 @@ fn unique_loopback_address() -> String {
     format!("127.{}.{}.{}", 1 + (process >> 8) % 250, process & 0xff, 1 + count % 250)
 }
 
+fn fault_points_file(data_dir: &Path) -> PathBuf {
+    data_dir.with_extension("fault-points")
+}
+
 /// Starts the process and returns once it printed its ready line.
 fn spawn(
     wrapper: &[String],
@@ -247,6 +264,7 @@ fn spawn(
         .arg("--data-dir")
         .arg(data_dir)
         .args(flags)
+        .env("FAULT_POINTS_FILE", fault_points_file(data_dir))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
