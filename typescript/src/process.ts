@@ -3,7 +3,7 @@
 import { randomHex } from "./names.js";
 
 /** `cargo xtask fix` keeps this equal to the package's version. */
-const VERSION = "0.2.0";
+const VERSION = "0.3.0";
 export { VERSION };
 /** The requests of a consumer. Others need no identity. */
 const CONSUMING = /(:pull|:attach|^\/v1\/settle)$/;

@@ -4,7 +4,7 @@
 use danube_core::fault::{Fault, FaultKind};
 
 /// The highest catalog format level that this version of the broker supports.
-pub const LEVEL: u32 = 20;
+pub const LEVEL: u32 = 21;
 
 /// Returns the error for a command or snapshot whose format `level` is newer than this version
 /// supports.
