@@ -9,10 +9,8 @@
 
 mod coordinator;
 mod local_log;
-mod pause;
 
 pub use local_log::LocalLogBackup;
-pub use pause::SnapshotPause;
 
 use crate::client::Peers;
 use crate::ids::random;

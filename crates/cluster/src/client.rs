@@ -13,6 +13,7 @@ pub(crate) mod tunnel;
 pub(crate) use lanes::LaneUse;
 pub use links::PeerConnections;
 
+use crate::snapshot_pause::SnapshotPause;
 use bytes::Bytes;
 use danube_broker_access::budget::ForwardBudget;
 use danube_broker_access::connections::ConnectionSlots;
@@ -44,7 +45,7 @@ const SLOWEST_LINK_BYTES_PER_S: usize = 16 << 10;
 /// Maximum size of a response from another broker, in bytes.
 const RESPONSE_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
 
-/// Calls the other brokers of the cluster.
+/// Calls the other brokers of the cluster. Calls wait for the end of a [`SnapshotPause`].
 pub struct Peers {
     catalog: CatalogClient,
     /// `None` on a standalone broker, where every call fails.
@@ -55,6 +56,7 @@ pub struct Peers {
     lanes: Option<Arc<Lanes>>,
     /// Open tunnels, by the URL of the other broker.
     tunnels: Mutex<HashMap<String, Arc<Tunnel>>>,
+    pub(crate) pause: Arc<SnapshotPause>,
 }
 
 impl Peers {
@@ -66,7 +68,14 @@ impl Peers {
     ) -> Peers {
         let bulk_links = links.as_deref().map(PeerConnections::bulk_pool);
         let lanes = links.as_deref().map(|links| Lanes::new(links, slots));
-        Peers { catalog, links, bulk_links, lanes, tunnels: Mutex::default() }
+        Peers {
+            catalog,
+            links,
+            bulk_links,
+            lanes,
+            tunnels: Mutex::default(),
+            pause: Arc::default(),
+        }
     }
 
     /// Makes an RPC to the broker `to`, failing as soon as the catalog marks that broker
@@ -87,6 +96,32 @@ impl Peers {
 
     /// Like [`call`](Self::call), for a request with `bytes` of messages.
     pub(crate) async fn call_with_messages<T, F>(
+        &self,
+        to: NodeId,
+        bytes: usize,
+        rpc: impl FnOnce(PeerClient) -> F,
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.pause.until_calls_resume().await;
+        self.send(to, bytes, rpc).await
+    }
+
+    /// Like [`call`](Self::call), but also during a backup's pause. Only for the methods that
+    /// are answered then.
+    pub(crate) async fn call_unpaused<T, F>(
+        &self,
+        to: NodeId,
+        rpc: impl FnOnce(PeerClient) -> F,
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.send(to, 0, rpc).await
+    }
+
+    async fn send<T, F>(
         &self,
         to: NodeId,
         bytes: usize,
@@ -126,6 +161,18 @@ impl Peers {
     /// Forwards a client's unary call to the broker at `url`. Publishes and acks are multiplexed
     /// over a shared stream (a tunnel), and have small responses. Others count against `budget`.
     pub(crate) async fn forward(
+        &self,
+        url: &str,
+        path: &'static str,
+        request: Request<Box<dyn Outgoing>>,
+        budget: impl FnOnce() -> Option<ForwardBudget>,
+    ) -> Result<Response<Bytes>, Status> {
+        self.pause.until_calls_resume().await;
+        self.forward_unpaused(url, path, request, budget).await
+    }
+
+    /// Like [`forward`](Self::forward), but also during a backup's pause. Only for queries.
+    pub(crate) async fn forward_unpaused(
         &self,
         url: &str,
         path: &'static str,

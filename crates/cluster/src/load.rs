@@ -127,8 +127,9 @@ impl LoadManager {
         if node == self.catalog.node() {
             return Some((node, self.measure()));
         }
-        let request =
-            self.peers.call(node, |mut peer| async move { peer.load(reports::REQUEST).await });
+        let request = self
+            .peers
+            .call_unpaused(node, |mut peer| async move { peer.load(reports::REQUEST).await });
         let response = timeout(REPORT_TIMEOUT, request).await.ok()?.ok()?;
         Some((node, reports::decode_load(response)))
     }

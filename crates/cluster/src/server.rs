@@ -49,7 +49,8 @@ pub struct PeerService<S> {
 impl<S: ProducerService + ConsumerService + Clone> PeerService<S> {
     /// Returns the routes of the service, which only callers that pass `guard` reach.
     pub fn into_router(self, guard: PeerGuard) -> axum::Router {
-        guard.protect(PeerPort::Client, self)
+        let pause = Arc::clone(&self.log_backup.pause);
+        pause.hold_responses(guard.protect(PeerPort::Client, self))
     }
 }
 
@@ -64,9 +65,7 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
     }
 
     async fn publish(&self, request: Request<Copies>) -> Result<Response<CopiesStored>, Status> {
-        let published = self.topics.publish_local_copies(request.into_inner()).await;
-        self.log_backup.pause.until_copies_resume().await;
-        respond(published)
+        respond(self.topics.publish_local_copies(request.into_inner()).await)
     }
 
     async fn back_up(

@@ -7,8 +7,8 @@
 mod shared_read;
 
 use crate::background::blocking;
-use crate::backup::SnapshotPause;
 use crate::client::Peers;
+use crate::snapshot_pause::SnapshotPause;
 use bytes::Bytes;
 use danube_broker_access::push::PushActivity;
 use danube_broker_node::CatalogClient;
@@ -125,6 +125,7 @@ impl Transfers {
     ) -> Transfers {
         Transfers {
             incoming: Arc::new(Mutex::new(IncomingTopics::new(catalog.node()))),
+            pause: Arc::clone(&peers.pause),
             catalog,
             store,
             storage,
@@ -139,7 +140,6 @@ impl Transfers {
             import_permits: Arc::new(Semaphore::new(IMPORTS_MAX)),
             catch_up: SharedRead::default(),
             attempts: AtomicU32::new(1),
-            pause: Arc::default(),
         }
     }
 

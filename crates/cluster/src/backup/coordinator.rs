@@ -290,7 +290,9 @@ impl Coordinator<'_> {
         let progress = if broker == self.catalog.node() {
             self.local.run_step(step).await
         } else {
-            self.peers.call(broker, |mut peer| async move { peer.back_up(step).await }).await
+            self.peers
+                .call_unpaused(broker, |mut peer| async move { peer.back_up(step).await })
+                .await
         };
         progress.map_err(Failure::Interrupted)
     }

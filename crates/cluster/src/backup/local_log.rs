@@ -4,10 +4,11 @@
 //! A snapshot keeps files open that maintenance may delete, so their space is not freed. It is
 //! dropped when the backup ends in any way, and before that space is needed.
 
-use super::pause::{AttemptId, PAUSE_LIMIT, SnapshotPause};
 use super::{failed_at, open};
 use crate::background::blocking;
+use crate::snapshot_pause::{AttemptId, PAUSE_LIMIT, SnapshotPause};
 use danube_broker_node::CatalogClient;
+use danube_broker_node::fault_points::reach;
 use danube_broker_node::storage::RemoteStorage;
 use danube_catalog::Storage;
 use danube_core::Fault;
@@ -108,6 +109,7 @@ impl LocalLogBackup {
                  broker started",
             ));
         }
+        reach("backup.before_snapshot").await;
         let permit = Arc::clone(&self.snapshot_permit).try_acquire_owned();
         let permit =
             permit.map_err(|_| Fault::retry("the disk is busy with an earlier snapshot"))?;
@@ -125,6 +127,7 @@ impl LocalLogBackup {
             })
         });
         let snapshot = taken.await?.map_err(|error| Fault::retry(error.to_string()))?;
+        reach("backup.after_snapshot").await;
         let (start_tx, start_rx) = oneshot::channel();
         let (result_tx, result_rx) = watch::channel(None);
         let this = Arc::clone(self);

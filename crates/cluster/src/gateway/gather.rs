@@ -44,7 +44,7 @@ pub fn gather<'a>(
         let budget = ForwardBudget::of(&gateway.access, context);
         async move {
             let Some(url) = url else { return (broker, None) };
-            let response = gateway.peers.forward(&url, path, request, || budget);
+            let response = gateway.peers.forward_unpaused(&url, path, request, || budget);
             let why = match timeout(GATHER_TIMEOUT, response).await {
                 Ok(Ok(response)) => return (broker, Some(response.into_inner())),
                 // A broker of an earlier version gives no message for a method that it lacks.

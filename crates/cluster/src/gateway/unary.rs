@@ -68,7 +68,12 @@ pub fn route<'a>(
     let is_idempotent = call.request().is_idempotent(access.call);
     let mut routing = Routing { gateway, access, context, call, is_idempotent, is_in_doubt: false };
     Box::pin(async move {
-        match routing.run().await {
+        let routed = routing.run().await;
+        if context.is_forwarded() {
+            // The other broker may have made the call for itself, as in an SQS move task.
+            gateway.peers.pause.until_calls_resume().await;
+        }
+        match routed {
             Err(error) if routing.is_in_doubt => Err(after_doubtful_attempt(access.call, error)),
             routed => routed,
         }

@@ -32,8 +32,9 @@ impl StorageChecks {
             .brokers()
             .filter(|(node, broker)| *node != self.catalog.node() && is_asked(broker));
         let request = |node| {
-            let call =
-                self.peers.call(node, |mut peer| async move { peer.check_storage(Empty {}).await });
+            let call = self
+                .peers
+                .call_unpaused(node, |mut peer| async move { peer.check_storage(Empty {}).await });
             timeout(REPORT_TIMEOUT, call)
         };
         let requests: FuturesUnordered<_> = others.map(|(node, _)| request(node)).collect();

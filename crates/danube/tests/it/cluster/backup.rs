@@ -1,5 +1,6 @@
 //! Backups of a cluster, and the commands of `docs/backup-and-recovery.md` that concern them.
 
+mod consistency;
 mod standalone;
 
 use super::replication::files_below;

@@ -1,24 +1,32 @@
 //! Keeps data from crossing between brokers while they take the snapshots of a backup.
 //!
-//! The snapshots are taken at slightly different times. A dead letter could reach its topic after
-//! that broker's snapshot, and be finished in its source before the other broker's: it would be in
-//! neither. So from its snapshot until all are taken, a broker confirms no message from another
+//! The snapshots are taken at slightly different times, so one could have an effect whose cause
+//! another lacks: a confirmed spawn without its child, or a child without its spawn. From its own
+//! snapshot until all are taken, a broker therefore sends no request and no response to another
 //! broker. It also completes no topic move, so that moves cannot defeat every attempt.
+//!
+//! The transport applies the pause, so it covers every call that is not explicitly exempt.
 //!
 //! Invariant: a pause never waits for the backup's location, and ends by itself.
 
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// The longest pause.
-pub(super) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
 /// How long moves stay paused after a failed attempt, for the next one.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
+/// The peer RPCs that are answered during a pause: the one that ends it, and reports on the broker
+/// whose absence would count as a failure.
+const UNPAUSED_METHODS: [&str; 4] = ["BackUp", "Ping", "Load", "CheckStorage"];
 
 /// Identifies one attempt to take the snapshots of a backup. Later attempts compare greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct AttemptId {
+pub(crate) struct AttemptId {
     pub backup: u64,
     pub attempt: u32,
 }
@@ -30,27 +38,27 @@ pub struct SnapshotPause(watch::Sender<PauseState>);
 #[derive(Default)]
 struct PauseState {
     id: AttemptId,
-    copies_until: Option<Instant>,
+    calls_until: Option<Instant>,
     moves_until: Option<Instant>,
 }
 
 impl SnapshotPause {
     /// Begins the pause for an attempt. Returns `false` if that or a later attempt has been seen.
-    pub(super) fn begin(&self, id: AttemptId) -> bool {
+    pub(crate) fn begin(&self, id: AttemptId) -> bool {
         let until = Some(Instant::now() + PAUSE_LIMIT);
         self.0.send_if_modified(|state| {
             let is_new = id > state.id;
             if is_new {
-                *state = PauseState { id, copies_until: until, moves_until: until };
+                *state = PauseState { id, calls_until: until, moves_until: until };
             }
             is_new
         })
     }
 
     /// Ends the pause once all snapshots are taken. Returns `false` if it had ended before.
-    pub(super) fn finish(&self, id: AttemptId) -> bool {
+    pub(crate) fn finish(&self, id: AttemptId) -> bool {
         self.0.send_if_modified(|state| {
-            let has_lasted = state.id == id && state.copies_until > Some(Instant::now());
+            let has_lasted = state.id == id && state.calls_until > Some(Instant::now());
             if has_lasted {
                 *state = PauseState { id, ..PauseState::default() };
             }
@@ -59,18 +67,34 @@ impl SnapshotPause {
     }
 
     /// Ends the pause of an attempt that has failed.
-    pub(super) fn abandon(&self, id: AttemptId) {
+    pub(crate) fn abandon(&self, id: AttemptId) {
         self.0.send_modify(|state| {
             if id >= state.id {
                 let moves_until = state.moves_until.min(Some(Instant::now() + BETWEEN_ATTEMPTS));
-                *state = PauseState { id, copies_until: None, moves_until };
+                *state = PauseState { id, calls_until: None, moves_until };
             }
         });
     }
 
-    /// Waits until this broker may confirm messages that it has stored for another broker.
-    pub(crate) async fn until_copies_resume(&self) {
-        self.wait(|state| state.copies_until).await;
+    /// Holds back the responses of the peer service's `routes` during a pause.
+    pub(crate) fn hold_responses(self: Arc<Self>, routes: axum::Router) -> axum::Router {
+        routes.route_layer(from_fn(move |request: Request, next: Next| {
+            let pause = Arc::clone(&self);
+            let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+            let is_exempt = UNPAUSED_METHODS.contains(&method);
+            async move {
+                let response = next.run(request).await;
+                if !is_exempt {
+                    pause.until_calls_resume().await;
+                }
+                response
+            }
+        }))
+    }
+
+    /// Waits until this broker may send a request or a response to another broker.
+    pub(crate) async fn until_calls_resume(&self) {
+        self.wait(|state| state.calls_until).await;
     }
 
     /// Waits until this broker may begin the last step of a topic move.
@@ -98,7 +122,7 @@ mod tests {
         let pause = SnapshotPause::default();
         let [first, second, third] = [1, 2, 3].map(|attempt| AttemptId { backup: 7, attempt });
         let flows = || {
-            [pause.until_copies_resume().now_or_never(), pause.until_moves_resume().now_or_never()]
+            [pause.until_calls_resume().now_or_never(), pause.until_moves_resume().now_or_never()]
                 .map(|resumed| resumed.is_some())
         };
         assert!(pause.begin(second) && !pause.begin(first));

@@ -1,0 +1,88 @@
+//! What crosses between brokers is on both sides of a backup, or on neither.
+
+use super::{Cluster, JOBS, TIMEOUT, WORKERS, url};
+use crate::harness::Node;
+use danube_sdk::{Client, NewMessage, Outcome, Step, Task, Worker};
+use std::time::Duration;
+
+const CHILDREN: &str = "/default/children";
+/// How long a call that ignored the pause gets to take effect. No test fails if it is too short.
+const CHANCE: Duration = Duration::from_millis(500);
+
+async fn handle(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
+    let spawn = Step::spawn("child", CHILDREN, [NewMessage::new(task.payload())]);
+    task.record_with_ack(0, spawn).await?;
+    Ok(Outcome::Done)
+}
+
+async fn start_worker(client: &Client) -> Worker {
+    client.worker(JOBS, WORKERS).start(handle).await.expect("starts")
+}
+
+async fn run_parent(client: &Client, payload: &'static str) {
+    let id = client.submit(JOBS, NewMessage::new(payload)).await.expect("stored");
+    client.result(&id, TIMEOUT).await.expect("done");
+}
+
+async fn until_child_exists(client: &Client, offset: u64) {
+    let id = format!("{CHILDREN}@{offset}");
+    let found = tokio::time::timeout(TIMEOUT, async {
+        while client.task(id.as_str()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    found.await.unwrap_or_else(|_| panic!("{id} does not exist"));
+}
+
+impl Cluster {
+    fn separate_from_jobs(&self, topic: &str) {
+        if self.owner(topic) == self.owner(JOBS) {
+            self.ok(&format!("topics unload {topic}"));
+            self.until_moves_finish();
+        }
+    }
+
+    /// Runs `between` after the snapshot of broker `early` and before that of `late`. Returns a
+    /// broker that has restored the backup.
+    fn back_up_around(&self, early: usize, late: usize, between: impl FnOnce()) -> Node {
+        let location = url(&self.backup_dir());
+        self.nodes[early].set_fault_points(&["backup.after_snapshot=off"]);
+        self.nodes[late].set_fault_points(&["backup.before_snapshot=pause"]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.ok(&format!("cluster backup --to {location}")));
+            self.until("the first snapshot is taken", |cluster| {
+                cluster.nodes[early].times_reached("backup.after_snapshot") > 0
+            });
+            between();
+            self.nodes[late].set_fault_points(&[]);
+        });
+        Node::start_with(&["--restore-from", &location])
+    }
+}
+
+#[test]
+fn a_spawn_between_the_snapshots_has_both_its_parent_and_its_child_or_neither() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let cluster = Cluster::start();
+    cluster.create_queue(JOBS, "");
+    cluster.create_queue(CHILDREN, "");
+    cluster.separate_from_jobs(CHILDREN);
+    let parents = cluster.owner(JOBS);
+    let children = cluster.owner(CHILDREN);
+    let client = cluster.client(parents);
+    let _worker = runtime.block_on(start_worker(&client));
+    let spawn = || {
+        runtime.block_on(run_parent(&client, "ack"));
+        runtime.block_on(tokio::time::sleep(CHANCE));
+    };
+    let client_of = |node: &Node| Client::builder(&node.addresses().broker).build().unwrap();
+
+    let copy = cluster.back_up_around(children, parents, spawn);
+    runtime.block_on(until_child_exists(&client_of(&copy), 0));
+
+    let copy = cluster.back_up_around(parents, children, spawn);
+    let restored = client_of(&copy);
+    let has = |queue: &str| runtime.block_on(restored.task(format!("{queue}@1").as_str())).is_ok();
+    assert!(has(JOBS) || !has(CHILDREN), "the backup has a child without its parent");
+}
