@@ -289,45 +289,71 @@ class Cluster(unittest.TestCase):
         self.assertEqual([member["state"] for member in status["members"]], 4 * ["active"])
         self.assertTrue(status["replication"]["active"])
 
+    def prepare_pods(self, first_host):
+        self.home = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.hosts = [f"127.253.{os.getpid() % 250}.{first_host + at}" for at in range(3)]
+        self.places = {f"shop-danube-{at}.shop-danube-headless.queues.svc": host for at, host in enumerate(self.hosts)}
+        self.places["shop-danube.queues.svc"] = self.hosts[0]
+        self.places["/etc/danube"] = str(self.home)
+        self.endpoint = f"--endpoint http://{self.hosts[0]}:50051"
+        self.running = {}
+
+    def replace(self, documents, *ordinals, volume="data"):
+        """Starts the pods with these ordinals, in place of those that run."""
+        (self.home / "danube.yml").write_text(documents["ConfigMap", "shop-danube"]["data"]["danube.yml"])
+        container = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]
+        for at in ordinals:
+            if at in self.running:
+                self.running[at].terminate()
+                self.assertEqual(self.running[at].wait(), 0)
+            variables = {
+                entry["name"]: self.here(entry["value"].replace("$(POD_NAME)", f"shop-danube-{at}")).replace("0.0.0.0", self.hosts[at])
+                for entry in container["env"] if "value" in entry
+            }
+            variables["DANUBE_DATA_DIR"] = str(self.home / f"{volume}-{at}")
+            command = [os.environ["DANUBE_BIN"], *map(self.here, container["args"])]
+            self.running[at] = subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+            self.addCleanup(self.running[at].communicate)
+            self.addCleanup(self.running[at].kill)
+        for at in ordinals:
+            self.assertTrue(self.running[at].stdout.readline().startswith("danube ready "))
+
+    def publish_a_task(self):
+        self.danube(f"ctl topics create /default/jobs --intent task_queue {self.endpoint}")
+        self.danube(f"ctl topics publish /default/jobs -m from-the-start {self.endpoint}")
+
+    def assert_grows_with_the_task(self, three):
+        self.replace(three, 1, 2)
+        self.replace(three, 0)
+        self.until(f"ctl cluster status {self.endpoint}", "3 of 3 voting brokers")
+        self.until(f"ctl topics peek /default/jobs --from earliest {self.endpoint}", "from-the-start")
+
     def test_a_single_broker_grows_to_three_voters_in_the_order_of_a_rolling_update(self):
-        home = tempfile.TemporaryDirectory()
-        self.addCleanup(home.cleanup)
-        hosts = [f"127.253.{os.getpid() % 250}.{11 + at}" for at in range(3)]
-        self.places = {f"shop-danube-{at}.shop-danube-headless.queues.svc": host for at, host in enumerate(hosts)}
-        self.places["shop-danube.queues.svc"] = hosts[0]
-        running = {}
-
-        def replace(documents, *ordinals):
-            container = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]
-            for at in ordinals:
-                if at in running:
-                    running[at].terminate()
-                    self.assertEqual(running[at].wait(), 0)
-                variables = {
-                    entry["name"]: self.here(entry["value"].replace("$(POD_NAME)", f"shop-danube-{at}")).replace("0.0.0.0", hosts[at])
-                    for entry in container["env"] if "value" in entry
-                }
-                variables["DANUBE_DATA_DIR"] = os.path.join(home.name, str(at))
-                running[at] = subprocess.Popen(
-                    [os.environ["DANUBE_BIN"], "start"], env=variables, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
-                )
-                self.addCleanup(running[at].communicate)
-                self.addCleanup(running[at].kill)
-            for at in ordinals:
-                self.assertTrue(running[at].stdout.readline().startswith("danube ready "))
-
-        endpoint = f"--endpoint http://{hosts[0]}:50051"
+        self.prepare_pods(11)
         standalone = render({"brokers": 1})
-        replace(standalone, 0)
-        self.danube(f"ctl topics create /default/jobs --intent task_queue {endpoint}")
-        self.danube(f"ctl topics publish /default/jobs -m from-the-start {endpoint}")
+        self.replace(standalone, 0)
+        self.publish_a_task()
         one = render({"clusterMode": True}, installed=standalone)
-        replace(one, 0)
-        three = render({"brokers": 3}, installed=one)
-        replace(three, 1, 2)
-        replace(three, 0)
-        self.until(f"ctl cluster status {endpoint}", "3 of 3 voting brokers")
-        self.until(f"ctl topics peek /default/jobs --from earliest {endpoint}", "from-the-start")
+        self.replace(one, 0)
+        self.assert_grows_with_the_task(render({"brokers": 3}, installed=one))
+
+    def test_the_chart_restores_a_backup_and_grows_to_three_voters(self):
+        self.prepare_pods(21)
+        self.replace(render({"brokers": 1}), 0, volume="lost")
+        self.publish_a_task()
+        backups = f"file://{tempfile.mkdtemp(dir=self.home)}"
+        self.danube(f"ctl cluster backup --to {backups} {self.endpoint}")
+        self.danube(f"ctl topics delete /default/jobs --yes {self.endpoint}")
+        self.danube(f"ctl cluster backup --to {backups} {self.endpoint}")
+
+        restore = {"from": backups, "args": ["--restore-backup=1"]}
+        with self.assertRaisesRegex(helm_python.HelmError, "A restore runs on one broker"):
+            render({"restore": restore})
+        one = render({"brokers": 1, "clusterMode": True, "restore": restore})
+        probe = one["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]["startupProbe"]
+        self.assertEqual(probe["periodSeconds"] * probe["failureThreshold"], 7 * 86_400)
+        self.replace(one, 0)
+        self.assert_grows_with_the_task(render({"brokers": 3, "clusterMode": True, "restore": restore | {"from": ""}}, installed=one))
 
     def until(self, line, expected):
         deadline = time.monotonic() + 90

@@ -22,6 +22,15 @@ zoneLabel: ""
 # to scale a cluster down to one broker.
 clusterMode: false
 
+# Restores backups or shared storage onto one broker with an empty volume. It needs `brokers: 1`,
+# and `clusterMode` if more are to join; see docs/backup-and-recovery.md.
+restore:
+  # A URL such as s3://backups/danube. Mount a directory with `extraVolumes`.
+  from: ""
+  # More flags of `danube start`, such as --restore-backup=7 or --store-option=region=eu-central-1.
+  # Give credentials in `extraEnv`, or through the service account.
+  args: []
+
 image:
   repository: danube
   # Defaults to the chart's appVersion.

@@ -103,7 +103,7 @@ standalone: a cluster member cannot start in standalone mode.
 {{- $wasCluster := false -}}
 {{- range .spec.template.spec.containers -}}
 {{- range .env -}}
-{{- if eq .name "DANUBE_SEED_NODES" }}{{ $wasCluster = true }}{{ end -}}
+{{- if has .name (list "DANUBE_SEED_NODES" "DANUBE_RAFT_ADDR") }}{{ $wasCluster = true }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- if and (not $wasCluster) (eq (int .spec.replicas) 1) (gt (int (include "danube.brokers" $)) 1) -}}

@@ -1,6 +1,17 @@
 {{- include "danube.checkUpgrade" . }}
 {{- $isCluster := include "danube.isCluster" . }}
 {{- $hasMqtt := (.Values.service.mqtt).enabled }}
+{{- $restoreFrom := (.Values.restore).from }}
+{{- if and $restoreFrom (gt (int (include "danube.brokers" .)) 1) }}
+{{- fail "A restore runs on one broker. Install with `--set brokers=1,clusterMode=true`. Once that broker is ready, upgrade with `--set brokers=3,restore.from=`." }}
+{{- end }}
+{{- $args := list "start" "--config-file" "/etc/danube/danube.yml" }}
+{{- if $hasMqtt }}
+{{- $args = concat $args (list "--mqtt-addr" "0.0.0.0:1883") }}
+{{- end }}
+{{- if $restoreFrom }}
+{{- $args = concat $args (list "--restore-from" $restoreFrom) (default (list) .Values.restore.args) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -60,7 +71,7 @@ spec:
         - name: danube
           image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: ["start", "--config-file", "/etc/danube/danube.yml"{{ if $hasMqtt }}, "--mqtt-addr", "0.0.0.0:1883"{{ end }}]
+          args: {{ toJson $args }}
           env:
             - name: DANUBE_DATA_DIR
               value: /var/lib/danube
@@ -77,8 +88,10 @@ spec:
               value: "$(POD_NAME).{{ include "danube.domain" . }}:6650"
             - name: DANUBE_RAFT_ADDR
               value: "0.0.0.0:7650"
+            {{- if not $restoreFrom }}
             - name: DANUBE_SEED_NODES
               value: {{ include "danube.seeds" . | quote }}
+            {{- end }}
             {{- with .Values.zoneLabel }}
             - name: DANUBE_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ . }}']"}}
@@ -110,11 +123,12 @@ spec:
             - name: mqtt
               containerPort: 1883
             {{- end }}
-          # Recovery of a large log can take minutes, and the probe must not interrupt it.
+          # Recovery of a large log can take minutes, and the probe must not interrupt it. A restore
+          # gets a week, because it would begin again.
           startupProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
-            failureThreshold: 300
+            failureThreshold: {{ if $restoreFrom }}302400{{ else }}300{{ end }}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
