@@ -1,8 +1,10 @@
 """An in-memory S3 server on loopback with one bucket, `logs`. It simulates limits that a real test server lacks."""
 
-import collections
+import base64
 import dataclasses
 import email.utils
+import hashlib
+import hmac
 import http.server
 import re
 import socket
@@ -12,6 +14,7 @@ import urllib.parse
 import uuid
 
 PIECE_BYTES = 16 << 10
+SECRET_KEY = "any-secret"
 
 
 @dataclasses.dataclass
@@ -19,6 +22,9 @@ class Stored:
     data: bytes
     modified: float = dataclasses.field(default_factory=time.time)
     etag: str = dataclasses.field(default_factory=lambda: f'"{uuid.uuid4().hex}"')
+    is_archived: bool = False
+    # Whether a temporary copy of the archived object can be read.
+    is_retrieved: bool = False
 
 
 class MockS3(http.server.ThreadingHTTPServer):
@@ -30,7 +36,7 @@ class MockS3(http.server.ThreadingHTTPServer):
         # A small buffer, so that a throttled sender notices the limit.
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 << 10)
         self.lock, self.link = threading.Lock(), threading.Lock()
-        self.objects, self.parts, self.last_write = {}, collections.defaultdict(dict), {}
+        self.objects, self.parts, self.last_write = {}, {}, {}
         # The headers of each request, and the number of keys in each delete request.
         self.requests, self.deletes = [], []
         # The first part of each request's path.
@@ -47,6 +53,15 @@ class MockS3(http.server.ThreadingHTTPServer):
         self.slow_download_seconds = 0
         # Called before each delete request is carried out.
         self.before_delete = lambda: None
+        # Called with the query of each request that has been carried out.
+        self.before_response = lambda query: None
+        # How many more requests are answered with 503, by a part of their URL.
+        self.slow_downs = {}
+        # Uploads need a signed Content-MD5, as with Object Lock retention.
+        self.requires_checksums = False
+        self.refuses_deletes = False
+        # The age at which a lifecycle rule is announced to delete objects.
+        self.expires_after_seconds = None
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     @property
@@ -73,6 +88,10 @@ def iso(seconds):
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds)) + f".{int(seconds % 1 * 1000):03}Z"
 
 
+def expiry_date(seconds: float) -> str:
+    return f'expiry-date="{email.utils.formatdate(seconds, usegmt=True)}"'
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -92,10 +111,42 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if "delete" in self.query or self.command == "DELETE":
             self.server.before_delete()
         with self.server.lock:
-            response = getattr(self, self.command.lower())()
+            response = self.refusal() or getattr(self, self.command.lower())()
+        self.server.before_response(self.query)
         self.respond(*response)
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = dispatch
+
+    def refusal(self) -> tuple[int, str] | None:
+        server = self.server
+        for part, count in server.slow_downs.items():
+            if count and part in self.path:
+                server.slow_downs[part] -= 1
+                return 503, xml("Error", xml("Code", "SlowDown"))
+        if server.refuses_deletes and ("delete" in self.query or self.command == "DELETE"):
+            return 403, xml("Error", xml("Code", "AccessDenied"))
+        if "uploadId" in self.query and self.query["uploadId"] not in server.parts:
+            return 404, xml("Error", xml("Code", "NoSuchUpload"))
+        if server.requires_checksums and self.command == "PUT" and "x-amz-copy-source" not in self.headers:
+            if self.headers["Content-MD5"] != base64.b64encode(hashlib.md5(self.body).digest()).decode():
+                return 400, xml("Error", xml("Code", "InvalidRequest"))
+            if not self.has_signed("content-md5"):
+                return 403, xml("Error", xml("Code", "SignatureDoesNotMatch"))
+        return None
+
+    def has_signed(self, header: str) -> bool:
+        """Returns whether the request has a valid version 4 signature that covers its body and `header`."""
+        pattern = r"Credential=[^/]*/(\S*), SignedHeaders=(\S*), Signature=(\w*)"
+        scope, names, signature = re.search(pattern, self.headers["Authorization"]).groups()
+        headers = "".join(f"{name}:{self.headers[name]}\n" for name in names.split(";"))
+        query = urllib.parse.urlencode(sorted(self.query.items()))
+        path = self.path.partition("?")[0]
+        request = "\n".join([self.command, path, query, headers, names, hashlib.sha256(self.body).hexdigest()])
+        text = "\n".join(["AWS4-HMAC-SHA256", self.headers["x-amz-date"], scope, hashlib.sha256(request.encode()).hexdigest()])
+        digest = f"AWS4{SECRET_KEY}".encode()
+        for part in [*scope.split("/"), text]:
+            digest = hmac.digest(digest, part.encode(), "sha256")
+        return header in names.split(";") and digest.hex() == signature
 
     def read_body(self):
         body, length = bytearray(), int(self.headers.get("Content-Length", 0))
@@ -127,6 +178,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return 404, xml("Error", xml("Code", "NoSuchKey"))
         data, size = stored.data, len(stored.data)
         headers = {"ETag": stored.etag, "Last-Modified": email.utils.formatdate(stored.modified, usegmt=True)}
+        if lifetime := self.server.expires_after_seconds:
+            headers["x-amz-expiration"] = f'{expiry_date(stored.modified + lifetime)}, rule-id="old"'
+        if stored.is_archived:
+            headers["x-amz-storage-class"] = "GLACIER"
+            if stored.is_retrieved:
+                headers["x-amz-restore"] = f'ongoing-request="false", {expiry_date(time.time() + 86_400)}'
+            elif self.command == "GET":
+                return 403, xml("Error", xml("Code", "InvalidObjectState"))
         if "Range" in self.headers:
             first, last = self.headers["Range"].removeprefix("bytes=").split("-")
             begin, end = (int(first), min(size, int(last or size) + 1)) if first else (max(0, size - int(last)), size)
@@ -172,7 +231,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def post(self):
         if "uploads" in self.query:
-            return 200, xml("InitiateMultipartUploadResult", xml("UploadId", uuid.uuid4().hex))
+            upload = uuid.uuid4().hex
+            self.server.parts[upload] = {}
+            return 200, xml("InitiateMultipartUploadResult", xml("UploadId", upload))
         if "uploadId" in self.query:
             parts = self.server.parts.pop(self.query["uploadId"])
             stored = self.server.objects[self.key] = Stored(b"".join(parts[number] for number in sorted(parts)))
@@ -182,7 +243,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         return 200, xml("DeleteResult", *(xml("Deleted", xml("Key", key)) for key in keys))
 
     def delete(self):
-        if "uploadId" not in self.query:
+        if "uploadId" in self.query:
+            del self.server.parts[self.query["uploadId"]]
+        else:
             self.remove([self.key])
         return (204,)
 

@@ -166,6 +166,24 @@ class Bucket(FaultCase):
         self.assertIn("adopted sealed segments", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
         self.assertGreater(sum(self.store.deletes), 500 * len(self.store.deletes))
 
+    def test_archived_segments_are_reported_and_uploaded_again(self):
+        self.config.write_text("storage: {journal_file_bytes: 262144}")
+        broker = self.start_broker(environment=self.preload_faults(self.home / "unused"))
+        broker.ctl("topics", "create", TOPIC, "--intent", "audit_log")
+        # So many segments that the check lists them.
+        acknowledged = large_lines(3) * 20
+        for _ in range(20):
+            broker.publish(large_lines(3))
+        self.assertEqual(self.configure(broker).returncode, 0)
+        wait_until_uploaded(broker)
+        wait("a checkpoint", lambda: self.store.keys("/state/"))
+        oldest = self.store.keys("/data/")[0]
+        self.store.objects[oldest].is_archived = True
+        self.faults.skipped_s = 61
+        wait("the repair", lambda: not self.store.objects[oldest].is_archived)
+        wait("the report", lambda: "archived by a lifecycle rule" in (broker.home / "broker.log").read_text())
+        self.assert_has(self.restored("stays"), acknowledged)
+
     def test_cluster_uses_a_store_that_allows_one_write_a_second_to_a_name(self):
         self.store.limits_writes_per_name = True
         self.with_topic(self.start_cluster()).publish(LINES)

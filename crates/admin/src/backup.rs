@@ -15,14 +15,14 @@ pub(super) async fn call(
     caller: Caller,
     request: control::BackUpRequest,
 ) -> Result<control::BackUpResponse, Fault> {
-    let control::BackUpRequest { url, options, every_ms, keep, disable } = request;
-    let has_settings = !options.is_empty() || every_ms.is_some() || keep.is_some();
+    let control::BackUpRequest { url, options, every_ms, keep, disable, resume_expiry } = request;
+    let has_settings = !options.is_empty() || every_ms.is_some() || keep.is_some() || resume_expiry;
     let taken = match url {
         Some(url) if !disable => {
             let location = StorageLocation::parse(&url, options.into_iter().collect())
                 .map_err(|error| Fault::invalid(error.to_string()))?;
             let target = BackupTarget { storage: storage_at(&location), keep };
-            Some(good_backup(&back_up(deps, target, every_ms).await?))
+            Some(good_backup(&back_up(deps, target, every_ms, resume_expiry).await?))
         }
         None if disable && !has_settings => {
             deps.catalog.catch_up().await;
@@ -41,6 +41,7 @@ async fn back_up(
     deps: &AdminDeps,
     target: BackupTarget,
     every_ms: Option<u64>,
+    resumes_expiry: bool,
 ) -> Result<GoodBackup, Fault> {
     target.check()?;
     if let Some(every_ms) = every_ms {
@@ -53,12 +54,7 @@ async fn back_up(
     if view.storage().is_some_and(|shared| url_of(shared) == location) {
         return Err(Fault::precondition(BackupError::SharedStorage(location).to_string()));
     }
-    let checked = async {
-        // The probe writes, so it runs only in a location that may be used.
-        deps.backups.admit(&target.storage).await?;
-        super::storage::verify(&target.storage).await
-    };
-    if let Err(fault) = checked.await {
+    if let Err(fault) = deps.backups.admit(&target.storage).await {
         // A new location that does not work is only a mistake in the command.
         if view.backups().last_good.as_ref().is_some_and(|good| good.location == location) {
             deps.backups.record_refusal(location, &fault).await;
@@ -66,7 +62,7 @@ async fn back_up(
         return Err(fault);
     }
     drop(view);
-    deps.backups.back_up(target, every_ms).await
+    deps.backups.back_up(target, every_ms, resumes_expiry).await
 }
 
 fn url_of(storage: &Storage) -> String {
@@ -104,5 +100,6 @@ fn good_backup(backup: &GoodBackup) -> control::GoodBackup {
         age_ms: Clock::wall().0.saturating_sub(backup.begun_at.0),
         bytes: backup.size.bytes,
         uploaded_bytes: backup.size.uploaded_bytes,
+        warnings: backup.warnings.clone(),
     }
 }

@@ -11,7 +11,7 @@ use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
 use danube_catalog::{Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Fault, NodeId, TopicId, TopicName, text};
-use danube_tier::{TopicStorageCost, probe};
+use danube_tier::{PROBE_PREFIX, TopicStorageCost, probe};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,10 +72,29 @@ pub(super) async fn configure(
              it is running and upgraded"
         );
     }
+    if let Some(storage) = &storage {
+        for warning in directory_warnings(deps, storage).await {
+            message += &format!("; warning: {warning}");
+        }
+    }
     let change = ConfigureStorage { storage, force: request.force };
     deps.access.commit_and_wait_as(change, &caller).await?;
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
+}
+
+/// Returns what endangers the data in a shared directory that has just been probed.
+async fn directory_warnings(deps: &AdminDeps, storage: &Storage) -> Vec<&'static str> {
+    let mut warnings = Vec::new();
+    let Ok(location) = log_location(storage, NodeId::STANDALONE) else { return warnings };
+    if location.is_within(deps.backups.own_dirs()).await {
+        warnings.push("it is inside the broker's data directory, and would be lost with it");
+    }
+    // The probe's directory has the mode that those of the log will get.
+    if location.is_exposed(PROBE_PREFIX).await {
+        warnings.push("every local user can read messages and secrets there, until chmod o-rwx");
+    }
+    warnings
 }
 
 /// Rejects a storage location that belongs to another cluster or that the brokers do not share, and

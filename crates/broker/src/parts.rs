@@ -281,6 +281,7 @@ impl Parts {
             catalog.clone(),
             peers.clone(),
             log_backup.clone(),
+            vec![options.data_dir.clone(), options.log_dir()],
             stopping.clone(),
         ));
         let admin_deps = Arc::new(AdminDeps {

@@ -31,7 +31,7 @@ use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_tier::{
-    BackupError, BackupStore, RESTORED_FILE, RestoreError, RestoreMode, StorageLocation,
+    BackupError, BackupStore, RESTORED_FILE, RestoreError, RestoreMode, Retries, StorageLocation,
     StorageLocationError,
 };
 use std::io;
@@ -64,6 +64,9 @@ pub enum RestoreFailed {
     /// A backup was selected in a location that has none.
     #[error("{0} holds no backups, so --restore-backup does not apply")]
     NoBackups(String),
+    /// The clock cannot be right.
+    #[error("{0}")]
+    Clock(Fault),
     /// The backup cannot be read.
     #[error(transparent)]
     Backup(#[from] BackupError),
@@ -153,6 +156,7 @@ pub async fn restore(
             }
         }
     }
+    danube_catalog::check_restore_clock(Clock::wall()).map_err(RestoreFailed::Clock)?;
     let store = location.open_with_unlimited_retries()?;
     if let Some(backups) = BackupStore::find(location, &store).await? {
         return restore_backup(options, &backups, backup_number, mode, progress).await.map(Some);
@@ -175,7 +179,7 @@ pub async fn restore(
         Some(storage::buffer(&with_endpoint_override(configured, buffer)))
     };
     let url = location.to_string();
-    let root = StorageRoot::open(&storage_at(location))?;
+    let root = StorageRoot::open_with(&storage_at(location), Retries::LongAtStartup)?;
     let (node, mut catalog, cluster, last_start, bytes) = if brokers.is_empty() {
         let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress).await;
         let restored = restored.map_err(|error| restore_failed(error, mode))?;
@@ -214,6 +218,12 @@ pub async fn restore(
         let change = ConfigureWriteBuffer { buffer: Some(configured) };
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
+    if mode == RestoreMode::Copy {
+        catalog.skip_ids_of_other_restores(Clock::wall())?;
+    } else {
+        catalog.skip_ids_of_lost_objects(Clock::wall());
+    }
+    warn_of_undone_revocations("the last upload");
     danube_meta::restore(&raft, &catalog, node, cluster.as_deref())?;
     if mode != RestoreMode::Copy {
         // Writing the start marker below syncs the directory, which makes this marker durable.
@@ -252,9 +262,23 @@ async fn restore_backup(
     tracing::info!(
         number = manifest.number, begun_at = %Rfc3339(manifest.begun_at), "restoring a backup"
     );
+    if manifest.writer.is_disputed {
+        tracing::warn!(
+            "this backup may come from a copy of the data directory, which has also written to \
+             this location; check its content, or select an earlier one with --restore-backup"
+        );
+    }
+    if Clock::wall() < manifest.begun_at {
+        tracing::warn!(
+            "this machine's clock is behind the backup's, so new task ids may be those of an \
+             earlier restore; set the clock, and restore again"
+        );
+    }
     begin_restore(options)?;
     let accepts_loss = mode == RestoreMode::TakeOverDamaged;
-    let restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;
+    let mut restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;
+    restored.catalog.skip_ids_of_other_restores(Clock::wall())?;
+    warn_of_undone_revocations(Rfc3339(manifest.begun_at));
     danube_meta::restore(
         &options.data_dir.join("raft"),
         &restored.catalog,
@@ -265,6 +289,14 @@ async fn restore_backup(
     StartMarker { incarnation: restored.last_start, accepted: true }
         .write(&OsDisk, &options.log_dir())?;
     Ok(restored.bytes)
+}
+
+fn warn_of_undone_revocations(since: impl std::fmt::Display) {
+    tracing::warn!(
+        "tokens that were revoked after {since} are valid again, and so are roles, bindings and \
+         webhook secrets that were removed since; repeat those changes, such as danube ctl \
+         security tokens revoke, before clients connect"
+    );
 }
 
 /// Converts the error of a log's restore. The usual advice for a damaged log would fence its owner,

@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// The format level of backups.
 pub const BACKUP_LEVEL: u32 = 20;
+/// The format level from which the warnings of a backup are recorded.
+pub const BACKUP_WARNINGS_LEVEL: u32 = 21;
 /// How many backups a location keeps unless an operator has given a number.
 pub const BACKUPS_KEPT_BY_DEFAULT: u32 = 24;
 /// Maximum number of backups that a location keeps.
@@ -72,6 +74,9 @@ pub struct GoodBackup {
     /// The backup has everything that was acknowledged before this time.
     pub begun_at: WallMs,
     pub size: BackupSize,
+    /// What endangers the backups in its location.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

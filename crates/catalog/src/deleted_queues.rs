@@ -9,7 +9,7 @@
 //! Invariant: no task of a deleted queue has an offset at or above the end that is recorded for its
 //! name, or above its namespace's floor once the name is forgotten.
 
-use crate::{Catalog, Map, Tombstone, Tombstones, Topic};
+use crate::{Catalog, Map, SYSTEM_NAMESPACE, Tombstone, Tombstones, Topic};
 use danube_core::ids::{NodeId, Offset, TopicId, WallMs};
 use danube_core::intent::{Delivery, Intent};
 use danube_core::name::{NamespaceName, TopicName};
@@ -34,6 +34,10 @@ pub(crate) struct DeletedQueues {
     namespaces: Map<NamespaceName, NamespaceEnds>,
     /// The highest floor of the deleted namespaces that are forgotten.
     floor: u64,
+    /// When the catalog was last restored from a backup, which may have lacked any topic. Needs
+    /// format level 21.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_at: Option<WallMs>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -217,9 +221,8 @@ impl Catalog {
         if self.level < QUEUE_ENDS_LEVEL || !self.has_task_ids(topic) {
             return;
         }
-        let shared_end = topic.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
         let queue = DeletedQueue {
-            end: topic.first_offset.max(shared_end).0,
+            end: topic.reached_offset().0,
             awaited: Some(AwaitedEnd { topic: topic.id, owner: topic.owner }),
         };
         let cancelled = topic.cancelled.clone();
@@ -236,15 +239,21 @@ impl Catalog {
     ///
     /// A topic of any intent continues a queue that is remembered by name, because a producer that
     /// outlives a queue creates it again without an intent. The floor applies only to queues, and
-    /// not to branches, whose shared tasks it would hide.
+    /// not to branches, whose shared tasks it would hide. After a restore it applies to the new
+    /// messages of all topics of clients.
     pub(crate) fn continue_deleted_queue(&mut self, name: &TopicName, topic: &mut Topic) {
         if self.deleted_queues.is_empty() || topic.delivery != Delivery::Reliable {
             return;
         }
-        let is_new_queue = topic.branch_of.is_none() && self.has_task_ids(topic);
-        let floor = if is_new_queue { self.floor_of(name) } else { 0 };
+        let may_be_lost = self.deleted_queues.restored_at.is_some()
+            && name.namespace().as_str() != SYSTEM_NAMESPACE;
+        let has_floor = topic.branch_of.is_none() && (may_be_lost || self.has_task_ids(topic));
+        let floor = if has_floor { self.floor_of(name) } else { 0 };
         topic.ids_from = Offset(self.recorded_end(name).max(floor));
         topic.first_offset = topic.ids_from;
+        if may_be_lost {
+            topic.first_offset = topic.first_offset.max(Offset(self.floor_of(name)));
+        }
         let start = topic.log_start();
         let subscriptions: Vec<_> = topic.subscriptions.keys().cloned().collect();
         for subscription in &subscriptions {
@@ -315,6 +324,17 @@ impl Catalog {
 
     /// Raises the floor of every known namespace, after a restore that may have lost whole queues.
     pub(crate) fn skip_lost_queues(&mut self) {
+        self.raise_floors(|floor| floor.saturating_add(UNKNOWN_END_GAP));
+    }
+
+    pub(crate) fn raise_floor_of_new_namespaces(&mut self, raise: impl Fn(u64) -> u64) {
+        if self.level >= QUEUE_ENDS_LEVEL {
+            self.deleted_queues.floor = raise(self.deleted_queues.floor);
+        }
+    }
+
+    /// Sets the floor of every known namespace to `raise` of the highest end that it records.
+    pub(crate) fn raise_floors(&mut self, raise: impl Fn(u64) -> u64) {
         if self.level < QUEUE_ENDS_LEVEL {
             return;
         }
@@ -323,7 +343,7 @@ impl Catalog {
         names.extend(remembered.filter(|name| self.namespace(name).is_none()).cloned());
         for name in &names {
             self.deleted_queues.update(name, |ends| {
-                ends.floor = ends.highest().saturating_add(UNKNOWN_END_GAP);
+                ends.floor = raise(ends.highest());
             });
         }
     }

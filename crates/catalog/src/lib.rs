@@ -48,6 +48,7 @@ mod placement;
 mod recent_changes;
 mod redundancy;
 mod replication;
+mod restored_ids;
 mod retained_limits;
 mod schedule;
 mod snapshot;
@@ -69,8 +70,8 @@ pub use applied::{
     ObjectKey, TRAIL_LEN_MAX, TrailEntry,
 };
 pub use backup::{
-    BACKUP_LEVEL, BACKUPS_KEPT_BY_DEFAULT, BACKUPS_KEPT_MAX, BackupSchedule, BackupSize,
-    BackupState, BackupTarget, FailedBackup, GoodBackup, RunningBackup,
+    BACKUP_LEVEL, BACKUP_WARNINGS_LEVEL, BACKUPS_KEPT_BY_DEFAULT, BACKUPS_KEPT_MAX, BackupSchedule,
+    BackupSize, BackupState, BackupTarget, FailedBackup, GoodBackup, RunningBackup,
 };
 pub use broker::{
     BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, LostOffsets, RestoredEnd,
@@ -92,6 +93,7 @@ pub use pause::{PAUSE_LEVEL, Pause};
 pub use placement::SPREAD_LEVEL;
 pub use redundancy::{ObservedLog, Redundancy};
 pub use replication::{COPIES, REPLICATION_LEVEL, ReplicaSet};
+pub use restored_ids::{check_restore_clock, offset_after_restore};
 pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
 pub use subject::{

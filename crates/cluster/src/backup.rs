@@ -21,7 +21,8 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateBackups;
 use danube_catalog::{BackupSchedule, BackupState, BackupTarget, Catalog, GoodBackup, Storage};
 use danube_core::{Fault, FaultKind, NodeId, text};
-use danube_tier::BackupStore;
+use danube_tier::{BackupStore, LONG_RETRY_TIMEOUT, ProbeCheck, Retries, probe_for_backups};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -31,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 /// How often the schedule and the coordinator of the running backup are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the location may take to answer the first requests of a backup.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+const CHECK_TIMEOUT: Duration = LONG_RETRY_TIMEOUT.saturating_add(Duration::from_secs(45));
 /// How many backups a command begins, if brokers fail during them.
 const RUNS_PER_COMMAND: u32 = 3;
 
@@ -40,6 +41,8 @@ pub struct Backups {
     catalog: CatalogClient,
     peers: Arc<Peers>,
     local: Arc<LocalLogBackup>,
+    /// This broker's data directory and log directory.
+    own_dirs: Vec<PathBuf>,
     stopping: CancellationToken,
     /// Held from before this broker begins a backup until after it has ended it.
     turn: Arc<Mutex<()>>,
@@ -50,6 +53,8 @@ pub struct Backups {
 struct BackupRequest {
     target: BackupTarget,
     is_scheduled: bool,
+    /// Whether an operator has confirmed that no other deployment writes to the location.
+    resumes_expiry: bool,
     /// The schedule that applies once this backup is complete.
     new_schedule: Option<BackupSchedule>,
 }
@@ -81,20 +86,35 @@ impl Backups {
         catalog: CatalogClient,
         peers: Arc<Peers>,
         local: Arc<LocalLogBackup>,
+        own_dirs: Vec<PathBuf>,
         stopping: CancellationToken,
     ) -> Backups {
-        Backups { catalog, peers, local, stopping, turn: Arc::default() }
+        Backups { catalog, peers, local, own_dirs, stopping, turn: Arc::default() }
     }
 
-    /// Checks, without writing, that a location is free or has this cluster's backups.
+    /// Returns the directories that are lost together with this broker's data.
+    pub fn own_dirs(&self) -> Vec<PathBuf> {
+        self.own_dirs.clone()
+    }
+
+    /// Checks that a location is free or has this cluster's backups, and then that it works.
     ///
     /// # Errors
-    /// `Precondition` if it is used for something else or cannot be read.
+    /// `Precondition` if it is used for something else or cannot store backups.
     pub async fn admit(&self, storage: &Storage) -> Result<(), Fault> {
         let store = open(storage)?;
         self.catalog.catch_up().await;
         let view = self.catalog.view();
-        check_location(storage, store.admit(view.backups().owner_id.as_deref())).await
+        check_location(storage, store.admit(view.backups().owner_id.as_deref())).await?;
+        let location = store.location();
+        let probed = location.open_with(Retries::Long).map_err(failed_at(storage))?;
+        let mut report = probe_for_backups(&probed).await;
+        // A bucket with a retention period may refuse deletions. The expiry reports that.
+        report.0.retain(|finding| finding.check != ProbeCheck::Delete);
+        let Some(fault) = report.fault() else { return Ok(()) };
+        Err(failed_at(storage)(format!(
+            "{location} cannot safely store backups: {fault}; run danube tier doctor for details"
+        )))
     }
 
     /// Records a backup as failed that could not even begin, so that the status and the alert show
@@ -121,8 +141,10 @@ impl Backups {
         self: &Arc<Self>,
         target: BackupTarget,
         every_ms: Option<u64>,
+        resumes_expiry: bool,
     ) -> Result<GoodBackup, Fault> {
-        let commanded = self.stopping.run_until_cancelled(self.run_command(target, every_ms));
+        let command = self.run_command(target, every_ms, resumes_expiry);
+        let commanded = self.stopping.run_until_cancelled(command);
         commanded.await.unwrap_or_else(|| Err(stopping()))
     }
 
@@ -130,6 +152,7 @@ impl Backups {
         self: &Arc<Self>,
         target: BackupTarget,
         every_ms: Option<u64>,
+        resumes_expiry: bool,
     ) -> Result<GoodBackup, Fault> {
         if self.catalog.view().backups().owner_id.is_none() {
             let owner_id = format!("{:016x}{:016x}", random(), random());
@@ -140,7 +163,7 @@ impl Backups {
         check_location(&target.storage, open(&target.storage)?.claim(&owner_id)).await?;
         let new_schedule =
             every_ms.map(|every_ms| BackupSchedule { target: target.clone(), every_ms });
-        let request = BackupRequest { target, is_scheduled: false, new_schedule };
+        let request = BackupRequest { target, is_scheduled: false, resumes_expiry, new_schedule };
         let mut interruptions = 0;
         loop {
             let turn = self.wait_for_turn().await?;
@@ -185,7 +208,12 @@ impl Backups {
                 && self.catalog.meta().stats().is_leader
             {
                 let target = schedule.target.clone();
-                let request = BackupRequest { target, is_scheduled: true, new_schedule: None };
+                let request = BackupRequest {
+                    target,
+                    is_scheduled: true,
+                    resumes_expiry: false,
+                    new_schedule: None,
+                };
                 drop(view);
                 // The catalog and the broker's log have the outcome.
                 let _ = Arc::clone(&self).run_once(request, turn).await;
@@ -217,6 +245,7 @@ impl Backups {
             catalog: &self.catalog,
             peers: &self.peers,
             local: &self.local,
+            own_dirs: &self.own_dirs,
             request: &request,
         };
         let ended = self.stopping.run_until_cancelled(coordinator.run()).await;

@@ -33,6 +33,8 @@ pub(crate) struct GoodBackup {
     bytes: u64,
     /// The part of that size that the location did not have yet.
     uploaded_bytes: u64,
+    /// What endangers the backups in its location.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -61,9 +63,16 @@ struct BackupSchedule {
 
 impl From<control::GoodBackup> for GoodBackup {
     fn from(wire: control::GoodBackup) -> GoodBackup {
-        let control::GoodBackup { number, location, begun_at_ms, age_ms, bytes, uploaded_bytes } =
-            wire;
-        GoodBackup { number, location, begun_at_ms, age_ms, bytes, uploaded_bytes }
+        let control::GoodBackup {
+            number,
+            location,
+            begun_at_ms,
+            age_ms,
+            bytes,
+            uploaded_bytes,
+            warnings,
+        } = wire;
+        GoodBackup { number, location, begun_at_ms, age_ms, bytes, uploaded_bytes, warnings }
     }
 }
 
@@ -114,6 +123,9 @@ impl Output for BackupStatus {
                 "Last good backup: none; take one with danube ctl cluster backup --to URL".into()
             }
         }];
+        for warning in self.last_good.iter().flat_map(|good| &good.warnings) {
+            lines.push(format!("Backup warning: {warning}"));
+        }
         if let Some(FailedBackup { location, at_ms, why }) = &self.last_failure {
             lines.push(format!("Backup failed: at {}, to {location}: {why}", time(*at_ms)));
         }

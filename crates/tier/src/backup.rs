@@ -10,15 +10,19 @@
 mod download;
 mod format;
 mod garbage;
+mod upkeep;
 mod upload;
+mod writer;
 
 pub use format::BackupManifest;
 pub use garbage::BackupGarbage;
 pub use upload::UploadedLog;
+pub use writer::{BackupWriter, DirectoryId};
 
 use crate::causes::with_causes;
 use crate::cluster_claim::ClusterClaim;
-use crate::location::{StorageLocation, StorageLocationError};
+use crate::lifecycle::is_read_refused;
+use crate::location::{Retries, StorageLocation, StorageLocationError};
 use crate::objects::{BACKUP_PREFIX, ObjectKind};
 use crate::remote_store::RemoteStore;
 use crate::restore::{RestoreError, prefixes};
@@ -68,6 +72,11 @@ pub enum BackupError {
          use another backup that danube tier ls lists"
     )]
     Unusable { number: u64, object: Path },
+    #[error(
+        "an object of the backup cannot be read. If a lifecycle rule has archived it, retrieve it \
+         and remove the rule: {}", with_causes(.0)
+    )]
+    Unreadable(Error),
     #[error("the broker's log cannot be read: {0}")]
     LocalLog(String),
     #[error("{}", with_causes(.0))]
@@ -132,7 +141,7 @@ impl BackupStore {
     /// # Errors
     /// As [`StorageLocation::open`].
     pub fn open(location: &StorageLocation) -> Result<BackupStore, StorageLocationError> {
-        Ok(BackupStore { store: location.open()?, location: location.clone() })
+        Ok(BackupStore { store: location.open_with(Retries::Long)?, location: location.clone() })
     }
 
     /// Returns the backups in `store`, which is the open `location`, or `None` if it was never used
@@ -147,7 +156,7 @@ impl BackupStore {
         let backups = BackupStore { location: location.clone(), store: store.clone() };
         let found = prefixes(store).await?;
         let is_used = found.iter().any(|prefix| prefix == BACKUP_PREFIX)
-            && (backups.owner().await?.is_some() || !backups.numbers().await?.is_empty());
+            && (!backups.numbers().await?.is_empty() || backups.owner().await?.is_some());
         Ok(is_used.then_some(backups))
     }
 
@@ -184,6 +193,7 @@ impl BackupStore {
     /// # Errors
     /// `Foreign` if another cluster came first, or the object store's error.
     pub async fn claim(&self, owner_id: &str) -> Result<(), BackupError> {
+        self.location.make_private(BACKUP_PREFIX).await;
         let content = Bytes::from(owner_id.to_owned());
         match create(&self.store, &Path::from(OWNER), content).await {
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => {
@@ -239,14 +249,44 @@ impl BackupStore {
         Ok(BackupManifest { number, catalog_snapshot, ..manifest })
     }
 
-    /// Makes a backup complete, after checking that the index of each of its logs is there.
+    /// Returns the newest manifest that is intact and not archived.
+    ///
+    /// # Errors
+    /// Returns the object store's error.
+    pub async fn newest_usable(&self) -> Result<Option<BackupManifest>, BackupError> {
+        for number in self.numbers().await?.into_iter().rev() {
+            match self.manifest(Some(number)).await {
+                Err(BackupError::Unusable { .. } | BackupError::NotFound { .. }) => {}
+                Err(BackupError::Store(error)) if is_read_refused(&error) => {}
+                manifest => return manifest.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Checks that each of `brokers` has stored its index of backup `number`, and returns from
+    /// which directories.
     ///
     /// # Errors
     /// `Unusable` if an index is missing, or the object store's error.
-    pub async fn complete(&self, manifest: &BackupManifest) -> Result<(), BackupError> {
-        for broker in &manifest.brokers {
-            self.index(*broker, manifest.number).await?;
+    pub async fn check_indexes(
+        &self,
+        number: u64,
+        brokers: &BTreeSet<NodeId>,
+    ) -> Result<BackupWriter, BackupError> {
+        let mut writer = BackupWriter::default();
+        for broker in brokers {
+            let (index, _) = self.index(*broker, number).await?;
+            writer.directories.extend(index.directory.map(|directory| (*broker, directory)));
         }
+        Ok(writer)
+    }
+
+    /// Makes a backup complete whose [indexes are checked](Self::check_indexes).
+    ///
+    /// # Errors
+    /// Returns the object store's error.
+    pub async fn complete(&self, manifest: &BackupManifest) -> Result<(), BackupError> {
         let bytes =
             format::encode(ObjectKind::BackupManifest, manifest, &manifest.catalog_snapshot);
         Ok(create(&self.store, &manifest_path(manifest.number), bytes).await?)

@@ -19,6 +19,7 @@ mod cost;
 mod fence_record;
 mod folder_access;
 mod inventory;
+mod lifecycle;
 mod local_damage;
 mod location;
 mod monitored;
@@ -41,7 +42,9 @@ mod tiered_disk;
 mod uploader;
 
 pub use adopt::{RemoteCheckpoints, SegmentAdoption};
-pub use backup::{BackupError, BackupGarbage, BackupManifest, BackupStore, UploadedLog};
+pub use backup::{
+    BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter, DirectoryId, UploadedLog,
+};
 pub use buffer::{ValkeyBuffer, ValkeyWriter, WriteBufferError};
 pub use cluster_claim::ClusterClaim;
 pub use confirmed_end::{read_confirmed_end, write_confirmed_end};
@@ -52,7 +55,9 @@ pub use local_damage::{
     DAMAGED_FILE, ProtectedTopics, find_journal_damage, find_local_damage, is_marked_repaired,
     mark_repaired,
 };
-pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
+pub use location::{
+    LONG_RETRY_TIMEOUT, RemoteBackend, Retries, StorageLocation, StorageLocationError,
+};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, monitor_replicas, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
@@ -60,7 +65,9 @@ pub use owner::{
     check_never_begun, fence_log, fetch_tail, forget_claims, forget_local_end, is_given_up,
     log_owner, record_local_end, uncompared_end,
 };
-pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
+pub use probe::{
+    PROBE_PREFIX, ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe, probe_for_backups,
+};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
 pub use remote_store::RemoteStore;
 pub use restore::{

@@ -5,17 +5,21 @@
 //! come from the environment or the machine's identity. Unknown options
 //! are rejected, and secrets are never printed.
 
+mod content_md5;
 mod directory;
+mod exposure;
 mod http;
 mod profile;
+mod retries;
 mod s3;
+
+pub use retries::{LONG_RETRY_TIMEOUT, Retries};
 
 use crate::causes::with_causes;
 use crate::remote_store::RemoteStore;
 use danube_core::secret::{REDACTED, redact_url};
 use directory::{DirectoryStore, Root};
 use http::Connector;
-use object_store::RetryConfig;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -25,12 +29,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Maximum retries of an object store request that timed out or failed with a retryable status.
-const RETRIES_MAX: usize = 3;
-/// Total time after which an object store request is no longer retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of remote storage service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -292,7 +290,7 @@ impl StorageLocation {
     /// # Errors
     /// [`StorageLocationError::OpenFailed`] if credentials cannot be read.
     pub fn open(&self) -> Result<RemoteStore, StorageLocationError> {
-        self.open_with(RETRIES_MAX)
+        self.open_with(Retries::Few)
     }
 
     /// Like [`open`](Self::open), but first checks that a shared directory exists.
@@ -319,32 +317,43 @@ impl StorageLocation {
     }
 
     /// Runs `work` with the path of a shared directory, on the threads that may hang with it.
-    pub(crate) async fn visit_directory(&self, work: fn(&std::path::Path)) {
-        Root::new(&self.root).visit(work).await;
+    /// Returns `None` for a bucket, and after a timeout.
+    pub(crate) async fn visit_directory<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&std::path::Path) -> T + Send + 'static,
+    ) -> Option<T> {
+        if self.backend != RemoteBackend::Filesystem {
+            return None;
+        }
+        Root::new(&self.root).visit(work).await
     }
 
-    /// Like [`open`](Self::open), but requests are retried until the retry timeout with no limit on
-    /// attempts. For callers that can wait for an object store that is still starting.
+    /// Like [`open`](Self::open), with the [retries of a restore](Retries::LongAtStartup).
     ///
     /// # Errors
     /// As [`open`](Self::open).
     pub fn open_with_unlimited_retries(&self) -> Result<RemoteStore, StorageLocationError> {
-        self.open_with(usize::MAX)
+        self.open_with(Retries::LongAtStartup)
     }
 
-    fn open_with(&self, retries: usize) -> Result<RemoteStore, StorageLocationError> {
+    /// Like [`open`](Self::open), with another retry policy.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_with(&self, retries: Retries) -> Result<RemoteStore, StorageLocationError> {
         // The HTTP client cannot be built from an empty trust store, even for a plain endpoint.
         // The trust store is tried first, since credentials may still be fetched over TLS.
-        let mut connector = Connector::default();
-        let built = self.build(retries, connector).or_else(|error| {
+        let mut connector = Connector::new(retries);
+        let built = self.build(connector).or_else(|error| {
             connector.has_system_certificates = false;
-            if self.is_plain_http() { self.build(retries, connector) } else { Err(error) }
+            if self.is_plain_http() { self.build(connector) } else { Err(error) }
         });
         built.map_err(|error| self.open_error(&with_causes(&error)))
     }
 
-    fn build(&self, retries: usize, connector: Connector) -> object_store::Result<RemoteStore> {
+    fn build(&self, connector: Connector) -> object_store::Result<RemoteStore> {
         install_crypto_provider();
+        let retry = connector.retries.config();
         let (bucket, prefix) = self.root.split_once('/').unwrap_or((&self.root, ""));
         let store: RemoteStore = match self.backend {
             RemoteBackend::Filesystem => {
@@ -352,17 +361,17 @@ impl StorageLocation {
             }
             RemoteBackend::S3 => {
                 let builder = self.s3_builder(AmazonS3Builder::from_env(), bucket)?;
-                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
+                Arc::new(content_md5::build(builder.with_retry(retry), connector)?)
             }
             RemoteBackend::Gcs => {
                 let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
                 let builder = self.configured(builder, GoogleCloudStorageBuilder::with_config)?;
-                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
+                Arc::new(builder.with_http_connector(connector).with_retry(retry).build()?)
             }
             RemoteBackend::Azblob => {
                 let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
                 let builder = self.configured(builder, MicrosoftAzureBuilder::with_config)?;
-                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
+                Arc::new(builder.with_http_connector(connector).with_retry(retry).build()?)
             }
         };
         match prefix {
@@ -429,10 +438,6 @@ fn without_user(endpoint: &str) -> String {
     let Some((scheme, rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
-}
-
-fn retry(max_retries: usize) -> RetryConfig {
-    RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
 }
 
 /// Formats the storage location as a URL, without options.

@@ -7,8 +7,10 @@
 //! which a writer recognizes its own attempt after a timeout.
 
 mod download;
+mod multipart;
 
 pub(crate) use download::{DownloadError, download};
+pub(crate) use multipart::AbortOnDrop;
 
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;

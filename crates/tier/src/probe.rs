@@ -10,6 +10,7 @@ mod shared;
 
 pub use shared::SharedProbe;
 
+use crate::location::LONG_RETRY_TIMEOUT;
 use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
@@ -18,6 +19,8 @@ use object_store::{Error, ObjectStoreExt, PutMode};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
+/// The prefix of the probe's objects.
+pub const PROBE_PREFIX: &str = "probe";
 /// Rounds of the concurrent-create check.
 const RACES: usize = 3;
 /// Concurrent writers in each round of the concurrent-create check.
@@ -145,11 +148,25 @@ impl From<Error> for CheckFailure {
 
 /// Runs all probe checks against `store`, using temporary objects under `probe/`.
 pub async fn probe(store: &RemoteStore) -> ProbeReport {
-    let probe_run = ProbeRun { store, prefix: Path::from(format!("probe/{:016x}", random())) };
+    run_checks(store, true, CHECK_TIMEOUT).await
+}
+
+/// Like [`probe`], for a store with long retries. Backups have one writer for each object, so
+/// concurrent creates are not checked.
+pub async fn probe_for_backups(store: &RemoteStore) -> ProbeReport {
+    run_checks(store, false, LONG_RETRY_TIMEOUT + CHECK_TIMEOUT).await
+}
+
+async fn run_checks(store: &RemoteStore, has_races: bool, timeout: Duration) -> ProbeReport {
+    let prefix = Path::from(format!("{PROBE_PREFIX}/{:016x}", random()));
+    let probe_run = ProbeRun { store, prefix, has_races };
     let mut findings = Vec::new();
     for CheckInfo { check, .. } in CHECKS {
+        if check == ProbeCheck::Race && !has_races {
+            continue;
+        }
         let began = Instant::now();
-        let result = tokio::time::timeout(CHECK_TIMEOUT, probe_run.run(check)).await;
+        let result = tokio::time::timeout(timeout, probe_run.run(check)).await;
         let result =
             result.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
         let (fault, should_continue) = match result {
@@ -188,6 +205,7 @@ struct ProbeRun<'a> {
     store: &'a RemoteStore,
     /// Prefix of all objects that this probe run writes.
     prefix: Path,
+    has_races: bool,
 }
 
 impl ProbeRun<'_> {
@@ -311,8 +329,8 @@ impl ProbeRun<'_> {
     async fn list(&self) -> Result<(), CheckFailure> {
         let listed = self.listed().await?;
         // If the first round of the race check failed, later rounds wrote nothing.
-        let written = ["one", "race-0"].map(|name| self.object(name));
-        match written.into_iter().find(|object| !listed.contains(object)) {
+        let written = ["one"].into_iter().chain(self.has_races.then_some("race-0"));
+        match written.map(|name| self.object(name)).find(|object| !listed.contains(object)) {
             None => Ok(()),
             Some(missing) => Err(CheckFailure::Violation(format!(
                 "`{missing}` was written but does not appear in the listing"

@@ -6,10 +6,11 @@
 //! that file is left. Unreferenced objects are deleted only after a grace period, because a reader
 //! may still be using an older checkpoint.
 
+use crate::lifecycle::{ObjectState, object_state};
 use crate::objects::{
-    CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
-    create_with_retry, decode_object, encode_object, is_claim_path, log_object_path,
-    parse_checkpoint_path, random_write_id, segment_path,
+    AbortOnDrop, CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint,
+    checkpoint_path, create_with_retry, decode_object, encode_object, is_claim_path,
+    log_object_path, parse_checkpoint_path, random_write_id, segment_path,
 };
 use crate::pack;
 use crate::remote_store::RemoteStore;
@@ -129,7 +130,6 @@ pub(crate) async fn upload_checkpoint(
         }
         SegmentUpload::Stored
     });
-    // No upload is cancelled, since that would leave its parts in the store.
     let uploads: Vec<_> = uploads.buffer_unordered(CONCURRENT_UPLOADS).collect().await;
     let mut lost = BTreeSet::new();
     for upload in uploads {
@@ -181,10 +181,9 @@ pub(crate) async fn upload_checkpoint(
 async fn is_irreplaceable(store: &RemoteStore, file: &SnapshotSegment, error: &Error) -> bool {
     matches!(error, Error::Generic { store: READ_ERROR, .. })
         && !file.path.exists()
-        && match store.head(&segment_path(file)).await {
-            Ok(found) => found.size != file.len,
-            Err(error) => matches!(error, Error::NotFound { .. }),
-        }
+        && object_state(store, &segment_path(file))
+            .await
+            .is_ok_and(|found| found != ObjectState::Readable { len: file.len })
 }
 
 /// Returns the newest readable remote checkpoint with its generation and upload time.
@@ -243,7 +242,8 @@ pub(crate) async fn upload_segment(
     file: &SnapshotSegment,
 ) -> Result<(), Error> {
     let at = segment_path(file);
-    let mut parts = store.put_multipart(&at).await?;
+    let mut upload = AbortOnDrop::begin(store, &at).await?;
+    let parts = upload.parts();
     let uploaded = async {
         for begin in (0..file.len).step_by(PART_BYTES) {
             let file = file.clone();
@@ -256,9 +256,7 @@ pub(crate) async fn upload_segment(
         parts.complete().await
     };
     let uploaded = uploaded.await;
-    if uploaded.is_err() {
-        let _ = parts.abort().await;
-    }
+    upload.end(uploaded.is_ok()).await;
     uploaded.map(drop)
 }
 

@@ -164,7 +164,8 @@ impl TopicRouter for Topics {
     }
 
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
-        let starting = || VolatileOffsets::starting(self.deps.incarnation);
+        let starting =
+            || VolatileOffsets::starting(self.deps.incarnation, &self.deps.catalog.view());
         self.volatile.lock().entry(id).or_insert_with(starting).clone()
     }
 }
@@ -629,12 +630,12 @@ impl Topics {
     /// Makes the log of a topic that this broker owns continue after the deleted queues of its
     /// name. Call it before the log is first used.
     pub fn begin_log(&self, topic: &catalog::Topic) {
-        if topic.ids_from == Offset(0) || topic.owner != self.deps.catalog.node() {
+        if topic.first_offset == Offset(0) || topic.owner != self.deps.catalog.node() {
             return;
         }
         if topic.branch_of.is_some() {
-            self.deps.store.set_min_offsets([(topic.id, topic.ids_from)]);
-        } else {
+            self.deps.store.set_min_offsets([(topic.id, topic.first_offset)]);
+        } else if topic.ids_from > Offset(0) {
             self.deps.store.topic(topic.id, topic.epoch).begin_at(topic.ids_from);
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
+use crate::restored_ids::{LOST_LOG_ID_GAP, LOST_LOG_OFFSET_GAP, RESTORED_IDS_LEVEL};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Incarnation, Offset};
 use danube_core::intent::Delivery;
@@ -11,14 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted empty log"];
 
-/// Number of offsets skipped each time a broker's message log is lost. It exceeds what a topic can
-/// use between two losses, so no offset is reused. 8,191 such gaps stay below 2^53, so every client
-/// can represent the offsets exactly.
-pub(super) const LOST_LOG_OFFSET_GAP: u64 = 1 << 40;
+/// That many gaps of offsets stay below 2^53.
 const LOSSES_MAX: u64 = 8_191;
-/// IDs skipped after a lost log. An outdated catalog could otherwise reuse topic, schema or
-/// subscription IDs that the log already contains.
-const LOST_LOG_ID_GAP: u32 = 1 << 20;
 
 /// Adopts a log that does not match the catalog, after an operator has accepted the data loss.
 /// Offsets and IDs jump ahead so that none is reused.
@@ -69,10 +64,12 @@ impl AcceptLog {
             is_affected.then(|| name.clone())
         };
         let names: Vec<TopicName> = catalog.topics().filter_map(reliable).collect();
+        let counts_branches = catalog.level >= RESTORED_IDS_LEVEL;
         for name in names {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             // Failovers also skip offsets, so the topic may already be past `first`.
-            let first = first.max(topic.first_offset.plus(LOST_LOG_OFFSET_GAP));
+            let reached = if counts_branches { topic.reached_offset() } else { topic.first_offset };
+            let first = first.max(reached.plus(LOST_LOG_OFFSET_GAP));
             topic.first_offset = first;
             let next = &mut topic.next_subscription.0;
             *next = next.saturating_add(LOST_LOG_ID_GAP);

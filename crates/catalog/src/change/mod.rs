@@ -445,6 +445,7 @@ impl Change {
             })
             | Change::PauseWebhook(_) => crate::WEBHOOK_STATE_LEVEL,
             Change::SetWebhook(_) => crate::WEBHOOK_LEVEL,
+            Change::UpdateBackups(UpdateBackups::Warn { .. }) => crate::BACKUP_WARNINGS_LEVEL,
             Change::UpdateBackups(_) => crate::BACKUP_LEVEL,
             Change::CancelTree(change) if change.covers_namespace => crate::OUTCOMES_LEVEL,
             Change::CancelTree(change) if !change.by.is_empty() => crate::TASK_EVENTS_LEVEL,

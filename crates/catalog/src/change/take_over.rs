@@ -1,7 +1,7 @@
 //! Completes the failover of topics.
 
-use super::accept_log::LOST_LOG_OFFSET_GAP;
 use super::{Outcome, Stamp};
+use crate::restored_ids::LOST_LOG_OFFSET_GAP;
 use crate::{Catalog, LostOffsets, OnWaitTimeout, RestoredEnd, Topic, UnreplicatedSuffix};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, Offset, TopicId};

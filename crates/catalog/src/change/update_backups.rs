@@ -24,6 +24,8 @@ pub enum UpdateBackups {
     Begin { number: u64, after: u64, location: String, is_scheduled: bool },
     /// Ends the running backup, which is complete. Replaces the schedule if one is given.
     Succeed { number: u64, size: BackupSize, schedule: Option<BackupSchedule> },
+    /// Sets the warnings of backup `number`, if that is the last good one. Needs format level 21.
+    Warn { number: u64, warnings: Vec<String> },
     /// Ends the running backup, which is not complete.
     Fail { number: u64, why: String },
     /// Removes the schedule, cancels the running backup and forgets the last failure.
@@ -66,8 +68,19 @@ impl UpdateBackups {
                     state.due_at =
                         state.schedule.as_ref().map(|set| after_ms(begun_at, set.every_ms));
                 }
-                state.last_good = Some(GoodBackup { number, location, begun_at, size: *size });
+                state.last_good = Some(GoodBackup {
+                    number,
+                    location,
+                    begun_at,
+                    size: *size,
+                    warnings: Vec::new(),
+                });
                 state.last_failure = None;
+            }
+            UpdateBackups::Warn { number, warnings } => {
+                if let Some(good) = state.last_good.as_mut().filter(|good| good.number == *number) {
+                    good.warnings.clone_from(warnings);
+                }
             }
             UpdateBackups::Fail { number, why } => {
                 let RunningBackup { location, is_scheduled, .. } =

@@ -7,14 +7,17 @@ use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::log_location;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateBackups;
-use danube_catalog::{BACKUPS_KEPT_BY_DEFAULT, BackupSize, Catalog, GoodBackup};
+use danube_catalog::{
+    BACKUP_WARNINGS_LEVEL, BACKUPS_KEPT_BY_DEFAULT, BackupSize, Catalog, GoodBackup,
+};
 use danube_core::{Fault, FaultKind, NodeId, WallMs, text};
 use danube_protocol::backup::{Obstacle, brokers_to_snapshot, check_snapshots};
-use danube_tier::{BackupError, BackupGarbage, BackupManifest, BackupStore};
+use danube_tier::{BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter};
 use danube_wire::peer::backup_step::Step;
 use danube_wire::peer::{BackupProgress, BackupStep, BackupUpload, Empty};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +30,12 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(300);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the outcome is proposed while the catalog has no leader.
 const RECORD_ATTEMPTS: u32 = 3;
+
+const IN_DATA_DIRECTORY: &str = "the location is inside the broker's data directory, and would be \
+     lost with it; back up to another disk or a bucket";
+const EXPIRY_SUSPENDED: &str = "no backups expire, because a data directory was copied, moved or \
+     put back, and two deployments may write here. Run danube ctl cluster backup --disable on any \
+     copy, and then take one backup with --resume-expiry";
 
 /// Why a backup is not complete.
 pub(super) enum Failure {
@@ -55,6 +64,7 @@ pub(super) struct Coordinator<'a> {
     pub catalog: &'a CatalogClient,
     pub peers: &'a Peers,
     pub local: &'a Arc<LocalLogBackup>,
+    pub own_dirs: &'a [PathBuf],
     pub request: &'a BackupRequest,
 }
 
@@ -65,6 +75,8 @@ struct Destination {
     /// The number of its newest backup, or 0.
     newest: u64,
     keep: u32,
+    previous_writer: BackupWriter,
+    warnings: Vec<String>,
 }
 
 /// Snapshots that the brokers hold, and the catalog that fits them.
@@ -79,6 +91,7 @@ struct Stored {
     store: BackupStore,
     size: BackupSize,
     garbage: BackupGarbage,
+    warnings: Vec<String>,
 }
 
 impl Coordinator<'_> {
@@ -96,9 +109,13 @@ impl Coordinator<'_> {
             stored = stored => stored,
             () = self.catalog.until(|view| view.backups().has_ended(number)) => Err(cancelled()),
         };
-        let Stored { store, size, garbage } = match stored {
+        let Stored { store, size, garbage, mut warnings } = match stored {
             Ok(stored) => stored,
             Err(failure) => {
+                // A cancellation also interrupts the uploads, which must not begin another attempt.
+                self.catalog.catch_up().await;
+                let is_cancelled = self.catalog.view().backups().has_ended(number);
+                let failure = if is_cancelled { cancelled() } else { failure };
                 if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
                     tracing::warn!(number, location, %fault, "the backup failed");
                     let why = text::message(&fault.message);
@@ -120,11 +137,11 @@ impl Coordinator<'_> {
         tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
         // The catalog has confirmed that no other backup began while the garbage was listed.
         if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
-            tracing::warn!(
-                location, %fault, "cannot delete expired backups; the next backup will retry"
-            );
+            warnings.push(not_expired(&fault));
         }
-        Ok(GoodBackup { number, location, begun_at, size })
+        let backup = GoodBackup { number, location, begun_at, size, warnings };
+        self.warn(&backup).await;
+        Ok(backup)
     }
 
     async fn open_destination(&self) -> Result<Destination, Fault> {
@@ -133,22 +150,34 @@ impl Coordinator<'_> {
         let owner_id = self.catalog.view().backups().owner_id.clone().unwrap_or_default();
         let read = async {
             store.check_owner(&owner_id).await?;
-            let mut numbers = store.numbers().await?;
-            let newest = numbers.last().copied().unwrap_or(0);
-            let mut keep = target.keep;
-            while keep.is_none()
-                && let Some(number) = numbers.pop_last()
-            {
-                match store.manifest(Some(number)).await {
-                    Ok(manifest) => keep = Some(manifest.keep.max(1)),
-                    Err(BackupError::Unusable { .. } | BackupError::NotFound { .. }) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok((newest, keep.unwrap_or(BACKUPS_KEPT_BY_DEFAULT)))
+            let warnings = store.prepare().await?;
+            let newest = store.numbers().await?.pop_last().unwrap_or(0);
+            Ok::<_, BackupError>((warnings, newest, store.newest_usable().await?))
         };
-        let (newest, keep) = check_location(&target.storage, read).await?;
-        Ok(Destination { store, owner_id, newest, keep })
+        let (mut warnings, newest, previous) = check_location(&target.storage, read).await?;
+        if store.location().is_within(self.own_dirs.to_vec()).await {
+            warnings.push(IN_DATA_DIRECTORY.to_owned());
+        }
+        let kept_before = previous.as_ref().map(|manifest| manifest.keep.max(1));
+        let keep = target.keep.or(kept_before).unwrap_or(BACKUPS_KEPT_BY_DEFAULT);
+        let mut previous_writer = previous.map(|manifest| manifest.writer).unwrap_or_default();
+        // A copy of a whole disk shows only by a backup that this catalog has not begun.
+        previous_writer.is_disputed |=
+            newest > current_catalog(self.catalog).await?.backups().last_number;
+        Ok(Destination { store, owner_id, newest, keep, previous_writer, warnings })
+    }
+
+    /// Logs the warnings of a complete backup, and records them for the status.
+    async fn warn(&self, backup: &GoodBackup) {
+        let GoodBackup { number, location, warnings, .. } = backup;
+        for warning in warnings {
+            tracing::warn!(number, location, warning, "the backups need attention");
+        }
+        if !warnings.is_empty() && self.catalog.view().accepts_level(BACKUP_WARNINGS_LEVEL) {
+            let change = UpdateBackups::Warn { number: *number, warnings: warnings.clone() };
+            // The next backup finds them again.
+            let _ = self.record(change).await;
+        }
     }
 
     /// Records the backup as running, under a number above `newest`. Returns that number and the
@@ -191,7 +220,7 @@ impl Coordinator<'_> {
         number: u64,
         begun_at: WallMs,
     ) -> Result<Stored, Failure> {
-        let Destination { store, owner_id, keep, .. } = destination;
+        let Destination { store, owner_id, keep, previous_writer, mut warnings, .. } = destination;
         let storage = &self.request.target.storage;
         let Snapshots { attempt, brokers, catalog } = self.take_snapshots(number).await?;
         let settings = serde_json::to_vec(storage).expect("storage settings serialize to JSON");
@@ -205,12 +234,17 @@ impl Coordinator<'_> {
         }
         let uploaded = catalog.without_storage();
         let encoded = crate::background::blocking(move || uploaded.encode()).await;
+        let writer = store.check_indexes(number, &brokers).await;
+        let mut writer = writer.map_err(failed_at(storage)).map_err(Failure::Final)?;
+        writer.is_disputed = !self.request.resumes_expiry
+            && (previous_writer.is_disputed || writer.is_copy_of(&previous_writer));
         let manifest = BackupManifest {
             number,
             begun_at,
             brokers: brokers.iter().copied().collect(),
             bytes: size.bytes,
             keep,
+            writer,
             catalog_snapshot: encoded.map_err(Failure::Final)?.into(),
         };
         // A broker that was paused may have lost its turn, and a later backup deleted its uploads.
@@ -219,14 +253,18 @@ impl Coordinator<'_> {
             return Err(cancelled());
         }
         store.complete(&manifest).await.map_err(failed_at(storage)).map_err(Failure::Final)?;
+        if manifest.writer.is_disputed {
+            warnings.push(EXPIRY_SUSPENDED.to_owned());
+            return Ok(Stored { store, size, garbage: BackupGarbage::default(), warnings });
+        }
         // A broker that is absent may return with files of earlier backups.
         let is_absent = |broker| view.broker(broker).is_some() && !brokers.contains(&broker);
         let garbage = store.find_garbage(keep, is_absent).await.map_err(failed_at(storage));
         let garbage = garbage.unwrap_or_else(|fault| {
-            tracing::warn!(%fault, "cannot find expired backups; the next backup will retry");
+            warnings.push(not_expired(&fault));
             BackupGarbage::default()
         });
-        Ok(Stored { store, size, garbage })
+        Ok(Stored { store, size, garbage, warnings })
     }
 
     /// Has the brokers take snapshots until they fit the catalog.
@@ -296,6 +334,10 @@ impl Coordinator<'_> {
         };
         progress.map_err(Failure::Interrupted)
     }
+}
+
+fn not_expired(fault: &Fault) -> String {
+    format!("cannot delete expired backups, which the next backup will retry: {}", fault.message)
 }
 
 fn cancelled() -> Failure {

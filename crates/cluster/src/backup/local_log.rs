@@ -13,7 +13,7 @@ use danube_broker_node::storage::RemoteStorage;
 use danube_catalog::Storage;
 use danube_core::Fault;
 use danube_store::{JournalSnapshot, LogSnapshot, Store};
-use danube_tier::UploadedLog;
+use danube_tier::{DirectoryId, UploadedLog};
 use danube_wire::peer::backup_step::Step;
 use danube_wire::peer::{BackupProgress, BackupStep, BackupUpload};
 use parking_lot::Mutex;
@@ -202,10 +202,13 @@ impl LocalLogBackup {
     ) -> UploadResult {
         let storage: Storage = serde_json::from_slice(&upload.storage)
             .map_err(|_| Fault::invalid("the settings of the backup's location cannot be read"))?;
+        let dir = self.log_dir.clone();
+        let directory =
+            blocking(move || DirectoryId::of(&dir)).await?.map_err(failed_at(&storage))?;
         let store = open(&storage)?;
         store.check_owner(&upload.owner_id).await.map_err(failed_at(&storage))?;
         store
-            .upload_log(self.catalog.node(), number, log, journal)
+            .upload_log(self.catalog.node(), directory, number, log, journal)
             .await
             .map_err(failed_at(&storage))
     }

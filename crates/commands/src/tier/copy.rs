@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use danube_catalog::Catalog;
 use danube_core::{Incarnation, NodeId};
 use danube_store::{Store, StoreOptions};
-use danube_tier::{BackupManifest, BackupStore, RestoreMode, StorageLocation, restore};
+use danube_tier::{BackupManifest, BackupStore, RestoreMode, Retries, StorageLocation, restore};
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -49,7 +49,8 @@ impl Source {
     /// Returns the location of each broker's log if this is the root of a cluster's storage.
     pub(super) async fn cluster_logs(&self) -> Result<Vec<StorageLocation>, Failure> {
         let root = self.at.location()?;
-        let store = root.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let store =
+            root.open_with(Retries::Long).map_err(|error| Failure::refused(error.to_string()))?;
         let prefixes = danube_tier::prefixes(&store)
             .await
             .map_err(|error| Failure::refused(error.to_string()))?;
@@ -58,7 +59,9 @@ impl Source {
             let url = format!("{}/{prefix}", self.at.url.trim_end_matches('/'));
             let log = super::location(&url, &self.at.options)?;
             // The log of a removed broker is no longer needed, and is deleted after an hour.
-            let store = log.open().map_err(|error| Failure::refused(error.to_string()))?;
+            let store = log
+                .open_with(Retries::Long)
+                .map_err(|error| Failure::refused(error.to_string()))?;
             if !danube_tier::is_retired(&store).await {
                 logs.push(log);
             }
@@ -112,7 +115,8 @@ impl Source {
     pub(super) async fn take_at(&self, location: &StorageLocation) -> Result<RestoredLog, Failure> {
         let dir = self.scratch_dir()?;
         let refused = |error: String| Failure::refused(error);
-        let store = location.open().map_err(|error| refused(error.to_string()))?;
+        let store =
+            location.open_with(Retries::Long).map_err(|error| refused(error.to_string()))?;
         let restored =
             restore(&store, &location.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {})
                 .await;

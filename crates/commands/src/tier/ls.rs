@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use danube_ops::flags;
 use danube_ops::view::{Table, time};
-use danube_tier::{StorageInventory, take_inventory};
+use danube_tier::{Retries, StorageInventory, take_inventory};
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Args)]
@@ -29,7 +29,9 @@ impl Ls {
             return super::backups::list(&backups, self.output).await;
         }
         let location = self.at.location()?;
-        let store = location.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let store = location
+            .open_with(Retries::Long)
+            .map_err(|error| Failure::refused(error.to_string()))?;
         let inventory = take_inventory(&store)
             .await
             .map_err(|error| Failure::refused(format!("cannot list {location}: {error}")))?;

@@ -10,7 +10,7 @@ mod verify;
 
 use crate::failure::Failure;
 use danube_ops::secret::SecretOption;
-use danube_tier::{BackupStore, StorageLocation};
+use danube_tier::{BackupStore, Retries, StorageLocation};
 
 /// Inspect backups or a log in an object store, without a broker
 #[derive(Debug, clap::Args)]
@@ -50,7 +50,9 @@ impl ObjectStoreArguments {
     /// Returns the backups at the location, or `None` if it is not used for backups.
     async fn backups(&self) -> Result<Option<BackupStore>, Failure> {
         let location = self.location()?;
-        let store = location.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let store = location
+            .open_with(Retries::Long)
+            .map_err(|error| Failure::refused(error.to_string()))?;
         BackupStore::find(&location, &store).await.map_err(backups::refused)
     }
 }

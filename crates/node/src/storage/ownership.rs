@@ -8,7 +8,7 @@ use danube_protocol::claim::{
     Claim, Claimant, Effect, Event, Refusal, recoveries, retain_newest_cluster,
 };
 use danube_tier::{
-    BackupError, BackupStore, ClusterClaim, RemoteBackend, RemoteStore, RestoreError,
+    BackupError, BackupStore, ClusterClaim, RemoteBackend, RemoteStore, RestoreError, Retries,
     StorageLocation, StorageLocationError, StoredCatalog, WriteBufferError,
 };
 use std::fs::{self, Permissions};
@@ -60,6 +60,7 @@ pub struct StorageRoot {
     storage: Storage,
     location: StorageLocation,
     store: RemoteStore,
+    retries: Retries,
 }
 
 fn as_claim(claim: &ClusterClaim) -> Claim<'_> {
@@ -91,8 +92,18 @@ impl StorageRoot {
     /// # Errors
     /// Fails if the storage cannot be opened.
     pub fn open(storage: &Storage) -> Result<StorageRoot, StorageLocationError> {
+        StorageRoot::open_with(storage, Retries::Few)
+    }
+
+    /// # Errors
+    /// Fails if the storage cannot be opened.
+    pub fn open_with(
+        storage: &Storage,
+        retries: Retries,
+    ) -> Result<StorageRoot, StorageLocationError> {
         let location = log_location(storage, NodeId::STANDALONE)?;
-        Ok(StorageRoot { storage: storage.clone(), store: location.open()?, location })
+        let store = location.open_with(retries)?;
+        Ok(StorageRoot { storage: storage.clone(), location, store, retries })
     }
 
     /// Reads the claim that applies.
@@ -232,7 +243,7 @@ impl StorageRoot {
         let mut logs = Vec::new();
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
             let location = log_location(&self.storage, node)?;
-            let log = location.open()?;
+            let log = location.open_with(self.retries)?;
             let location = location.to_string();
             danube_tier::fence_log(&log).await.map_err(RestoreError::from)?;
             let catalog = danube_tier::newest_catalog_snapshot(&log).await;

@@ -47,8 +47,12 @@ pub struct Backup {
         value_parser = clap::value_parser!(u32).range(1..=i64::from(BACKUPS_KEPT_MAX))
     )]
     keep: Option<u32>,
+    /// Confirm that no copy of the data directory writes to the location, so that old backups
+    /// expire again
+    #[arg(long, requires = "to")]
+    resume_expiry: bool,
     /// Stop the schedule and cancel a backup in progress; complete backups stay
-    #[arg(long, conflicts_with_all = ["to", "store_options", "every", "keep"])]
+    #[arg(long, conflicts_with_all = ["to", "store_options", "every", "keep", "resume_expiry"])]
     disable: bool,
 }
 
@@ -72,6 +76,7 @@ impl Operation for Backup {
             every_ms: self.every.map(|seconds| u64::from(seconds) * 1_000),
             keep: self.keep,
             disable: self.disable,
+            resume_expiry: self.resume_expiry,
         });
         let mut control = session.control().await?;
         let response = if self.disable {

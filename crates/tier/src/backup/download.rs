@@ -2,6 +2,7 @@
 
 use super::format::matches_chunk_name;
 use super::{BackupError, BackupManifest, BackupStore, index_path, log_prefix, read};
+use crate::lifecycle::is_read_refused;
 use crate::restore::{RestoreError, RestoreMode, RestoredLog, segments};
 use danube_core::NodeId;
 use danube_store::LogRebuilder;
@@ -38,7 +39,11 @@ impl BackupStore {
             bytes += len;
             progress(bytes);
         })
-        .await?;
+        .await
+        .map_err(|error| match error {
+            RestoreError::Store(error) if is_read_refused(&error) => BackupError::Unreadable(error),
+            error => error.into(),
+        })?;
         for name in &index.chunks {
             let chunk = read(&self.store, &Path::from(full_name(name))).await?;
             let Some(chunk) = chunk.filter(|chunk| matches_chunk_name(name, chunk)) else {

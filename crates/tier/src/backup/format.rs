@@ -1,5 +1,6 @@
 //! The two control objects of a backup. The body of each is a line of JSON, followed by bytes.
 
+use super::writer::{BackupWriter, DirectoryId};
 use crate::objects::{ObjectKind, decode_object, encode_object};
 use bytes::Bytes;
 use danube_core::upload::WriteId;
@@ -22,6 +23,8 @@ pub struct BackupManifest {
     pub bytes: u64,
     /// How many backups the location keeps, including this one.
     pub keep: u32,
+    #[serde(default, skip_serializing_if = "BackupWriter::is_unknown")]
+    pub writer: BackupWriter,
     #[serde(skip)]
     pub catalog_snapshot: Bytes,
 }
@@ -33,6 +36,8 @@ pub(super) struct LogIndex {
     pub files: BTreeMap<u64, String>,
     /// Object names of the WAL chunks that follow the checkpoint, in order.
     pub chunks: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<DirectoryId>,
 }
 
 impl LogIndex {
@@ -77,11 +82,15 @@ mod tests {
             brokers: vec![NodeId(7), NodeId(9)],
             bytes: 4_096,
             keep: 24,
+            writer: BackupWriter::default(),
             catalog_snapshot: Bytes::new(),
         };
         let chunk = WalChunk { bytes: b"(frames)".into(), begin: 5, end: 17, topics: Vec::new() };
-        let index =
-            LogIndex { files: [(3, "data/3".to_owned())].into(), chunks: vec![chunk_name(&chunk)] };
+        let index = LogIndex {
+            files: [(3, "data/3".to_owned())].into(),
+            chunks: vec![chunk_name(&chunk)],
+            directory: None,
+        };
         let objects = [
             encode(ObjectKind::BackupManifest, &manifest, b"(catalog)"),
             encode(ObjectKind::BackupIndex, &index, b"(check\npoint)"),

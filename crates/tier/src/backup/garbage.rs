@@ -1,6 +1,7 @@
 //! Finds and deletes the objects that no kept backup needs.
 
 use super::{BackupError, BackupStore, INDEXES, LOGS, index_path, log_prefix, manifest_path};
+use crate::lifecycle::is_read_refused;
 use crate::remote_checkpoint::delete_all;
 use crate::sweep::sweep_backups;
 use danube_core::NodeId;
@@ -95,7 +96,10 @@ impl BackupStore {
                         unneeded.remove(&Path::from(name.as_str()));
                     }
                 }
-                // A corrupt index could list any object.
+                // A corrupt or archived index could list any object.
+                Err(BackupError::Store(error)) if is_read_refused(&error) => {
+                    return Ok(BTreeSet::new());
+                }
                 Err(BackupError::Unusable { .. }) if is_listed => return Ok(BTreeSet::new()),
                 // That backup has no log of this broker.
                 Err(BackupError::Unusable { .. }) => {}

@@ -1,15 +1,21 @@
-//! Uploads one broker's log for a backup, skipping the objects that the location has.
+//! Uploads one broker's log for a backup, skipping the objects that can be read from the location.
 
 use super::format::{self, LogIndex, chunk_name};
-use super::{BackupError, BackupStore, create, index_path};
+use super::{BackupError, BackupStore, DirectoryId, create, index_path};
+use crate::lifecycle::{is_read_refused, read_first_byte};
 use crate::objects::{ObjectKind, segment_path};
 use crate::remote_checkpoint::{delete_all, upload_segment};
+use crate::remote_store::RemoteStore;
 use danube_core::NodeId;
 use danube_store::{JournalSnapshot, LogSnapshot, SnapshotSegment, WalChunk};
-use object_store::ObjectStoreExt;
+use futures::future::try_join_all;
 use object_store::path::Path;
-use std::collections::BTreeSet;
+use object_store::{Error, ObjectStoreExt};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Stored segments that are checked concurrently.
+const CONCURRENT_CHECKS: usize = 16;
 
 /// The size of an uploaded log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,6 +36,7 @@ impl BackupStore {
     pub async fn upload_log(
         &self,
         broker: NodeId,
+        directory: DirectoryId,
         number: u64,
         snapshot: LogSnapshot,
         mut journal: JournalSnapshot,
@@ -38,15 +45,19 @@ impl BackupStore {
         check_for_damage(&snapshot, None).await?;
         let store = self.log_store(broker);
         let files = snapshot.files.iter().map(|file| (file.number, segment_path(file).to_string()));
-        let mut index = LogIndex { files: files.collect(), chunks: Vec::new() };
+        let mut index =
+            LogIndex { files: files.collect(), chunks: Vec::new(), directory: Some(directory) };
 
-        let mut stored = self.list_log(broker).await?;
-        let mut unneeded = self.unneeded(broker, &stored, &BTreeSet::new()).await?;
-        for name in index.objects() {
-            unneeded.remove(&Path::from(name.as_str()));
+        let stored = self.list_log(broker).await?;
+        // What looks like leftovers may be another deployment's backup in progress.
+        if self.newest_usable().await?.is_none_or(|last| last.writer.is_only(broker, directory)) {
+            let mut unneeded = self.unneeded(broker, &stored, &BTreeSet::new()).await?;
+            for name in index.objects() {
+                unneeded.remove(&Path::from(name.as_str()));
+            }
+            // A bucket with a retention period may refuse. The expiry retries, and reports that.
+            let _ = delete_all(&store, unneeded.into_iter()).await;
         }
-        stored.retain(|at, _| !unneeded.contains(at));
-        delete_all(&store, unneeded.into_iter()).await?;
 
         let mut size = UploadedLog::default();
         // The journal goes first, because maintenance deletes its files soonest.
@@ -57,20 +68,28 @@ impl BackupStore {
             let name = chunk_name(&chunk);
             let at = Path::from(name.as_str());
             let len = chunk.bytes.len() as u64;
-            if stored.get(&at) != Some(&len) {
+            if !is_reusable(&store, &stored, at.clone(), len).await? {
                 store.put(&at, chunk.bytes.into()).await?;
+                check_readable(&store, &at).await?;
                 size.uploaded_bytes += len;
             }
             size.bytes += len;
             index.chunks.push(name);
         }
-        for file in &snapshot.files {
-            if stored.get(&segment_path(file)) != Some(&file.len) {
-                check_for_damage(&snapshot, Some(file.clone())).await?;
-                upload_segment(&store, file).await?;
-                size.uploaded_bytes += file.len;
+        for files in snapshot.files.chunks(CONCURRENT_CHECKS) {
+            let mut checks = Vec::new();
+            for file in files {
+                checks.push(is_reusable(&store, &stored, segment_path(file), file.len));
             }
-            size.bytes += file.len;
+            for (file, is_reused) in files.iter().zip(try_join_all(checks).await?) {
+                if !is_reused {
+                    check_for_damage(&snapshot, Some(file.clone())).await?;
+                    upload_segment(&store, file).await?;
+                    check_readable(&store, &segment_path(file)).await?;
+                    size.uploaded_bytes += file.len;
+                }
+                size.bytes += file.len;
+            }
         }
         let index = format::encode(ObjectKind::BackupIndex, &index, &snapshot.checkpoint);
         size.bytes += index.len() as u64;
@@ -78,6 +97,27 @@ impl BackupStore {
         create(&store, &index_path(number), index).await?;
         Ok(size)
     }
+}
+
+/// Returns whether a new backup can rely on a stored object. A listing also has archived objects.
+async fn is_reusable(
+    store: &RemoteStore,
+    listed: &BTreeMap<Path, u64>,
+    at: Path,
+    len: u64,
+) -> Result<bool, Error> {
+    if listed.get(&at) != Some(&len) {
+        return Ok(false);
+    }
+    match read_first_byte(store, &at).await {
+        Err(Error::NotFound { .. }) => Ok(false),
+        Err(error) if is_read_refused(&error) => Ok(false),
+        is_lasting => is_lasting,
+    }
+}
+
+async fn check_readable(store: &RemoteStore, at: &Path) -> Result<(), BackupError> {
+    read_first_byte(store, at).await.map(drop).map_err(BackupError::Unreadable)
 }
 
 /// Fails if a topic is known to be damaged, or if reading `file` finds damage.

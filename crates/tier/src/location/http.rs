@@ -4,6 +4,8 @@
 //! The client's read timeout does that for responses, but it runs during the whole upload of a
 //! request body. Large uploads therefore use a second client, and their progress is tracked here.
 
+use super::retries::{FirstResponse, Retries};
+use crate::lifecycle::Lifecycle;
 use crate::objects::LARGE_UPLOAD_BYTES;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,12 +39,13 @@ const SLICE_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Connector {
     pub(super) has_system_certificates: bool,
+    pub(super) retries: Retries,
     idle_timeout: Duration,
 }
 
-impl Default for Connector {
-    fn default() -> Connector {
-        Connector { has_system_certificates: true, idle_timeout: UPLOAD_IDLE_TIMEOUT }
+impl Connector {
+    pub(super) fn new(retries: Retries) -> Connector {
+        Connector { has_system_certificates: true, retries, idle_timeout: UPLOAD_IDLE_TIMEOUT }
     }
 }
 
@@ -59,6 +62,7 @@ impl HttpConnector for Connector {
             uploads: OnceCell::new(),
             upload_options: options.with_timeout(UPLOAD_TIMEOUT).with_read_timeout_disabled(),
             pacer: Pacer::new(self.idle_timeout),
+            first_response: FirstResponse::new(self.retries),
         }))
     }
 }
@@ -70,11 +74,21 @@ struct Service {
     uploads: OnceCell<HttpClient>,
     upload_options: ClientOptions,
     pacer: Pacer,
+    first_response: FirstResponse,
 }
 
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut response = self.first_response.watch(self.send(request)).await?;
+        let lifecycle = Lifecycle::from_headers(response.headers());
+        response.extensions_mut().insert(lifecycle);
+        Ok(response)
+    }
+}
+
+impl Service {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         // Only an object's content is a payload of several buffers, for which `as_bytes` is `None`.
         let body = request.body();
         if body.as_bytes().is_some() || body.content_length() < LARGE_UPLOAD_BYTES {

@@ -16,7 +16,7 @@ fn accepting_server() -> MockServer {
 async fn put_with(location: &StorageLocation, environment: AmazonS3Builder) {
     install_crypto_provider();
     let builder = location.s3_builder(environment, "bucket").unwrap();
-    let store = builder.with_http_connector(Connector::default()).build().unwrap();
+    let store = builder.with_http_connector(Connector::new(Retries::Few)).build().unwrap();
     store.put(&"a".into(), "x".into()).await.unwrap();
 }
 

@@ -1,6 +1,7 @@
 //! The objects that a restore of the current generation needs, and the repair that their loss calls
 //! for. This module does no I/O.
 
+use crate::lifecycle::ObjectState;
 use crate::objects::log_object_path;
 use crate::remote_checkpoint::UploadedCheckpoint;
 use object_store::path::Path;
@@ -29,8 +30,7 @@ pub(super) struct ExpectedObject {
 #[derive(Debug, Clone)]
 pub(super) struct Loss {
     pub object: ExpectedObject,
-    /// The wrong length that it has; `None` if it is missing.
-    pub found_len: Option<u64>,
+    pub found: ObjectState,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -156,11 +156,13 @@ impl NeededObjects {
 
 /// Names the first loss.
 fn describe(losses: &[Loss]) -> Option<String> {
-    let (Loss { object: ExpectedObject { at, len, .. }, found_len }, others) =
-        losses.split_first()?;
-    let problem = match found_len.zip(*len) {
-        Some((found, len)) => format!("has {found} of its {len} bytes in remote storage"),
-        None => "is missing from remote storage".to_owned(),
+    let (Loss { object: ExpectedObject { at, len, .. }, found }, others) = losses.split_first()?;
+    let problem = match (found, len) {
+        (ObjectState::Readable { len: found }, Some(len)) => {
+            format!("has {found} of its {len} bytes in remote storage")
+        }
+        (ObjectState::Archived, _) => "was archived by a lifecycle rule of the bucket".to_owned(),
+        _ => "is missing from remote storage".to_owned(),
     };
     let more = if others.is_empty() { "" } else { " (more objects are affected)" };
     Some(format!("object `{at}` {problem}{more}"))
@@ -205,8 +207,10 @@ mod tests {
         assert_eq!(needed.log_object(5).len, Some(105));
 
         let assess = |objects: &[&ExpectedObject]| {
-            let loss =
-                |object: &&ExpectedObject| Loss { object: (*object).clone(), found_len: None };
+            let loss = |object: &&ExpectedObject| Loss {
+                object: (*object).clone(),
+                found: ObjectState::Missing,
+            };
             needed.assess(objects.iter().map(loss).collect())
         };
         assert!(assess(&[&first[1], &segments[0], &early]).is_none(), "all are superseded");

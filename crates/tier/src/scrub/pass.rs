@@ -3,8 +3,9 @@
 //! Invariant: a listing can only clear an object. A loss is always confirmed by a direct request,
 //! because listings may lag.
 
-use super::needed::{ExpectedObject, Loss, NeededObjects};
+use super::needed::{ExpectedObject, Loss, NeededObjects, ObjectRole};
 use crate::fence_record::is_fence_recorded;
+use crate::lifecycle::{ObjectState, object_state};
 use crate::objects::{DATA, generation_prefix, log_object_path};
 use crate::owner::newest_generation;
 use crate::pack;
@@ -12,7 +13,7 @@ use crate::remote_store::RemoteStore;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta, ObjectStoreExt};
+use object_store::{Error, ObjectMeta};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -21,6 +22,10 @@ const PASS_TIMEOUT: Duration = Duration::from_mins(5);
 const CONCURRENT_HEADS: usize = 16;
 /// How many direct requests cost as much as one listing of a bucket.
 const BUCKET_LISTING_COST: usize = 12;
+/// How many of the listed segments also get a direct request.
+const OLDEST_CHECKED: usize = 4;
+/// By default, S3 archives no smaller object.
+const ARCHIVED_FROM_BYTES: u64 = 128 << 10;
 /// Objects in one response to a listing of a bucket.
 const PAGE_OBJECTS: u64 = 1_000;
 /// How many direct requests cost as much as reading a generation's directory, which also holds the
@@ -56,7 +61,11 @@ impl Pass {
         let generation = self.needed.generation;
         let mut segments = self.needed.segments();
         if segments.len() > BUCKET_LISTING_COST {
-            clear_listed(&mut segments, store.list(Some(&Path::from(DATA)))).await?;
+            let mut listed: Vec<_> = store.list(Some(&Path::from(DATA))).try_collect().await?;
+            // A listing does not show that an object is archived. Rules begin with the oldest.
+            listed.sort_by_key(|object| (object.size < ARCHIVED_FROM_BYTES, object.last_modified));
+            let others = listed.into_iter().skip(OLDEST_CHECKED).map(Ok);
+            clear_listed(&mut segments, futures::stream::iter(others).boxed()).await?;
         }
         let mut losses = Vec::new();
         // One lost log object decides the repair, so the others need no request.
@@ -96,13 +105,14 @@ impl Pass {
     /// Requests the size of each object, and yields those that are lost.
     fn confirm(&self, objects: Vec<ExpectedObject>) -> BoxStream<'_, Result<Loss, Error>> {
         let heads = futures::stream::iter(objects).map(move |object| async move {
-            let found_len = match self.store.head(&object.at).await {
-                Ok(found) if object.len.is_none_or(|len| len == found.size) => return Ok(None),
-                Ok(found) => Some(found.size),
-                Err(Error::NotFound { .. }) => None,
-                Err(error) => return Err(error),
+            let found = object_state(&self.store, &object.at).await?;
+            let is_intact = match found {
+                ObjectState::Readable { len } => object.len.is_none_or(|expected| expected == len),
+                // A new generation has to read the claim, so that repair would stop the uploads.
+                ObjectState::Archived => object.role == ObjectRole::Claim,
+                ObjectState::Missing => false,
             };
-            Ok(Some(Loss { object, found_len }))
+            Ok::<_, Error>((!is_intact).then_some(Loss { object, found }))
         });
         heads.buffered(CONCURRENT_HEADS).filter_map(|loss| async { loss.transpose() }).boxed()
     }

@@ -126,7 +126,7 @@ impl TopicDeps {
     /// reloading the topic.
     pub(super) fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
         let route = self.route.upgrade();
-        let new_counter = || VolatileOffsets::starting(self.incarnation);
+        let new_counter = || VolatileOffsets::starting(self.incarnation, &self.catalog.view());
         route.map_or_else(new_counter, |route| route.volatile_offsets(id))
     }
 }

@@ -54,9 +54,10 @@ pub(super) fn rows() -> Vec<Row> {
     ]
 }
 
-pub(super) fn samples() -> [Change; 5] {
+pub(super) fn samples() -> [Change; 6] {
     let identify = UpdateBackups::Identify { owner_id: "4f1d".into() }.into();
-    [identify, begin(1, true), succeed(1, Some(3_600_000)), fail(1), disable()]
+    let warn = UpdateBackups::Warn { number: 1, warnings: vec!["no backups expire".into()] }.into();
+    [identify, begin(1, true), succeed(1, Some(3_600_000)), fail(1), disable(), warn]
 }
 
 #[test]

@@ -75,13 +75,12 @@ impl Root {
     }
 
     /// Runs `work` with the directory's path on a dedicated thread. Stops waiting after a timeout.
-    pub(in crate::location) async fn visit(self, work: impl FnOnce(&Path) + Send + 'static) {
+    pub(in crate::location) async fn visit<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> Option<T> {
         let path = self.path;
-        let visit = move || {
-            work(&path);
-            Ok(())
-        };
-        let _ = self.threads.run(0, visit).await;
+        self.threads.run(0, move || Ok(work(&path))).await.ok()
     }
 
     /// Creates the directory if only its last component is missing.

@@ -1,5 +1,6 @@
 //! Offset assignment for non-reliable topics.
 
+use danube_catalog::Catalog;
 use danube_core::{Incarnation, Offset};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) struct VolatileOffsets(Arc<AtomicU64>);
 
 impl VolatileOffsets {
-    /// Each broker incarnation can assign 2^40 offsets per topic.
+    /// Each broker incarnation can assign 2^40 offsets per topic, or at least half as many after a
+    /// restore.
     const START_BITS: u32 = 40;
 
-    pub(crate) fn starting(incarnation: Incarnation) -> VolatileOffsets {
-        VolatileOffsets(Arc::new(AtomicU64::new(u64::from(incarnation.0) << Self::START_BITS)))
+    pub(crate) fn starting(incarnation: Incarnation, view: &Catalog) -> VolatileOffsets {
+        let first = u64::from(incarnation.0) << Self::START_BITS | view.volatile_offset_shift();
+        VolatileOffsets(Arc::new(AtomicU64::new(first)))
     }
 
     pub(super) fn next(&self) -> Offset {

@@ -1,5 +1,8 @@
 //! Backups of one broker: what is uploaded and kept, and locations that are damaged, taken or hang.
 
+mod restored_ids;
+mod warnings;
+
 use super::super::operator_errors::ctl;
 use super::super::replication::{damage_file, files_below};
 use super::super::{TIMEOUT, pause_between_polls};

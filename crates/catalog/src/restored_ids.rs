@@ -1,0 +1,134 @@
+//! Chooses where offsets and ids continue after a restore.
+//!
+//! A restore of a backup writes nothing, so it cannot learn what earlier restores have given out.
+//! It takes its numbers from the clock instead, which counts faster than a broker uses them. A
+//! counter that is ahead of the clock advances to the clock's reading plus whole periods, so that
+//! two restores still differ by the time between them.
+
+use crate::{Catalog, Topic};
+use danube_core::position::Rfc3339;
+use danube_core::schema::SubjectName;
+use danube_core::{Delivery, Fault, Offset, TopicName, WallMs};
+
+/// The format level from which a catalog records that it was restored.
+pub(crate) const RESTORED_IDS_LEVEL: u32 = 21;
+/// Number of offsets skipped each time a broker's message log is lost. It exceeds what a topic can
+/// use between two losses, so no offset is reused. 8,191 such gaps stay below 2^53, so every client
+/// can represent the offsets exactly.
+pub(crate) const LOST_LOG_OFFSET_GAP: u64 = 1 << 40;
+/// IDs skipped after a lost log. An outdated catalog could otherwise reuse topic, schema or
+/// subscription IDs that the log already contains.
+pub(crate) const LOST_LOG_ID_GAP: u32 = 1 << 20;
+/// 2025-01-01, from when the clock counts.
+const EPOCH_MS: u64 = 1_735_689_600_000;
+/// 2090-01-01. Until then, offsets leave room for 500 lost logs below 2^53.
+const END_MS: u64 = 3_786_912_000_000;
+/// More than one partition sustains. Ids advance by one each millisecond.
+const OFFSETS_PER_MS: u64 = 4_096;
+/// The period of topic, subscription and schema ids. The first two have only 32 bits.
+const ID_PERIOD: u64 = 1 << 22;
+/// The period of schema versions, which some clients read as signed 32-bit integers.
+const VERSION_PERIOD: u64 = 1 << 20;
+/// More versions than a subject gets after a backup.
+const VERSION_GAP: u64 = 1 << 16;
+
+/// Returns the first of `clock`, `clock + period` and so on that is at least `value`.
+fn advance(value: u64, clock: u64, period: u64) -> u64 {
+    let periods = value.saturating_sub(clock).div_ceil(period);
+    clock.saturating_add(periods.saturating_mul(period))
+}
+
+/// Advances a 32-bit counter by less than `period`, and leaves room for its use.
+fn advance_u32(value: u64, now: WallMs, period: u64) -> Result<u32, Fault> {
+    let next = u32::try_from(advance(value, clock_ms(now) % period, period)).ok();
+    next.filter(|next| *next < u32::MAX - 2 * LOST_LOG_ID_GAP).ok_or_else(|| {
+        Fault::exhausted(
+            "no ids are left after so many restores of restored brokers; use an earlier backup",
+        )
+    })
+}
+
+fn clock_ms(now: WallMs) -> u64 {
+    now.0.clamp(EPOCH_MS, END_MS) - EPOCH_MS
+}
+
+fn advance_offset(offset: u64, now: WallMs) -> u64 {
+    advance(offset, clock_ms(now) * OFFSETS_PER_MS, LOST_LOG_OFFSET_GAP)
+}
+
+/// Returns where a restore at `now` continues a topic that had reached `offset`.
+pub fn offset_after_restore(offset: Offset, now: WallMs) -> Offset {
+    Offset(advance_offset(offset.0, now)).plus(LOST_LOG_OFFSET_GAP)
+}
+
+/// Checks that a restore can take its ids from the time `now`.
+///
+/// # Errors
+/// `Precondition` if the clock cannot be right.
+pub fn check_restore_clock(now: WallMs) -> Result<(), Fault> {
+    if (EPOCH_MS..END_MS).contains(&now.0) {
+        return Ok(());
+    }
+    Err(Fault::precondition(format!(
+        "this machine's clock shows {}, and new task ids are derived from it; set the clock",
+        Rfc3339(now)
+    )))
+}
+
+impl Topic {
+    /// Returns an offset that the topic is known to have reached.
+    pub(crate) fn reached_offset(&self) -> Offset {
+        let shared_end = self.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
+        self.first_offset.max(shared_end)
+    }
+}
+
+impl Catalog {
+    /// Skips the ids of the queues and schemas that were created after this catalog was stored. It
+    /// is enough for a restore that takes its location over, because the next one continues there.
+    pub fn skip_ids_of_lost_objects(&mut self, now: WallMs) {
+        self.raise_floors(|floor| advance_offset(floor, now));
+        self.raise_floor_of_new_namespaces(|floor| offset_after_restore(Offset(floor), now).0);
+        self.next_schema.0 = advance(self.next_schema.0, clock_ms(now), ID_PERIOD);
+    }
+
+    /// Advances every counter, for a restore onto one broker that leaves no trace in its location.
+    /// [`AcceptLog`](crate::change::AcceptLog) must follow, and adds its gaps.
+    ///
+    /// # Errors
+    /// `Exhausted` if a counter has no room left. The catalog must then be discarded.
+    pub fn skip_ids_of_other_restores(&mut self, now: WallMs) -> Result<(), Fault> {
+        self.level = self.level.max(RESTORED_IDS_LEVEL);
+        self.deleted_queues.restored_at = Some(now);
+        self.skip_ids_of_lost_objects(now);
+        self.next_topic.0 = advance_u32(self.next_topic.0.into(), now, ID_PERIOD)?;
+        // Otherwise `AcceptLog` would raise the topics of every restore to this same offset.
+        let lowest = self.logs_lost.saturating_mul(LOST_LOG_OFFSET_GAP);
+        let reliable = self.topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable);
+        let names: Vec<TopicName> = reliable.map(|(name, _)| name.clone()).collect();
+        for name in &names {
+            let topic = self.topic_mut(name).expect("the catalog listed it");
+            topic.first_offset = Offset(advance_offset(topic.reached_offset().0.max(lowest), now));
+            topic.next_subscription.0 =
+                advance_u32(topic.next_subscription.0.into(), now, ID_PERIOD)?;
+        }
+        // Clients cache a schema under its subject's id and its version.
+        let names: Vec<SubjectName> = self.subjects.keys().cloned().collect();
+        for name in &names {
+            let subject = self.subject_mut(name.as_str()).expect("the catalog listed it");
+            let unused = u64::from(subject.next_version) + VERSION_GAP;
+            subject.next_version = advance_u32(unused, now, VERSION_PERIOD)?;
+        }
+        Ok(())
+    }
+
+    /// Returns where `NonReliable` topics begin within the offsets of one broker start. Restores
+    /// repeat the numbers of starts.
+    pub fn volatile_offset_shift(&self) -> u64 {
+        let elapsed_ms = self.deleted_queues.restored_at.map_or(0, clock_ms);
+        elapsed_ms * OFFSETS_PER_MS % (LOST_LOG_OFFSET_GAP / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! A series of restores gives out no id twice.
+
+use super::{Broker, JOBS, WORKERS};
+use crate::harness::Node;
+use danube_sdk::Client;
+use std::collections::BTreeSet;
+
+const LIVE: &str = "/default/live";
+
+impl Broker {
+    /// Publishes a message, and returns its id.
+    fn submit(&self, topic: &str) -> String {
+        let published = self.json(&format!("topics publish {topic} -m work"));
+        let id = published["task"].as_str().expect("an id");
+        let (_, offset) = id.split_once('@').expect("an offset");
+        assert!(offset.parse::<u64>().expect("a number") < 1 << 53, "{id}");
+        id.to_owned()
+    }
+
+    fn register(&self, subject: &str, schema: &str) -> String {
+        let line = format!("schemas register {subject} --schema-type avro --schema \"{schema}\"");
+        let registered = self.json(&line);
+        format!("schema {} version {}", registered["schema_id"], registered["version"])
+    }
+
+    /// Uses what the backups have, creates what they lack, and returns the ids.
+    fn collect_ids(&self) -> Vec<String> {
+        self.json("namespaces create shop");
+        self.json("topics create /shop/jobs --intent task_queue");
+        self.json("topics create /shop/ledger --intent audit_log");
+        self.json("topics create /default/mails --intent task_queue");
+        self.json(&format!("topics branch {JOBS} /default/trial"));
+        let topics = [
+            JOBS,
+            "/shop/jobs",
+            "/shop/jobs-dlq",
+            "/shop/ledger",
+            "/default/mails",
+            "/default/trial",
+        ];
+        let mut ids = topics.map(|topic| self.submit(topic)).to_vec();
+        ids.push(self.register("count", "long"));
+        ids.push(self.register("name", "string"));
+        ids.push(format!("{LIVE}@{}", next_live_offset(&self.node)));
+        ids
+    }
+}
+
+fn next_live_offset(node: &Node) -> u64 {
+    tokio::runtime::Runtime::new().expect("threads").block_on(async {
+        let client = Client::builder(&node.addresses().broker).build().expect("well formed");
+        let consumer = client.consumer(LIVE, WORKERS).subscribe().await.expect("subscribes");
+        let producer = client.producer(LIVE).open().await.expect("opens");
+        producer.send("now".to_owned(), None).await.expect("acknowledged");
+        let message = tokio::time::timeout(super::TIMEOUT, consumer.next()).await;
+        message.expect("in time").expect("received").offset()
+    })
+}
+
+#[test]
+fn no_id_is_given_out_twice_whatever_the_order_of_restores() {
+    let mut broker = Broker::start("");
+    broker.json(&format!("topics create {LIVE} --dispatch-strategy non_reliable"));
+    broker.register("count", "int");
+    broker.back_up("");
+    let mut used = BTreeSet::from([broker.submit(JOBS)]);
+    broker.back_up("");
+    used.extend(broker.collect_ids());
+    let mut repeated = Vec::new();
+    for number in ["2", "1", "1"] {
+        broker.node = broker.restore(&["--restore-backup", number]);
+        repeated.extend(broker.collect_ids().into_iter().filter_map(|id| used.replace(id)));
+    }
+    assert_eq!(repeated, Vec::<String>::new());
+}

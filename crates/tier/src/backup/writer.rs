@@ -1,0 +1,88 @@
+//! Notices that two deployments write to one location. A copy of a data directory has the
+//! original's owner id and schedule, and would otherwise expire the original's backups.
+
+use danube_core::NodeId;
+use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+use std::{fs, io};
+
+/// Identifies a log directory by what a copy does not keep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryId(u64);
+
+impl DirectoryId {
+    /// Derives the id. Host names and device numbers are left out, since they change when a
+    /// container is replaced.
+    ///
+    /// # Errors
+    /// Fails if `dir` cannot be read.
+    pub fn of(dir: &Path) -> io::Result<DirectoryId> {
+        let path = fs::canonicalize(dir)?;
+        let metadata = fs::metadata(dir)?;
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let parts: [&[u8]; 4] = [
+            &fs::read("/etc/machine-id").unwrap_or_default(),
+            path.as_os_str().as_encoded_bytes(),
+            &metadata.ino().to_le_bytes(),
+            &created.unwrap_or_default().as_nanos().to_le_bytes(),
+        ];
+        Ok(DirectoryId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64)))
+    }
+}
+
+/// The deployment that has written a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupWriter {
+    pub(super) directories: BTreeMap<NodeId, DirectoryId>,
+    /// Whether a second deployment has written here since an operator last confirmed that there is
+    /// only one. Nothing is deleted meanwhile.
+    pub is_disputed: bool,
+}
+
+impl BackupWriter {
+    pub(super) fn is_unknown(&self) -> bool {
+        *self == BackupWriter::default()
+    }
+
+    /// Returns whether this is known to be another deployment than `previous`. If only some brokers
+    /// have other directories, their disks were replaced.
+    pub fn is_copy_of(&self, previous: &BackupWriter) -> bool {
+        let differs = |(broker, id)| previous.directories.get(broker).map(|other| other != id);
+        self.directories.iter().filter_map(differs).reduce(|all, this| all && this) == Some(true)
+    }
+
+    /// Returns whether `broker` can take the unlisted objects of its log for its own leftovers.
+    pub(super) fn is_only(&self, broker: NodeId, directory: DirectoryId) -> bool {
+        !self.is_disputed && self.directories.get(&broker).is_none_or(|id| *id == directory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writer(directories: &[(u64, u64)]) -> BackupWriter {
+        let directories = directories.iter().map(|(node, id)| (NodeId(*node), DirectoryId(*id)));
+        BackupWriter { directories: directories.collect(), is_disputed: false }
+    }
+
+    #[test]
+    fn a_cluster_is_a_copy_only_if_no_broker_has_kept_its_directory() {
+        let original = writer(&[(1, 10), (2, 20)]);
+        assert!(writer(&[(1, 11), (2, 21)]).is_copy_of(&original));
+        assert!(writer(&[(1, 11), (3, 30)]).is_copy_of(&original));
+        assert!(!writer(&[(1, 11), (2, 20)]).is_copy_of(&original));
+        assert!(!original.is_copy_of(&BackupWriter::default()));
+    }
+
+    #[test]
+    fn the_stored_form_is_pinned() {
+        let text = r#"{"directories":{"1":10},"is_disputed":false}"#;
+        assert_eq!(serde_json::to_string(&writer(&[(1, 10)])).unwrap(), text);
+        assert_eq!(serde_json::from_str::<BackupWriter>(text).unwrap(), writer(&[(1, 10)]));
+    }
+}

@@ -1,0 +1,93 @@
+//! How long the requests to a bucket are retried.
+
+use object_store::client::{HttpError, HttpErrorKind};
+use object_store::{BackoffConfig, RetryConfig};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum retries of an object store request that timed out or failed with a retryable status.
+const RETRIES_MAX: usize = 3;
+/// Total time after which an object store request is no longer retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for backups and restores. A retry reuses its signature, whose credentials may expire
+/// after five minutes.
+pub const LONG_RETRY_TIMEOUT: Duration = Duration::from_mins(3);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
+/// How long a command tries an endpoint that has never responded, and so may be mistyped.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The retry policy of an object store client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retries {
+    /// For callers that report a failure and then retry by themselves.
+    Few,
+    /// For work that one failed request would end, such as a backup.
+    Long,
+    /// Like `Long`, and also waits for an object store that is still starting.
+    LongAtStartup,
+}
+
+impl Retries {
+    pub(super) fn config(self) -> RetryConfig {
+        let backoff = BackoffConfig { max_backoff: LONGEST_BACKOFF, ..BackoffConfig::default() };
+        if self == Retries::Few {
+            RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, backoff }
+        } else {
+            RetryConfig { max_retries: usize::MAX, retry_timeout: LONG_RETRY_TIMEOUT, backoff }
+        }
+    }
+}
+
+/// Ends long retries early if the endpoint has never responded.
+#[derive(Debug)]
+pub(super) struct FirstResponse {
+    timeout: Duration,
+    first_request: OnceLock<Instant>,
+    has_arrived: AtomicBool,
+}
+
+impl FirstResponse {
+    pub(super) fn new(retries: Retries) -> FirstResponse {
+        let timeout = match retries {
+            Retries::Few => Duration::MAX,
+            Retries::Long => FIRST_RESPONSE_TIMEOUT,
+            Retries::LongAtStartup => RETRY_TIMEOUT,
+        };
+        FirstResponse { timeout, first_request: OnceLock::new(), has_arrived: false.into() }
+    }
+
+    pub(super) async fn watch<T>(
+        &self,
+        request: impl Future<Output = Result<T, HttpError>>,
+    ) -> Result<T, HttpError> {
+        let began = *self.first_request.get_or_init(Instant::now);
+        let result = request.await;
+        if self.has_arrived.fetch_or(result.is_ok(), Relaxed) || began.elapsed() < self.timeout {
+            return result;
+        }
+        // `object_store` does not retry this kind.
+        result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_endpoint_that_has_never_responded_is_given_up_early() {
+        let first = FirstResponse::new(Retries::Long);
+        let refuse = async || {
+            let error = HttpError::new(HttpErrorKind::Connect, std::io::Error::other("refused"));
+            first.watch::<()>(async { Err(error) }).await.unwrap_err().kind()
+        };
+        assert_eq!(refuse().await, HttpErrorKind::Connect);
+        tokio::time::advance(FIRST_RESPONSE_TIMEOUT).await;
+        assert_eq!(refuse().await, HttpErrorKind::Unknown);
+        first.watch(async { Ok(()) }).await.unwrap();
+        assert_eq!(refuse().await, HttpErrorKind::Connect);
+    }
+}
