@@ -221,6 +221,12 @@ impl ProducerId {
         ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
     }
 
+    /// Derives the id under which a log deduplicates the children that a broker publishes.
+    pub fn of_broker(producer: &str) -> ProducerId {
+        // A client's principal is empty, or has a kind.
+        ProducerId::streamless("broker", producer)
+    }
+
     /// Derives the id under which a log deduplicates an edge's producer epoch, from its producer
     /// name.
     pub fn edge_epoch(producer: &str) -> ProducerId {

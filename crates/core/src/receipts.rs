@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of receipts that a dead-letter topic keeps.
-const RECEIPTS_MAX: usize = 65_536;
+pub const RECEIPTS_MAX: usize = 65_536;
 /// Maximum number of receipts that one write removes.
 const REMOVED_MAX: usize = 16_384;
 /// How long a receipt is kept even if its source has moved on, in milliseconds. A failover can take

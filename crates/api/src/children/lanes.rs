@@ -132,9 +132,9 @@ pub(super) struct Placement {
 }
 
 /// Places the children of a spawn. Those of one partition get consecutive numbers, so they are one
-/// batch. Doubling leaves a gap before the next spawn's, which must not join a repeated batch.
+/// batch.
 pub(super) fn place(id: SpawnId, children: &[Message], partitions: usize) -> Vec<Placement> {
-    let mut next = vec![id.first_sequence.saturating_mul(2); partitions.max(1)];
+    let mut next = vec![id.first_published(); partitions.max(1)];
     let place_one = |(turn, child): (u64, &Message)| {
         // Duplicates are recognised only within a partition.
         let partition = match child.routing_key.as_ref().or_else(|| child.attributes.get(DEDUP_KEY))

@@ -6,7 +6,7 @@ use super::{cancel, outcome};
 use bytes::Bytes;
 use danube_broker_access::shares::Resource;
 use danube_broker_topics::owner_down;
-use danube_core::delivery::task_log::PendingSpawn;
+use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
 use danube_core::task::TaskId;
 use danube_core::{Delivery, Fault, Offset, TopicName};
 use danube_wire::peer::PublishChildren;
@@ -111,7 +111,7 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     if requests.keys().any(|partition| !family.is_neighbour(partition)) {
         family.handle().await?.wait_until_shipped().await?;
     }
-    let producer = format!("{}/{}", family.id, round.lane.producer);
+    let producer = SpawnId::producer_name(family.id, round.lane.producer);
     let calls = requests.iter().map(|(name, children)| send(family, name, &producer, children));
     for ((partition, children), results) in requests.iter().zip(join_all(calls).await) {
         for (child, result) in children.values().zip(results?) {

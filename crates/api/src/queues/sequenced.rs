@@ -62,8 +62,7 @@ impl<'a> Sequence<'a> {
 
     /// Returns the sequence of a broker's producer, whose messages have these ascending numbers.
     pub(super) fn of_broker(producer: &str, numbers: &'a [u64]) -> Sequence<'a> {
-        // A client's principal is empty, or has a kind.
-        let producer = ProducerId::streamless("broker", producer);
+        let producer = ProducerId::of_broker(producer);
         Sequence { producer, first: 0, positions: numbers, is_broker: true }
     }
 

@@ -27,7 +27,7 @@ pub(super) struct Source {
 
 /// One complete backup.
 pub(super) struct Backup {
-    store: BackupStore,
+    pub store: BackupStore,
     pub manifest: BackupManifest,
 }
 
@@ -101,7 +101,7 @@ impl Source {
         RestoredLog::new(dir, log.map_err(backups::refused)?)
     }
 
-    fn scratch_dir(&self) -> Result<TempDir, Failure> {
+    pub(super) fn scratch_dir(&self) -> Result<TempDir, Failure> {
         let scratch = self.scratch.clone().unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new()
             .prefix("danube-tier-")

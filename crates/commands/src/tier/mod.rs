@@ -3,6 +3,7 @@
 
 mod backups;
 mod cat;
+mod consistency;
 mod copy;
 mod doctor;
 mod ls;

@@ -1,13 +1,17 @@
 //! `danube tier verify`: performs a trial restore. Exit code 0 means that a backup, the whole
 //! log, or every log of a cluster, can be restored.
 
-use super::copy::{RestoredLog, Source};
+use super::backups;
+use super::consistency::OpenBackup;
+use super::copy::{Backup, RestoredLog, Source};
 use crate::failure::Failure;
 use crate::output;
+use danube_catalog::Catalog;
 use danube_ops::view::time;
 use danube_store::disk::{Disk, OsDisk};
 use danube_store::doctor;
 use danube_tier::BackupManifest;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, clap::Args)]
@@ -27,6 +31,7 @@ impl Verify {
                     copy.bytes
                 ))?;
             }
+            self.check_consistent(&backup).await?;
             let BackupManifest { number, begun_at, .. } = backup.manifest;
             return output::line(format!("backup {number} of {} is intact", time(begun_at.0)));
         }
@@ -39,6 +44,36 @@ impl Verify {
             examine(&self.source.take_at(log).await?)?;
         }
         output::line(format!("all {} logs of the cluster are intact", logs.len()))
+    }
+
+    async fn check_consistent(&self, backup: &Backup) -> Result<(), Failure> {
+        let Backup { store, manifest } = backup;
+        let catalog = Catalog::decode(&manifest.catalog_snapshot)
+            .map_err(|fault| Failure::refused(fault.to_string()))?;
+        let scratch = self.source.scratch_dir()?;
+        let mut logs = BTreeMap::new();
+        for broker in &manifest.brokers {
+            let dir = scratch.path().join(broker.to_string());
+            let log = store.open_log(manifest, *broker, &dir).await.map_err(backups::refused)?;
+            logs.insert(*broker, log);
+        }
+        let open = OpenBackup { catalog, logs, begun_at: manifest.begun_at };
+        let found = tokio::task::spawn_blocking(move || open.check())
+            .await
+            .map_err(|error| Failure::refused(error.to_string()))?
+            .map_err(|fault| Failure::refused(fault.to_string()))?;
+        if found.described.is_empty() {
+            return Ok(());
+        }
+        for description in &found.described {
+            output::line(format!("inconsistent: {description}"))?;
+        }
+        if found.has_more {
+            output::line("further inconsistencies are not listed")?;
+        }
+        let number = manifest.number;
+        Err(Failure::refused(format!("the logs of backup {number} do not fit together"))
+            .help("take a new backup. This one can be restored, but lacks what is listed"))
     }
 }
 

@@ -4,9 +4,13 @@ use super::format::matches_chunk_name;
 use super::{BackupError, BackupManifest, BackupStore, index_path, log_prefix, read};
 use crate::lifecycle::is_read_refused;
 use crate::restore::{RestoreError, RestoreMode, RestoredLog, segments};
-use danube_core::NodeId;
-use danube_store::LogRebuilder;
+use crate::tiered_disk::TieredDisk;
+use danube_core::{Incarnation, NodeId};
+use danube_store::disk::ScratchDisk;
+use danube_store::{LogRebuilder, Store, StoreOptions};
 use object_store::path::Path;
+use std::sync::Arc;
+use tokio::runtime::Handle;
 
 impl BackupStore {
     /// Downloads the log of `broker` into `dir`, which must not contain a log. With `accepts_loss`,
@@ -20,6 +24,42 @@ impl BackupStore {
         manifest: &BackupManifest,
         broker: NodeId,
         dir: &std::path::Path,
+        accepts_loss: bool,
+        progress: impl FnMut(u64),
+    ) -> Result<RestoredLog, BackupError> {
+        self.rebuild_log(manifest, broker, dir, RestoreMode::Copy, accepts_loss, progress).await
+    }
+
+    /// Opens the log of `broker` for reading. Only its unsealed journal is downloaded into `dir`,
+    /// and segments are read from the location as they are needed. Dropping the log blocks.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    pub async fn open_log(
+        &self,
+        manifest: &BackupManifest,
+        broker: NodeId,
+        dir: &std::path::Path,
+    ) -> Result<Store, BackupError> {
+        let mode = RestoreMode::FailoverWithoutSalvage;
+        let log = self.rebuild_log(manifest, broker, dir, mode, false, |_| {}).await?;
+        let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
+        disk.set_remote_store(self.store.clone());
+        let start = Incarnation(log.last_start.0.saturating_add(1));
+        let options = StoreOptions { background: false, ..StoreOptions::new(dir, start) };
+        let open = move || Store::open_on(Arc::new(disk), options, &mut |_| {});
+        let opened = tokio::task::spawn_blocking(open).await;
+        let opened = opened.map_err(|error| BackupError::LocalLog(error.to_string()))?;
+        opened.map_err(|error| BackupError::LocalLog(error.to_string()))
+    }
+
+    /// `mode` decides only whether segments are downloaded. Nothing is fenced.
+    async fn rebuild_log(
+        &self,
+        manifest: &BackupManifest,
+        broker: NodeId,
+        dir: &std::path::Path,
+        mode: RestoreMode,
         accepts_loss: bool,
         mut progress: impl FnMut(u64),
     ) -> Result<RestoredLog, BackupError> {
@@ -35,7 +75,7 @@ impl BackupStore {
         let files = index.files.iter();
         let segments = files.map(|(file, name)| (rebuilder.path(*file), full_name(name))).collect();
         let mut bytes = checkpoint.len() as u64;
-        let mut damage = segments::place_all(&self.store, &segments, RestoreMode::Copy, |len| {
+        let mut damage = segments::place_all(&self.store, &segments, mode, |len| {
             bytes += len;
             progress(bytes);
         })
@@ -61,7 +101,7 @@ impl BackupStore {
         let last_start = rebuilder.finish().map_err(unusable(&index_name))?;
         let mut lost = Vec::new();
         if accepts_loss {
-            lost = segments::salvage(&self.store, dir, RestoreMode::Copy).await?;
+            lost = segments::salvage(&self.store, dir, mode).await?;
         }
         let catalog_snapshot = manifest.catalog_snapshot.clone();
         Ok(RestoredLog { catalog_snapshot, last_start, end, bytes, damage, lost, segments })

@@ -18,7 +18,7 @@ pub use draft::{LogDraft, LogRefusal, RefusalKind};
 pub use rewrite::LogRewrite;
 
 use super::records::{TaskStep, take_range};
-use crate::ids::Offset;
+use crate::ids::{Offset, TopicId};
 use crate::lazy_box::SharedDefault;
 use std::collections::BTreeMap;
 
@@ -232,6 +232,19 @@ pub struct SpawnId {
     pub producer: u64,
     /// Grows, with gaps, in the order in which a producer's spawns are committed.
     pub first_sequence: u64,
+}
+
+impl SpawnId {
+    /// Returns the name under which `producer` of the partition `queue` publishes children.
+    pub fn producer_name(queue: TopicId, producer: u64) -> String {
+        format!("{queue}/{producer}")
+    }
+
+    /// Returns the sequence number of the first child in each partition. Doubling leaves a gap
+    /// before the next spawn's, which must not join a repeated batch.
+    pub fn first_published(self) -> u64 {
+        self.first_sequence.saturating_mul(2)
+    }
 }
 
 /// A spawn whose children may not be published yet. It outlives its task.
