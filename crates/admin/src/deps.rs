@@ -9,6 +9,7 @@ use danube_broker_cluster::Inspector;
 use danube_broker_cluster::LoadManager;
 use danube_broker_cluster::Partitions;
 use danube_broker_cluster::StorageChecks;
+use danube_broker_cluster::TopicRestorer;
 use danube_broker_node::Addresses;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
@@ -41,6 +42,7 @@ pub struct AdminDeps {
     pub load: Arc<LoadManager>,
     pub storage_checks: Arc<StorageChecks>,
     pub backups: Arc<Backups>,
+    pub restorer: Arc<TopicRestorer>,
     pub status: Arc<BrokerStatus>,
     pub logs: Logs,
     pub clock: Clock,

@@ -39,6 +39,7 @@ mod peek_messages;
 mod purge_topic;
 mod replay_dead_letters;
 mod replication;
+mod restore_topic;
 mod sample;
 mod security;
 mod seek_subscription;
@@ -671,6 +672,12 @@ impl Control for Admin {
     );
     unary_with_caller!(
         "Control", back_up, backup::call, control::BackUpRequest => control::BackUpResponse
+    );
+    unary_with_caller!(
+        "Control",
+        restore_topic,
+        restore_topic::call,
+        control::RestoreTopicRequest => control::RestoreTopicResponse
     );
     unary_with_caller!(
         "Control",

@@ -20,7 +20,7 @@ use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
     Backups, HealthMonitor, Inspector, Lease, LoadManager, LocalLogBackup, Partitions, PeerService,
-    Peers, StorageChecks, Transfers,
+    Peers, StorageChecks, TopicRestorer, Transfers,
 };
 use danube_broker_node::storage::{Destination, RemoteStorage, UploadSupervisor};
 use danube_broker_node::tuning::{self, LogTuner};
@@ -284,6 +284,18 @@ impl Parts {
             vec![options.data_dir.clone(), options.log_dir()],
             stopping.clone(),
         ));
+        let restorer = Arc::new(TopicRestorer {
+            catalog: catalog.clone(),
+            store: store.clone(),
+            storage: storage.clone(),
+            transfers: transfers.clone(),
+            partitions: partitions.clone(),
+            peers: peers.clone(),
+            scratch_dir: options.data_dir.join("topic-restore"),
+            stopping: stopping.clone(),
+            turn: Arc::default(),
+        });
+        restorer.remove_leftovers();
         let admin_deps = Arc::new(AdminDeps {
             catalog: catalog.clone(),
             topics: topics.clone(),
@@ -298,6 +310,7 @@ impl Parts {
             load: load.clone(),
             storage_checks: storage_checks.clone(),
             backups,
+            restorer,
             status: status.clone(),
             logs: options.logs.clone(),
             clock,

@@ -313,6 +313,7 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/FinalizeUpgrade", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/ConfigureReplication", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/BackUp", ManageCluster, Cluster, Destructive),
+    row("/danube.control.v1.Control/RestoreTopic", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/DescribeTopicReplication", ManageTopic, Topic, Read),
     row("/danube.control.v1.Control/WhoAmI", Lookup, Caller, Read),
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),

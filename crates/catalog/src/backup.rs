@@ -2,7 +2,7 @@
 //!
 //! Invariant: at most one backup is in progress, and no two have the same number.
 
-use crate::{Catalog, Storage};
+use crate::{Catalog, Storage, TopicRestores};
 use danube_core::fault::Fault;
 use danube_core::ids::{NodeId, WallMs};
 use danube_core::intent::Persistence;
@@ -36,6 +36,9 @@ pub struct BackupState {
     pub last_good: Option<GoodBackup>,
     /// Set if a backup has failed since the last good one.
     pub last_failure: Option<FailedBackup>,
+    /// Needs format level 21.
+    #[serde(skip_serializing_if = "TopicRestores::is_default")]
+    pub restores: TopicRestores,
 }
 
 /// Where backups go, and how many stay there.

@@ -199,7 +199,14 @@ impl Catalog {
             && (intent == Some(Intent::TaskQueue)
                 || !topic.overrides.queue.is_empty()
                 || topic.ids_from > Offset(0)
+                || topic.restored_from.is_some()
                 || self.companions(topic.id).next().is_some())
+    }
+
+    /// Returns the highest offset that any topic called `name` is known to have reached.
+    pub(crate) fn reached_under_name(&self, name: &TopicName) -> Offset {
+        let existing = self.topic(name).map_or(Offset(0), Topic::reached_offset);
+        existing.max(Offset(self.recorded_end(name).max(self.floor_of(name))))
     }
 
     fn recorded_end(&self, name: &TopicName) -> u64 {
@@ -261,6 +268,11 @@ impl Catalog {
                 record.start = record.start.max(start);
             }
         }
+        self.forget_deleted_queue(name);
+    }
+
+    /// Drops the record of a deleted queue, whose name now has a topic that continues after it.
+    pub(crate) fn forget_deleted_queue(&mut self, name: &TopicName) {
         if self.deleted_queues.get(name).is_some() {
             self.deleted_queues.update(&name.namespace(), |ends| {
                 ends.queues.remove_mut(name);

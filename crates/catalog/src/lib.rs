@@ -48,6 +48,7 @@ mod placement;
 mod recent_changes;
 mod redundancy;
 mod replication;
+mod restore_plan;
 mod restored_ids;
 mod retained_limits;
 mod schedule;
@@ -60,6 +61,7 @@ mod template;
 mod tests;
 mod tombstones;
 mod topic;
+mod topic_restore;
 mod topic_role;
 mod wal;
 mod webhook;
@@ -93,6 +95,7 @@ pub use pause::{PAUSE_LEVEL, Pause};
 pub use placement::SPREAD_LEVEL;
 pub use redundancy::{ObservedLog, Redundancy};
 pub use replication::{COPIES, REPLICATION_LEVEL, ReplicaSet};
+pub use restore_plan::{PlannedLog, RestorePlan};
 pub use restored_ids::{check_restore_clock, offset_after_restore};
 pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
@@ -106,6 +109,7 @@ pub use topic::{
     Branch, CONSUMERS_MAX, Consumer, Failover, POLICIES_AHEAD_MAX, SchemaConfig, Subscription,
     Topic, TopicSchema, TopicSchemaRecord,
 };
+pub use topic_restore::{RunningRestore, TOPIC_RESTORE_LEVEL, TopicRestores};
 pub use topic_role::TopicRole;
 pub use wal::Wal;
 pub use webhook::{ReplacedSecret, WEBHOOK_LEVEL, WEBHOOK_STATE_LEVEL, Webhook, WebhookOrigin};
@@ -284,7 +288,9 @@ impl Catalog {
     /// Returns whether a topic with this ID existed and has been deleted. Returns false for an ID
     /// that is not assigned yet, which a lagging catalog may not have seen.
     pub fn was_deleted(&self, id: TopicId) -> bool {
-        id < self.next_topic && !self.names.contains_key(&id)
+        id < self.next_topic
+            && !self.names.contains_key(&id)
+            && !self.reserved_topic_ids().contains(&id)
     }
 
     /// Returns the ID that the next new topic will get.
@@ -328,7 +334,9 @@ impl Catalog {
             if self.logs_lost == before.logs_lost { self.next_topic } else { before.next_topic };
         let created = (before.next_topic.0..created.0).map(TopicId);
         let candidates = before.names.keys().copied().chain(created);
-        let deleted = candidates.filter(|id| !self.names.contains_key(id));
+        let reserved = self.reserved_topic_ids();
+        let deleted =
+            candidates.filter(|id| !self.names.contains_key(id) && !reserved.contains(id));
         // Unchanged topics are structurally shared between the two catalogs, so comparing pointers
         // is enough.
         let is_same = |(name, topic): &(&TopicName, &Topic)| {
@@ -555,6 +563,7 @@ impl Catalog {
         owner: NodeId,
         make: impl FnOnce(TopicId) -> Topic,
     ) -> Result<TopicRef, Fault> {
+        self.check_not_restoring(name)?;
         let id = self.next_topic;
         self.next_topic = TopicId(id.0.checked_add(1).ok_or_else(|| {
             Fault::new(
@@ -562,7 +571,6 @@ impl Catalog {
                 format!("topic `{name}` cannot be created: all topic IDs have been used"),
             )
         })?);
-        self.count_owned(owner, 1);
         let mut topic = Topic { owner, ..make(id) };
         if let Some(settings) = &mut topic.settings {
             // Only topics with an intent default to remote storage. Other reliable topics keep
@@ -570,12 +578,19 @@ impl Catalog {
             settings.upgrade_persistence(self.default_persistence(settings.intent));
         }
         self.continue_deleted_queue(name, &mut topic);
+        Ok(self.add_topic(name, topic))
+    }
+
+    /// Adds a complete record and its index entries. Its name and ID must be free.
+    pub(crate) fn add_topic(&mut self, name: &TopicName, topic: Topic) -> TopicRef {
+        let id = topic.id;
+        self.count_owned(topic.owner, 1);
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
         self.footprints.add_topic(name, &topic);
         self.topics.insert_mut(name.clone(), topic);
         self.names.insert_mut(id, name.clone());
         self.recent_changes.add(id);
-        Ok(TopicRef { name: name.clone(), id })
+        TopicRef { name: name.clone(), id }
     }
 
     /// Removes a topic and its index entries. Returns `None` if the topic does not exist.

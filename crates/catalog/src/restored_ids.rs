@@ -77,7 +77,7 @@ pub fn check_restore_clock(now: WallMs) -> Result<(), Fault> {
 
 impl Topic {
     /// Returns an offset that the topic is known to have reached.
-    pub(crate) fn reached_offset(&self) -> Offset {
+    pub fn reached_offset(&self) -> Offset {
         let shared_end = self.branch_of.as_ref().map_or(Offset(0), |branch| branch.end);
         self.first_offset.max(shared_end)
     }

@@ -93,6 +93,9 @@ pub struct Topic {
     /// level 13.
     #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
     pub cancelled: Tombstones,
+    /// The topic's first ID, if it was restored from a backup. Needs format level 21.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<TopicId>,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -166,6 +169,7 @@ impl Topic {
             unsubscribed_from: no_offset(),
             branch_of: None,
             cancelled: Tombstones::default(),
+            restored_from: None,
             next_subscription: SubscriptionId(1),
         }
     }

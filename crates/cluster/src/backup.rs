@@ -9,8 +9,10 @@
 
 mod coordinator;
 mod local_log;
+mod topic_restore;
 
 pub use local_log::LocalLogBackup;
+pub use topic_restore::{RestoreRequest, TopicRestorer};
 
 use crate::client::Peers;
 use crate::ids::random;

@@ -2,7 +2,7 @@
 //! scratch directory, and copies or adopts its topics. The `recover` module handles messages that
 //! were never uploaded.
 
-mod branches;
+pub(crate) mod branches;
 
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;

@@ -40,7 +40,7 @@ pub mod startup_endpoint;
 mod storage_checks;
 mod transfer;
 
-pub use backup::{Backups, LocalLogBackup};
+pub use backup::{Backups, LocalLogBackup, RestoreRequest, TopicRestorer};
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
 pub use health::{HealthMonitor, ReplicationReports};

@@ -114,6 +114,12 @@ impl Partitions {
         self.call(partition, Operation::Purge(to.0)).await
     }
 
+    /// Stops one partition if a restore is going to replace it, and returns whether it has ever
+    /// stored a message.
+    pub(crate) async fn prepare_replacement(&self, partition: &TopicName) -> Result<bool, Fault> {
+        self.call(partition, Operation::PrepareReplacement(Empty {})).await
+    }
+
     async fn call_each<T: Message + Default + 'static>(
         &self,
         topic: &TopicName,

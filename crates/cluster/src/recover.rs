@@ -127,7 +127,7 @@ impl SuffixRecovery {
             // Skip finished messages, so that a job completed here does not run again.
             *next = self.transfers.first_needed(&log).max(*next);
         }
-        let key_seed = KeySeed::new(id, topic.created_at);
+        let key_seed = KeySeed::new(topic.original_id(), topic.created_at);
         let mut left = LeftMessages { name, key_seed, log, next, keeps_forwarded: false };
         if let Some(lost) = suffix.lost {
             self.republish_lost_segments(&mut left, lost).await?;

@@ -374,7 +374,7 @@ impl Transfers {
 
     /// Holds back a part of a moving topic like a publish. Fails at the watermark, and the topic
     /// then stays where it is.
-    async fn wait_for_space(&self, bytes: u64) -> Result<(), Fault> {
+    pub(crate) async fn wait_for_space(&self, bytes: u64) -> Result<(), Fault> {
         let space = self.storage.space();
         for _ in 0..SPACE_ATTEMPTS {
             space.check_watermark()?;

@@ -9,8 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 /// The entries that a broker or a new file system creates in a data directory.
-const OWN_ENTRIES: [&str; 7] =
-    ["raft", "wal", TLS, "edge", "failover", "history.cache", "lost+found"];
+const OWN_ENTRIES: [&str; 8] =
+    ["raft", "wal", TLS, "edge", "failover", "topic-restore", "history.cache", "lost+found"];
 /// Name of the TLS subdirectory. Other users must be able to read its `ca.pem`; the secret files in
 /// it are protected by their own permissions.
 const TLS: &str = "tls";

@@ -53,6 +53,7 @@ const TOOL_NAMES: &[ToolName] = &[
     (("topics", "discard"), "discard_dead_letter", &[]),
     (("topics", "purge"), "purge_topic", &[]),
     (("topics", "force-move"), "force_move_topics", &[]),
+    (("topics", "restore"), "restore_topic", &[]),
     (("topics", "why"), "explain_consumer_stall", &[]),
     (("topics", "configure-schema"), "configure_topic_schema", &[("subject", "schema_subject")]),
     (("topics", "set-validation-policy"), "set_topic_validation_policy", &[]),

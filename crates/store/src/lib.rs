@@ -88,5 +88,5 @@ pub use store::topic_log::copy::ImportError;
 pub use store::topic_log::lost_tail::LostTail;
 pub use store::topic_log::spans::StoredSpan;
 pub use store::topic_log::{TopicBounds, TopicLog};
-pub use topic::export::ExportedFrames;
+pub use topic::export::{ExportedFrames, relabel_frames};
 pub use topic::read_batch::{ReadBatch, ReadLimit};

@@ -278,6 +278,7 @@ impl Topics {
         if let Some(why) = self.availability.may_have_lost(topic) {
             return Err(Fault::retry(format!("topic `{name}`: {why}")));
         }
+        view.check_not_restoring(name)?;
         if is_suspended {
             return Err(served_by(&view, name, topic.eventual_owner()));
         }

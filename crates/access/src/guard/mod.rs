@@ -232,9 +232,11 @@ pub async fn run_audited<T>(
 }
 
 /// If the last audit write failed, writes a "begun" entry first, so that the call runs only if the
-/// audit log works again. A backup always gets one, because it goes on if its caller disconnects.
+/// audit log works again. A backup or a restore always gets one, because it can complete after its
+/// caller has disconnected.
 async fn audit_start(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault> {
-    if !control.audit.is_failing() && !entry.call.ends_with("/BackUp") {
+    let is_long = entry.call.ends_with("/BackUp") || entry.call.ends_with("/RestoreTopic");
+    if !control.audit.is_failing() && !is_long {
         return Ok(());
     }
     let begun = AuditEntry { outcome: "begun".to_owned(), ..entry.clone() };

@@ -37,8 +37,8 @@ pub enum AuthResource {
     Namespace(NamespaceName),
     Topic(TopicName),
     Subject(SubjectName),
-    /// A role, binding or token, described as text for the audit log. Requires a cluster-wide
-    /// permission.
+    /// A role, binding, token or restore, described as text for the audit log. Requires a
+    /// cluster-wide permission.
     Rights(String),
     /// An object that the request identifies by ID. A denial repeats the ID and not the name, which
     /// may belong to another tenant.
@@ -459,6 +459,10 @@ resources! {
     admin::DeleteBindingRequest: |req, _| {
         let key = rights::key(&req.scope, &req.resource_name, &req.binding_id)?;
         Ok(AuthResource::Rights(format!("binding `{key}`")))
+    };
+    control::RestoreTopicRequest: |req, _| {
+        let name = TopicName::parse(req.target.as_ref().unwrap_or(&req.topic))?;
+        Ok(AuthResource::Rights(format!("the restore of topic `{name}`")))
     };
     admin::IssueTokenRequest: |req, _| tokens(&req.subject);
     admin::RevokeTokenRequest: |req, _| tokens(&req.subject);

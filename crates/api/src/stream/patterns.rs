@@ -1,13 +1,14 @@
 //! Matches the topic patterns of a session's consumers against existing and newly created topics.
 //!
 //! Topic IDs increase with creation, so each pattern examines each topic once, however often the
-//! catalog changes.
+//! catalog changes. Only a restore adds topics under earlier IDs, which it has reserved.
 //!
 //! Invariant: a topic is matched at most once per consumer, even if several of its patterns match.
 //! If the consumer later leaves the topic, the client must rejoin it by name.
 
 use danube_catalog::Catalog;
 use danube_core::{Fault, TopicId, TopicName, TopicPattern};
+use std::ops::Range;
 
 /// Maximum number of topic patterns in one session.
 const PATTERNS_MAX: usize = 1_000;
@@ -23,6 +24,10 @@ struct PatternSubscription {
     pattern: TopicPattern,
     /// ID of the first topic that has not been compared with the pattern yet.
     next: TopicId,
+    /// The IDs that were reserved at the last comparison.
+    reserved: Range<TopicId>,
+    /// IDs below `next` that may have become topics since they were passed.
+    restored: Vec<TopicId>,
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.
     first_new_topic: TopicId,
@@ -68,6 +73,8 @@ impl Patterns {
             consumer,
             pattern,
             next,
+            reserved: view.reserved_topic_ids(),
+            restored: Vec::new(),
             first_new_topic,
             joining: 0,
             is_confirmed: false,
@@ -93,8 +100,14 @@ impl Patterns {
         for at in 0..self.subscriptions.len() {
             let (earlier, rest) = self.subscriptions.split_at_mut(at);
             let entry = &mut rest[0];
-            for (id, topic) in view.topics_from(entry.next) {
-                entry.next = TopicId(id.0 + 1);
+            if entry.reserved != view.reserved_topic_ids() {
+                let ended = std::mem::replace(&mut entry.reserved, view.reserved_topic_ids());
+                entry.restored.extend((ended.start.0..ended.end.min(entry.next).0).map(TopicId));
+            }
+            let restored = std::iter::from_fn(|| entry.restored.pop())
+                .filter_map(|id| Some((id, view.topic_by_id(id)?.0)));
+            for (id, topic) in restored.chain(view.topics_from(entry.next)) {
+                entry.next = entry.next.max(TopicId(id.0 + 1));
                 let already_matches = |other: &PatternSubscription| {
                     other.consumer == entry.consumer && view.pattern_selects(&other.pattern, topic)
                 };

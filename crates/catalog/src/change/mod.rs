@@ -47,6 +47,7 @@ mod register_broker;
 mod register_schema;
 mod release_topic;
 mod remove_broker;
+mod restore_topics;
 mod revoke_subject;
 mod set_broker_busy;
 mod set_broker_state;
@@ -108,6 +109,7 @@ pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
 pub use release_topic::{HANDOVER_LEVEL, Handover, ReleaseTopic};
 pub use remove_broker::RemoveBroker;
+pub use restore_topics::{RestoreTopics, RestoredContent};
 pub use revoke_subject::RevokeSubject;
 pub use set_broker_busy::SetBrokerBusy;
 pub use set_broker_state::SetBrokerState;
@@ -302,6 +304,7 @@ pub enum Change {
     PauseWebhook(PauseWebhook),
     UpdateBackups(UpdateBackups),
     SetPaused(SetPaused),
+    RestoreTopics(RestoreTopics),
 }
 
 impl Change {
@@ -450,6 +453,7 @@ impl Change {
             Change::CancelTree(change) if change.covers_namespace => crate::OUTCOMES_LEVEL,
             Change::CancelTree(change) if !change.by.is_empty() => crate::TASK_EVENTS_LEVEL,
             Change::SetPaused(_) => crate::PAUSE_LEVEL,
+            Change::RestoreTopics(_) => crate::TOPIC_RESTORE_LEVEL,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -489,6 +493,7 @@ impl Change {
             Change::PauseWebhook(_) => pause_webhook::OUTCOMES,
             Change::UpdateBackups(_) => update_backups::OUTCOMES,
             Change::SetPaused(_) => set_paused::OUTCOMES,
+            Change::RestoreTopics(_) => restore_topics::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
@@ -539,6 +544,7 @@ impl Change {
             }
             Change::CreateTopic(change) => topic(&change.name),
             Change::BranchTopic(change) => topic(&change.target),
+            Change::RestoreTopics(RestoreTopics::Finish { topic: name, .. }) => topic(name),
             Change::DeleteTopic(change) => topic(&change.name),
             Change::ConfigureTopic(change) => topic(&change.topic),
             Change::SetIntent(change) => topic(&change.topic),
@@ -576,6 +582,7 @@ impl Change {
             | Change::UpdateQueue(_)
             | Change::PauseWebhook(_)
             | Change::UpdateBackups(_)
+            | Change::RestoreTopics(_)
             | Change::AssignTopic(_)
             | Change::ReleaseTopic(_)
             | Change::ExpireTopics(_)
@@ -639,6 +646,7 @@ impl Change {
             Change::PauseWebhook(change) => change.apply(catalog, stamp),
             Change::UpdateBackups(change) => change.apply(catalog, stamp),
             Change::SetPaused(change) => change.apply(catalog, stamp),
+            Change::RestoreTopics(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
@@ -740,6 +748,7 @@ change_from!(
     SetWebhook,
     PauseWebhook,
     SetPaused,
+    RestoreTopics,
     ConfigureWal,
     RemoveBroker
 );
@@ -773,6 +782,7 @@ impl Catalog {
             next.content = ContentToken::default();
         }
         next.level = next.level.max(command.level);
+        next.end_interrupted_restore();
         next.align_dead_letter_persistence(self);
         next.align_companions(self);
         next.index_dead_letter_sources(self);

@@ -12,6 +12,7 @@ mod operations;
 mod pauses;
 mod redundancy;
 mod replication;
+mod restores;
 mod roles;
 mod security;
 mod storage;
@@ -743,6 +744,7 @@ fn rows() -> Vec<Row> {
         webhooks::rows(),
         pauses::rows(),
         backups::rows(),
+        restores::rows(),
         brokers::rows(),
         log_end::rows(),
         replication::rows(),
@@ -867,6 +869,7 @@ fn samples() -> Vec<Change> {
     .chain([tasks::namespace_sample()])
     .chain(companions::samples())
     .chain([security::attach_with_token(5).into()])
+    .chain(restores::samples())
     .collect()
 }
 

@@ -10,7 +10,7 @@ use std::sync::mpsc::sync_channel;
 ///
 /// # Errors
 /// The source is damaged, or the log refuses the write.
-pub(super) fn complete(log: &Store, view: &Catalog, topic: &Topic) -> Result<(), Fault> {
+pub(crate) fn complete(log: &Store, view: &Catalog, topic: &Topic) -> Result<(), Fault> {
     // The source may be such a branch too.
     let mut missing = Vec::new();
     let mut next = Some(topic);

@@ -3,6 +3,7 @@
 use super::{Partitions, describe};
 use danube_broker_topics::scan;
 use danube_catalog::Topic;
+use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::peer::partition_call::Operation;
@@ -47,6 +48,7 @@ impl Partitions {
                 topics.get(name).await?.barrier().await?;
                 Vec::new()
             }
+            Operation::PrepareReplacement(_) => self.stop_if_replaced(name).await?.encode_to_vec(),
             Operation::OpenBranch(_) => {
                 // Loading completes only after the branch's log has the shared messages.
                 topics.get(name).await?;
@@ -79,6 +81,26 @@ impl Partitions {
             }
         };
         Ok(PartitionResult { body: body.into() })
+    }
+
+    async fn stop_if_replaced(&self, name: &TopicName) -> Result<bool, Fault> {
+        self.apply_catalog().await?;
+        let view = self.catalog.view();
+        let Some(topic) = view.topic(name) else { return Ok(false) };
+        if view.check_not_restoring(name).is_err() {
+            self.topics.drain(topic.id, DrainReason::Unload).await;
+        }
+        if topic.is_stateless() {
+            return Ok(false);
+        }
+        let log = self.topics.log_of(name, topic)?;
+        let may_have_more =
+            topic.branch_of.is_some() || view.awaits_recovery(topic.id) || log.damage().is_some();
+        let is_used = may_have_more || log.end() > topic.log_start();
+        if self.catalog.view().topic(name).is_some_and(|current| current.epoch != topic.epoch) {
+            return Err(Fault::retry(format!("topic `{name}` has moved; try again")));
+        }
+        Ok(is_used)
     }
 }
 

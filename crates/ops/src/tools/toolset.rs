@@ -24,7 +24,7 @@ impl Toolset {
                 matches!(
                     noun,
                     "topics" | "tasks" | "workers" | "templates" | "schemas" | "namespaces"
-                ) && !matches!(verb, "unload" | "force-move")
+                ) && !matches!(verb, "unload" | "force-move" | "restore")
             }
         }
     }

@@ -102,6 +102,18 @@ fn frame(
     [&header.encode(NO_FILE), payload].concat()
 }
 
+/// Makes exported `frames` those of `topic`, so that they can be imported under another id. A
+/// frame's header alone decides whose it is.
+pub fn relabel_frames(frames: &mut [u8], topic: TopicId) {
+    let mut at = 0;
+    while let Some(bytes) = frames.get_mut(at..).and_then(|rest| rest.first_chunk_mut())
+        && let Some(header) = FrameHeader::decode(bytes, NO_FILE)
+    {
+        at += FRAME_HEADER_LEN + header.payload_len as usize;
+        *bytes = FrameHeader { topic: topic.0, ..header }.encode(NO_FILE);
+    }
+}
+
 /// Decodes exported frames. Returns `None` if any is corrupt or does not belong to `topic`.
 pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<ImportedFrame>> {
     let mut decoded = Vec::new();

@@ -92,6 +92,8 @@ use tokio_util::task::TaskTracker;
 pub struct TopicIdentity {
     pub name: TopicName,
     pub id: TopicId,
+    /// See [`catalog::Topic::original_id`].
+    pub original_id: TopicId,
     pub epoch: Epoch,
     pub delivery: Delivery,
     /// The topic's current settings, which can change while messages are being published.
@@ -118,6 +120,7 @@ impl TopicIdentity {
         TopicIdentity {
             name: name.clone(),
             id: topic.id,
+            original_id: topic.original_id(),
             epoch: topic.epoch,
             delivery: topic.delivery,
             settings: ArcSwap::new(settings),

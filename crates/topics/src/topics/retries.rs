@@ -16,7 +16,8 @@ impl Topics {
     /// Returns the seed of the idempotency keys of a topic's tasks, unless the topic was deleted.
     pub fn key_seed(&self, topic: TopicId) -> Option<KeySeed> {
         let view = self.deps.catalog.view();
-        view.topic_by_id(topic).map(|(_, record)| KeySeed::new(topic, record.created_at))
+        view.topic_by_id(topic)
+            .map(|(_, record)| KeySeed::new(record.original_id(), record.created_at))
     }
 
     /// Takes the tasks that `records` retry off the topic's list of failed tasks, and records the

@@ -108,7 +108,7 @@ impl Topics {
         };
         // Only one subscription inherits, so any other passes the check above at every call.
         let is_due = topic.subscriptions.iter().any(|(name, subscription)| {
-            inherited_log(&message, identity.id, name).is_some()
+            inherited_log(&message, identity.original_id, name).is_some()
                 && may_inherit(&log, subscription, task)
         });
         if is_due {
@@ -128,7 +128,7 @@ impl Topics {
         let identity = queue.identity();
         let Some(topic) = view.topic(&identity.name) else { return Ok(Inheritance::Complete) };
         let found = topic.subscriptions.iter().find_map(|(name, subscription)| {
-            Some((subscription, inherited_log(message, identity.id, name)?))
+            Some((subscription, inherited_log(message, identity.original_id, name)?))
         });
         let Some((subscription, dead)) = found else { return Ok(Inheritance::Complete) };
         let queue_log = self.log_of(&identity.name, topic)?;

@@ -6,7 +6,7 @@ use super::params::TextMap;
 use crate::digest::Md5Digest;
 use danube_catalog::{Catalog, Topic};
 use danube_core::delivery::LeaseReceipt;
-use danube_core::{FailurePolicy, PoisonPolicy, SubscriptionName, TopicName};
+use danube_core::{FailurePolicy, PoisonPolicy, SubscriptionName, TopicId, TopicName};
 use serde::{Serialize, Serializer};
 use std::sync::{Arc, LazyLock};
 
@@ -87,7 +87,8 @@ impl Queue {
     /// Derives a message's SQS id. It includes the queue's creation time, so that ids differ
     /// between clusters.
     pub(super) fn message_id(&self, topic_id: u32, offset: u64) -> SqsMessageId {
-        let parts = [self.created_ms, topic_id.into(), offset].map(u64::to_be_bytes);
+        let original = self.view.original_id(TopicId(topic_id));
+        let parts = [self.created_ms, original.0.into(), offset].map(u64::to_be_bytes);
         SqsMessageId::of(Md5Digest::of(parts.as_flattened()))
     }
 }

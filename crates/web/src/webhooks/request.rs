@@ -85,7 +85,11 @@ fn build_post(source: &Source, destination: &Destination, lease: Lease) -> Post 
         headers::insert(&mut headers, "danube-idempotency-key", &key);
     }
     let id = match webhook.origin {
-        Some(origin) => headers::unique_id(origin.seed, receipt, published_at),
+        Some(origin) => {
+            let mut original = receipt;
+            original.topic = source.deps.catalog.view().original_id(receipt.topic);
+            headers::unique_id(origin.seed, original, published_at)
+        }
         None => task_id,
     };
     let now = Clock::wall();

@@ -1,6 +1,7 @@
 //! Backups of a cluster, and the commands of `docs/backup-and-recovery.md` that concern them.
 
 mod consistency;
+mod one_topic;
 mod standalone;
 
 use super::replication::files_below;

@@ -156,7 +156,8 @@ impl Fixture {
             ("cluster_storage_object_store", "root") => {
                 vec![format!("refused/{text}").into(), format!("refused{text}").into()]
             }
-            ("cluster_storage_object_store", "options") | ("cluster_backup", "store_options") => {
+            ("cluster_storage_object_store", "options")
+            | ("cluster_backup" | "topics_restore", "store_options") => {
                 vec![
                     options("access_key", text),
                     options("secret_key", text),
@@ -166,7 +167,7 @@ impl Fixture {
                     options(text, "value"),
                 ]
             }
-            ("cluster_backup", "to") => {
+            ("cluster_backup", "to") | ("topics_restore", "from") => {
                 vec![format!("s3://refused/{text}").into(), format!("s3://refused{text}").into()]
             }
             ("cluster_storage_shared_fs", "root") => {

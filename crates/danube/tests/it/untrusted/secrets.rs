@@ -65,15 +65,18 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
                 call(BUCKET, None),
             ]
         }
-        ("cluster_backup", "to" | "store_options") => {
+        (name @ ("cluster_backup" | "topics_restore"), "to" | "from" | "store_options") => {
             let pairs = options
                 .iter()
                 .map(|(name, value)| format!("{name}={}", value.as_str().expect("text")));
             let pairs: Vec<String> = pairs.collect();
-            let call = |to: String, more: &[String]| {
-                json!(
-                    {"to": to, "store_options": ([&pairs, more].concat()), "every": 3_600}
-                )
+            let call = |url: String, more: &[String]| {
+                let options = [&pairs, more].concat();
+                if name == "cluster_backup" {
+                    json!({"to": url, "store_options": options, "every": 3_600})
+                } else {
+                    json!({"topic": HOOKED, "from": url, "store_options": options})
+                }
             };
             let url = format!("s3://{BUCKET}/backups");
             vec![
@@ -133,8 +136,8 @@ fn secret_arguments() -> Vec<(&'static Op, String)> {
             command.get_arguments().filter(|argument| danube_ops::secret::is_secret(argument));
         found.extend(secrets.map(|argument| (op, argument.get_id().to_string())));
     }
-    // A write buffer needs a store.
-    found.sort_by_key(|(op, _)| op.spec.path.0 != "cluster storage");
+    // A write buffer needs a store, and a restore a backup.
+    found.sort_by_key(|(op, _)| (op.spec.path.0 != "cluster storage", op.spec.path.1 == "restore"));
     found
 }
 

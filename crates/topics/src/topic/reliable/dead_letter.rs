@@ -201,11 +201,11 @@ impl PendingDeadLetter {
         retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref(), MESSAGE_LEN_MAX);
         if self.log.as_ref().is_some_and(|log| !log.may_inherit()) {
             let log = self.steps().map(|head| DeadLog { head, copy: self.steps_copy });
-            retry::keep_steps(&mut message, log.map(|log| log.location(topic.id)));
+            retry::keep_steps(&mut message, log.map(|log| log.location(topic.original_id)));
         }
         let attributes = &mut message.attributes;
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
-            let seed = KeySeed::new(topic.id, record.created_at);
+            let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);
         }
         // A replayed message already has the headers of its first failure; keep them.

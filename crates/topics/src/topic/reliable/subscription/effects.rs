@@ -121,7 +121,7 @@ impl ReliableSubscription {
         let continued = body.is_retry().then(|| {
             let continued = body.continued_in(&self.name, saved);
             // The worker's first read gives the task the steps that it has yet to inherit.
-            let awaits_steps = inherited_log(body, turn.topic.id, &self.name).is_some()
+            let awaits_steps = inherited_log(body, turn.topic.original_id, &self.name).is_some()
                 && self.engine.task_log(offset).is_none_or(TaskLog::may_inherit);
             if awaits_steps { continued.with_steps(1) } else { continued }
         });

@@ -1,0 +1,126 @@
+//! Test cases and samples for the restore of single topics.
+
+use super::*;
+use crate::RestorePlan;
+
+const QUEUE: &str = "/default/t";
+
+fn begin(number: u64) -> Change {
+    let names = [topic(QUEUE)].into();
+    RestoreTopics::Begin { number, incarnation: Incarnation(0), names, count: 1 }.into()
+}
+
+fn finish(number: u64) -> Change {
+    let mut record = crate::Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
+    record.restored_from = Some(TopicId(7));
+    let topics = [(topic(QUEUE), record)].into();
+    let content = Box::new(RestoredContent { topics, ..RestoredContent::default() });
+    RestoreTopics::Finish { number, topic: topic(QUEUE), content }.into()
+}
+
+fn abandon(number: u64) -> Change {
+    RestoreTopics::Abandon { number }.into()
+}
+
+pub(super) fn rows() -> Vec<Row> {
+    vec![
+        ("begun", vec![], begin(1)),
+        ("finished", vec![begin(1)], finish(1)),
+        ("abandoned", vec![begin(1)], abandon(1)),
+        ("another has begun: retry", vec![begin(1)], begin(2)),
+        ("another has begun: retry", vec![abandon(1)], begin(1)),
+        ("not running: precondition", vec![begin(1), abandon(1)], finish(1)),
+    ]
+}
+
+pub(super) fn samples() -> [Change; 3] {
+    [begin(1), finish(1), abandon(1)]
+}
+
+fn apply(catalog: &mut Catalog, change: impl Into<Change>) -> Result<Outcome, Fault> {
+    catalog.apply(&Command::new(change.into(), WallMs(5)))
+}
+
+fn restore(backup: &Catalog, current: &mut Catalog, target: &str) -> Result<(), Fault> {
+    let plan = RestorePlan::new(backup.clone(), current, &topic(QUEUE), &topic(target))?;
+    let number = current.topic_restores().last_number + 1;
+    apply(current, plan.begin(current, NodeId::STANDALONE, number)?)?;
+    let logs = plan.logs(current, WallMs(1_800_000_000_000))?;
+    apply(current, plan.finish(current, &logs, number)?)?;
+    assert_eq!(Catalog::decode(&current.encode()).as_ref(), Ok(&*current));
+    Ok(())
+}
+
+/// Applies `changes` to the catalog of a broker that has opened its log.
+fn started(changes: Vec<Change>) -> Catalog {
+    let start = vec![StartIncarnation {}.into(), OpenLog { incarnation: Incarnation(1) }.into()];
+    after([start, changes].concat())
+}
+
+#[test]
+fn a_restart_frees_the_names_and_deletes_the_reserved_ids() {
+    let mut catalog = Catalog::decode(&after(vec![begin(1)]).encode()).unwrap();
+    assert!(!catalog.was_deleted(TopicId(1)));
+    assert!(catalog.affected_since(&Catalog::default()).is_empty());
+    apply(&mut catalog, implicit("/default/t-part-0")).expect_err("the name is blocked");
+    apply(&mut catalog, StartIncarnation {}).unwrap();
+    apply(&mut catalog, OpenLog { incarnation: Incarnation(1) }).unwrap();
+    assert!(catalog.was_deleted(TopicId(1)));
+    apply(&mut catalog, finish(1)).expect_err("the restore has ended");
+    apply(&mut catalog, queue(QUEUE)).unwrap();
+}
+
+#[test]
+fn each_restore_of_a_backup_continues_above_the_previous_one() {
+    let backup = started(vec![create(QUEUE).into()]);
+    let mut current = backup.clone();
+    let mut reached = Offset(0);
+    for is_deleted in [true, true, false] {
+        if is_deleted {
+            apply(&mut current, delete(QUEUE)).unwrap();
+        }
+        restore(&backup, &mut current, QUEUE).unwrap();
+        let restored = current.topic(&topic(QUEUE)).unwrap();
+        assert!(restored.first_offset >= reached.plus(1 << 40));
+        assert_eq!((restored.original_id(), restored.ids_from), (TopicId(1), Offset(0)));
+        reached = restored.first_offset;
+    }
+}
+
+#[test]
+fn a_deleted_schema_returns_under_its_id_unless_that_means_another() {
+    let backup = started(vec![
+        register("address", "a", 0).into(),
+        RegisterSchema {
+            references: [(subject("address"), 1)].into(),
+            ..register("order", "o", 0)
+        }
+        .into(),
+        queue(QUEUE).into(),
+        configure(QUEUE, "order").into(),
+    ]);
+    let mut deleted = backup.clone();
+    apply(&mut deleted, delete(QUEUE)).unwrap();
+    apply(&mut deleted, delete_schema("order", None)).unwrap();
+    apply(&mut deleted, delete_schema("address", None)).unwrap();
+    for mut current in [deleted, started(vec![])] {
+        restore(&backup, &mut current, QUEUE).unwrap();
+        for (name, stored) in backup.subjects() {
+            let found = current.subject(name.as_str()).unwrap();
+            assert_eq!((found.id, &found.versions), (stored.id, &stored.versions));
+        }
+    }
+    let mut other = started(vec![register("invoice", "i", 0).into()]);
+    restore(&backup, &mut other, QUEUE).expect_err("the id is in use");
+}
+
+#[test]
+fn under_another_name_a_queue_gets_its_own_dead_letter_topic() {
+    let backup = started(vec![queue(QUEUE).into(), attach(1, "s", "c").into()]);
+    let mut current = backup.clone();
+    restore(&backup, &mut current, "/default/again").unwrap();
+    assert_eq!(current.topic(&topic(QUEUE)), backup.topic(&topic(QUEUE)));
+    let own = current.resolve_dead_letter_topic(&topic("/default/again"), Some(&subscription("s")));
+    assert_eq!(own, topic("/default/again-dlq"));
+    assert_eq!(current.topic(&own).unwrap().original_id(), TopicId(2));
+}

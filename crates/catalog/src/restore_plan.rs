@@ -1,0 +1,263 @@
+//! Decides what the restore of one topic takes from a backup's catalog, and under which names, ids
+//! and offsets.
+
+use crate::change::{RestoreTopics, RestoredContent};
+use crate::dead_letter_sources::named_targets;
+use crate::{Catalog, Map, SYSTEM_NAMESPACE, Subject, Topic, offset_after_restore};
+use danube_core::{Epoch, Fault, NodeId, Offset, SubjectName, TopicId, TopicName, WallMs};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A topic of a backup, and the dead-letter topics that are restored with it.
+#[derive(Debug)]
+pub struct RestorePlan {
+    backup: Catalog,
+    target: TopicName,
+    /// The name in the backup of each restored topic, by its new name.
+    sources: BTreeMap<TopicName, TopicName>,
+}
+
+/// A partition or companion whose log is copied.
+#[derive(Debug)]
+pub struct PlannedLog {
+    /// Its record in the backup.
+    pub stored: Topic,
+    pub name: TopicName,
+    pub restored: Topic,
+}
+
+fn check_name(name: &TopicName) -> Result<(), Fault> {
+    if name.is_in(SYSTEM_NAMESPACE) {
+        return Err(Fault::invalid(format!(
+            "`{name}` is in the reserved namespace `{SYSTEM_NAMESPACE}`; the history, steps and \
+             output of a queue are restored with that queue"
+        )));
+    }
+    if let Some((base, _)) = name.partition() {
+        return Err(Fault::invalid(format!("`{name}` names a partition; give `{base}`")));
+    }
+    Ok(())
+}
+
+impl RestorePlan {
+    /// Plans to restore `source` as `target`, with its own dead-letter topic and with any other
+    /// that it names and `current` lacks.
+    ///
+    /// # Errors
+    /// `NotFound` if the backup lacks the topic, `Precondition` if that stores no messages, or
+    /// `Invalid` for a name that is reserved.
+    pub fn new(
+        backup: Catalog,
+        current: &Catalog,
+        source: &TopicName,
+        target: &TopicName,
+    ) -> Result<RestorePlan, Fault> {
+        check_name(source)?;
+        check_name(target)?;
+        let mut dead_letters: BTreeSet<TopicName> = BTreeSet::new();
+        let partitions = backup.partitions(source);
+        if partitions.is_empty() {
+            return Err(Fault::not_found(format!(
+                "the backup has no topic `{source}`; choose an earlier one with --backup, as \
+                 danube tier ls numbers them"
+            )));
+        }
+        for topic in partitions.iter().filter_map(|name| backup.topic(name)) {
+            if topic.is_stateless() {
+                return Err(Fault::precondition(format!(
+                    "topic `{source}` is NonReliable and keeps no messages; create it again"
+                )));
+            }
+            dead_letters.extend(topic.dead_letter_topic(source));
+            dead_letters.extend(named_targets(topic).cloned());
+        }
+        if dead_letters.contains(target) {
+            return Err(Fault::invalid(format!("`{target}` would be its own dead-letter topic")));
+        }
+        let mut sources = BTreeMap::from([(target.clone(), source.clone())]);
+        for name in dead_letters {
+            if check_name(&name).is_err() || backup.topic(&name).is_none_or(Topic::is_stateless) {
+                continue;
+            }
+            if source.dead_letter().is_ok_and(|own| own == name) {
+                sources.insert(target.dead_letter()?, name);
+            } else if current.partitions(&name).is_empty() {
+                sources.insert(name.clone(), name);
+            }
+        }
+        Ok(RestorePlan { backup, target: target.clone(), sources })
+    }
+
+    pub fn backup(&self) -> &Catalog {
+        &self.backup
+    }
+
+    /// Returns the names under which topics are restored.
+    pub fn names(&self) -> BTreeSet<TopicName> {
+        self.sources.keys().cloned().collect()
+    }
+
+    /// Leaves out the dead-letter topic `name`.
+    pub fn keep_existing(&mut self, name: &TopicName) {
+        self.sources.remove(name);
+    }
+
+    /// Returns the change with which `broker` begins the restore.
+    ///
+    /// # Errors
+    /// As [`logs`](Self::logs).
+    pub fn begin(
+        &self,
+        current: &Catalog,
+        broker: NodeId,
+        number: u64,
+    ) -> Result<RestoreTopics, Fault> {
+        Ok(RestoreTopics::Begin {
+            number,
+            incarnation: current.log_opened_by(broker),
+            names: self.names(),
+            count: self.logs_from(TopicId(0))?.len() as u32,
+        })
+    }
+
+    /// Returns the logs to copy. The restore must have begun in `current`.
+    ///
+    /// # Errors
+    /// `Invalid` if the new name is too long for a partition.
+    pub fn logs(&self, current: &Catalog, now: WallMs) -> Result<Vec<PlannedLog>, Fault> {
+        let mut logs = self.logs_from(current.reserved_topic_ids().start)?;
+        // The companions continue at the same offset as their queue, whose name the catalog
+        // remembers. A second restore thus repeats none of their offsets either.
+        let reached = logs
+            .iter()
+            .flat_map(|log| [log.stored.reached_offset(), current.reached_under_name(&log.name)]);
+        let first_offset = offset_after_restore(reached.max().unwrap_or(Offset(0)), now);
+        for log in &mut logs {
+            log.restored.first_offset = first_offset;
+        }
+        Ok(logs)
+    }
+
+    fn logs_from(&self, first: TopicId) -> Result<Vec<PlannedLog>, Fault> {
+        let mut logs: Vec<PlannedLog> = Vec::new();
+        let next_id = |logs: &[PlannedLog]| TopicId(first.0 + logs.len() as u32);
+        for (target, source) in &self.sources {
+            for partition in self.backup.partitions(source) {
+                let Some(stored) = self.backup.topic(&partition) else { continue };
+                let name = match partition.partition() {
+                    Some((_, index)) => target.with_partition(index)?,
+                    None => target.clone(),
+                };
+                let queue = next_id(&logs);
+                let mut restored = with_id(stored, queue);
+                restored.restored_from = Some(stored.original_id());
+                if target != source {
+                    rename(&mut restored, source, target);
+                }
+                logs.push(PlannedLog { stored: stored.clone(), name, restored });
+                for (kind, stored) in self.backup.companions(stored.id) {
+                    let restored = with_id(stored, next_id(&logs));
+                    let name = kind.topic(queue);
+                    logs.push(PlannedLog { stored: stored.clone(), name, restored });
+                }
+            }
+        }
+        Ok(logs)
+    }
+
+    /// Returns the change that makes the copied `logs` topics.
+    ///
+    /// # Errors
+    /// `NotFound` if neither catalog has the namespace, or `Precondition` if a schema's id has
+    /// another meaning in `current`.
+    pub fn finish(
+        &self,
+        current: &Catalog,
+        logs: &[PlannedLog],
+        number: u64,
+    ) -> Result<RestoreTopics, Fault> {
+        let mut content = RestoredContent {
+            topics: logs.iter().map(|log| (log.name.clone(), log.restored.clone())).collect(),
+            subjects: self.missing_schemas(current)?,
+            ..RestoredContent::default()
+        };
+        for (target, source) in &self.sources {
+            if let Some(count) = self.backup.partition_count(source) {
+                content.partitioned.insert(target.clone(), count);
+            }
+            // An operator may have paused the empty topic, to inspect the restored one first.
+            let mut pause = self.backup.pause(source).cloned().unwrap_or_default();
+            pause.since = pause.since.or(current.pause(target).and_then(|pause| pause.since));
+            content.pauses.insert(target.clone(), pause);
+            let name = target.namespace();
+            let namespace = current.namespace(&name).or(self.backup.namespace(&name));
+            let namespace = namespace.ok_or_else(|| {
+                Fault::not_found(format!("namespace `{name}` does not exist; create it first"))
+            })?;
+            content.namespaces.insert(name, namespace.clone());
+        }
+        Ok(RestoreTopics::Finish { number, topic: self.target.clone(), content: content.into() })
+    }
+
+    /// Returns the backup's schema subjects that the topics use.
+    pub fn subjects(&self) -> BTreeMap<&SubjectName, &Subject> {
+        let partitions = self.sources.values().flat_map(|source| self.backup.partitions(source));
+        partitions
+            .filter_map(|name| self.backup.topic(&name)?.schema_subject.as_deref())
+            .filter_map(|name| self.backup.subjects.get_key_value(name))
+            .collect()
+    }
+
+    /// Returns the deleted subjects of the topics, and the deleted versions that those reference.
+    /// A subject that is in use gets no other version back, which could become its latest.
+    fn missing_schemas(&self, current: &Catalog) -> Result<BTreeMap<SubjectName, Subject>, Fault> {
+        let mut wanted: Vec<(&SubjectName, &u32)> = Vec::new();
+        for (name, subject) in self.subjects() {
+            current.check_same_subject(name, subject)?;
+            if current.subject(name.as_str()).is_none() {
+                wanted.extend(subject.versions.keys().map(|number| (name, number)));
+            }
+        }
+        let mut missing: BTreeMap<SubjectName, Subject> = BTreeMap::new();
+        while let Some((name, number)) = wanted.pop() {
+            let Some(stored) = self.backup.subject(name.as_str()) else { continue };
+            let Some(version) = stored.versions.get(number) else { continue };
+            let empty = || Subject { versions: Map::new_sync(), ..stored.clone() };
+            let subject = missing.entry(name.clone()).or_insert_with(empty);
+            if !subject.versions.contains_key(number) {
+                subject.versions.insert_mut(*number, version.clone());
+                wanted.extend(&version.references);
+            }
+        }
+        Ok(missing)
+    }
+}
+
+fn with_id(stored: &Topic, id: TopicId) -> Topic {
+    // A backup in progress takes a new topic with the first epoch for one that began empty.
+    let epoch = Epoch(stored.epoch.0.saturating_add(1));
+    Topic { id, epoch, moving_to: None, failover: None, ..stored.clone() }
+}
+
+/// Detaches a topic from its former name, which may be in use.
+fn rename(topic: &mut Topic, source: &TopicName, target: &TopicName) {
+    topic.template = None;
+    topic.overrides.schedules.clear();
+    topic.overrides.schedule_creators.clear();
+    let (Ok(former), Ok(own)) = (source.dead_letter(), target.dead_letter()) else { return };
+    let redirect = |name: &mut Option<TopicName>| {
+        if name.as_ref() == Some(&former) {
+            *name = Some(own.clone());
+        }
+    };
+    redirect(&mut topic.overrides.dead_letter_topic);
+    let names = topic.subscriptions.keys().chain(topic.pending_policies.keys());
+    for name in names.cloned().collect::<Vec<_>>() {
+        let policy = match topic.subscriptions.get_mut(&name) {
+            Some(subscription) => subscription.failure_policy.as_mut(),
+            None => topic.pending_policies.get_mut(&name),
+        };
+        if let Some(policy) = policy {
+            redirect(&mut policy.dead_letter_topic);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The restore of topics from a backup, while it is in progress.
+//!
+//! It reserves topic ids, under which one broker writes the logs before the topics exist. It also
+//! blocks the topics' names, so that nothing is acknowledged there which its end would replace.
+//!
+//! Invariant: at most one restore is in progress, and it ends when its broker restarts or is
+//! declared dead. Reserved ids that it has not used then count as deleted.
+
+use crate::{Catalog, Topic};
+use danube_core::{Fault, Incarnation, NodeId, TopicId, TopicName};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// The format level from which single topics can be restored.
+pub const TOPIC_RESTORE_LEVEL: u32 = 21;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicRestores {
+    /// The number of the restore that began or was abandoned last.
+    pub last_number: u64,
+    pub running: Option<RunningRestore>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RunningRestore {
+    pub broker: NodeId,
+    pub incarnation: Incarnation,
+    /// Without partition suffixes.
+    pub names: BTreeSet<TopicName>,
+    pub ids: Range<TopicId>,
+}
+
+impl TopicRestores {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == TopicRestores::default()
+    }
+
+    /// Returns restore `number`, if `broker` is running it.
+    pub fn running_on(&self, broker: NodeId, number: u64) -> Option<&RunningRestore> {
+        let running = self.running.as_ref();
+        running.filter(|running| running.broker == broker && self.last_number == number)
+    }
+
+    /// Returns whether `broker` can neither begin nor finish restore `number` any more.
+    pub fn has_ended(&self, broker: NodeId, number: u64) -> bool {
+        number <= self.last_number && self.running_on(broker, number).is_none()
+    }
+}
+
+impl Topic {
+    /// Returns the id that the topic had before any restore. Identifiers that stay with a message,
+    /// such as its idempotency key, are derived from it.
+    pub fn original_id(&self) -> TopicId {
+        self.restored_from.unwrap_or(self.id)
+    }
+}
+
+impl Catalog {
+    pub fn topic_restores(&self) -> &TopicRestores {
+        &self.backups.restores
+    }
+
+    /// Returns [`Topic::original_id`], or `id` itself if no topic has it.
+    pub fn original_id(&self, id: TopicId) -> TopicId {
+        self.topic_by_id(id).map_or(id, |(_, topic)| topic.original_id())
+    }
+
+    /// Returns the ids below [`next_topic`](Self::next_topic) under which topics may yet appear.
+    pub fn reserved_topic_ids(&self) -> Range<TopicId> {
+        let running = self.topic_restores().running.as_ref();
+        running.map_or(TopicId(0)..TopicId(0), |running| running.ids.clone())
+    }
+
+    /// Checks that the topic or partition `name` may be created or loaded.
+    ///
+    /// # Errors
+    /// `Retry` while a topic of that name is being restored.
+    pub fn check_not_restoring(&self, name: &TopicName) -> Result<(), Fault> {
+        match &self.topic_restores().running {
+            Some(running) if running.names.contains(&name.base()) => Err(Fault::retry(format!(
+                "topic `{name}` is being restored from a backup by broker {}; try again",
+                running.broker
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn end_restore(&mut self) {
+        let ids = self.reserved_topic_ids();
+        self.backups_mut().restores.running = None;
+        for id in ids.start.0..ids.end.0 {
+            self.recent_changes.add(TopicId(id));
+        }
+    }
+
+    /// Ends the running restore if its broker can no longer finish it.
+    pub(crate) fn end_interrupted_restore(&mut self) {
+        let Some(running) = &self.topic_restores().running else { return };
+        let is_dead = !self.brokers.is_empty() && self.is_declared_dead(running.broker);
+        if is_dead || self.log_opened_by(running.broker) != running.incarnation {
+            self.end_restore();
+        }
+    }
+}
