@@ -3,7 +3,7 @@
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Holder;
-use danube_broker_api::replication_report::{log, redundancy};
+use danube_broker_api::replication_report::log;
 use danube_catalog::Catalog;
 use danube_core::intent::Persistence;
 use danube_core::{Fault, NodeId, TopicName};
@@ -33,7 +33,8 @@ pub(super) async fn describe(
         BTreeSet::new()
     };
     let reports = deps.status.health.replication_reports(&owners).await;
-    let weakest = owners.iter().map(|owner| redundancy(&view, *owner, reports.get(owner))).min();
+    let redundancy = |owner: &NodeId| reports.redundancy(&view, *owner);
+    let weakest = owners.iter().map(redundancy).min();
     let may_see_details = caller.may_manage_cluster(&deps.access, &view);
     Ok(control::TopicReplication {
         survives: match (weakest, topic.persistence()) {
@@ -44,7 +45,9 @@ pub(super) async fn describe(
         warning: view.replication_warning(&name, topic),
         logs: owners
             .iter()
-            .map(|owner| log(&view, *owner, reports.get(owner), may_see_details))
+            .map(|owner| {
+                log(&view, *owner, reports.get(*owner), redundancy(owner), may_see_details)
+            })
             .collect(),
     })
 }

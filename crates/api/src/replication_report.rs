@@ -1,8 +1,8 @@
 //! Converts the brokers' reports on replication to responses and metrics.
 
-use danube_broker_cluster::ReplicationReports;
+use danube_broker_cluster::{ReplicationReports, log_redundancy};
 use danube_broker_telemetry::metrics::{COPY_STATE_LABELS, CopyStats, ReplicationStats};
-use danube_catalog::{Catalog, ObservedLog, Redundancy};
+use danube_catalog::{Catalog, Redundancy};
 use danube_core::{NodeId, text};
 use danube_wire::peer::{CopyReport, ReplicationReport};
 use danube_wire::proto::control::{ClusterReplication, LogCopy, ReplicaHost, ReplicatedLog};
@@ -11,7 +11,7 @@ use danube_wire::proto::control::{ClusterReplication, LogCopy, ReplicaHost, Repl
 pub fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterReplication {
     let brokers = || view.brokers().map(|(node, _)| node).filter(|_| view.replicates());
     let host = |node: NodeId| {
-        reports.get(&node).map(|report| ReplicaHost {
+        reports.get(node).map(|report| ReplicaHost {
             broker_id: node.0,
             zone: view.zone(node).map(str::to_owned),
             replicas: report.replicas,
@@ -24,7 +24,11 @@ pub fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterReplicati
         enabled: !view.is_replication_disabled(),
         why_inactive: view.why_replication_inactive().map(str::to_owned),
         starts_with_upgrade: view.replicates_after_upgrade(),
-        logs: brokers().map(|owner| log(view, owner, reports.get(&owner), true)).collect(),
+        logs: brokers()
+            .map(|owner| {
+                log(view, owner, reports.get(owner), reports.redundancy(view, owner), true)
+            })
+            .collect(),
         hosts: brokers().filter_map(host).collect(),
     }
 }
@@ -35,6 +39,7 @@ pub fn log(
     view: &Catalog,
     owner: NodeId,
     report: Option<&ReplicationReport>,
+    redundancy: Redundancy,
     may_see_details: bool,
 ) -> ReplicatedLog {
     let unknown = |node: NodeId| LogCopy {
@@ -58,20 +63,8 @@ pub fn log(
             None => view.recorded_replica_set(owner).members.into_iter().map(unknown).collect(),
         },
         lag_ms: report.and_then(|report| report.lag_ms),
-        survives: redundancy(view, owner, report).survives().to_owned(),
+        survives: redundancy.survives().to_owned(),
     }
-}
-
-pub fn redundancy(view: &Catalog, owner: NodeId, report: Option<&ReplicationReport>) -> Redundancy {
-    let observed = report.map(|report| {
-        let in_sync = report.copies.iter().filter(|copy| copy.is_in_sync);
-        ObservedLog {
-            in_sync: in_sync.map(|copy| NodeId(copy.broker)).collect(),
-            has_majority: report.has_majority,
-            is_uploaded: report.lag_ms.is_some() && !report.lacks_objects,
-        }
-    });
-    view.redundancy(owner, observed.as_ref())
 }
 
 /// Returns the metrics of the broker `node`, given its own report.
@@ -84,7 +77,7 @@ pub(crate) fn stats(view: &Catalog, node: NodeId, report: &ReplicationReport) ->
     };
     ReplicationStats {
         copies: report.copies.iter().map(copy).collect(),
-        under_replicated: (redundancy(view, node, Some(report)) < Redundancy::OneBroker).into(),
+        under_replicated: (log_redundancy(view, node, Some(report)) < Redundancy::OneBroker).into(),
         lag_ms: report.lag_ms,
         disk_bytes: report.disk_bytes,
         scrubbed_bytes: report.scrubbed_bytes,
@@ -118,8 +111,10 @@ mod tests {
             },
         ];
         let report = ReplicationReport { copies, ..ReplicationReport::default() };
-        let [operator, tenant] = [true, false]
-            .map(|details| log(&Catalog::default(), NodeId(7), Some(&report), details).copies);
+        let [operator, tenant] = [true, false].map(|details| {
+            log(&Catalog::default(), NodeId(7), Some(&report), Redundancy::OwnerOnly, details)
+                .copies
+        });
         assert_eq!((operator[0].disk_bytes, &operator[2].why), (Some(5), &why_unavailable));
         let states: Vec<_> = tenant.iter().map(|copy| copy.state.as_str()).collect();
         assert_eq!(states, ["in_sync", "catching_up", "unavailable"]);

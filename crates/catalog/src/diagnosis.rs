@@ -3,8 +3,10 @@
 //! A cluster is healthy only if every broker responds, and problems are listed first.
 
 mod problem;
+mod tolerance;
 
 pub use problem::{Problem, ProblemKind};
+pub(crate) use tolerance::spare_voters;
 
 use crate::{BrokerState, COPIES, Catalog};
 use danube_core::ids::{NodeId, WallMs};
@@ -87,15 +89,17 @@ fn format_topic_count(count: usize) -> String {
 impl Catalog {
     /// Returns a health report for the cluster with the given Raft members.
     pub fn diagnose(&self, members: &[RaftMemberStatus], now: WallMs) -> Diagnosis {
-        self.diagnose_with_folders(members, &BTreeMap::new(), now)
+        self.diagnose_with_reports(members, &BTreeMap::new(), false, now)
     }
 
     /// Returns a health report that includes each broker's check of its access to the shared
     /// storage directory. In `checks`, a broker that did not report has `None`.
-    pub fn diagnose_with_folders(
+    /// `is_log_exposed` says whether a broker reports that its log lacks a copy.
+    pub fn diagnose_with_reports(
         &self,
         members: &[RaftMemberStatus],
         checks: &BTreeMap<NodeId, Option<UnusableFolders>>,
+        is_log_exposed: bool,
         now: WallMs,
     ) -> Diagnosis {
         if self.brokers.is_empty() {
@@ -111,7 +115,11 @@ impl Catalog {
             Some(Problem { kind: ProblemKind::StorageNotShared, broker: Some(*node), finding })
         }));
         let mut findings: Vec<_> = problems.iter().map(|problem| problem.finding.clone()).collect();
-        let (has_quorum, votes) = quorum_finding(members);
+        let is_unshared = problems.iter().any(|found| found.kind == ProblemKind::StorageNotShared);
+        let pinned = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
+        let tolerance = self.fault_tolerance(members, is_log_exposed || is_unshared, pinned);
+        let has_quorum = spare_voters(members).is_some();
+        let votes = tolerance.finding(members);
         let health = match (has_quorum, findings.is_empty()) {
             (false, _) => "no quorum",
             (true, false) => "degraded",
@@ -130,7 +138,7 @@ impl Catalog {
             )
         }));
         let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
-        findings.extend(self.durability_finding(is_usable && has_quorum));
+        findings.extend(self.durability_finding(is_usable && tolerance.brokers() > 0, pinned));
         let idle = self.brokers().filter(|(_, broker)| {
             broker.state != BrokerState::Active && broker.unreachable_since.is_none()
         });
@@ -195,9 +203,8 @@ impl Catalog {
     }
 
     /// Returns a finding on whether topics can fail over when their broker is lost.
-    fn durability_finding(&self, can_fail_over: bool) -> Option<Finding> {
+    fn durability_finding(&self, can_fail_over: bool, pinned: usize) -> Option<Finding> {
         let brokers = self.brokers().filter(|(node, _)| !self.is_lost(*node)).count();
-        let pinned: usize = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
         Some(match (pinned, self.has_remote_logs()) {
             (_, false) => finding(
                 format!(
@@ -256,35 +263,4 @@ fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
     let next = "mount the same directory on every machine and run all brokers with the same uid; \
                 under systemd, add the directory to ReadWritePaths";
     Some(finding(what, next))
-}
-
-/// Returns whether the cluster has a quorum, and a finding that says how many more voters it can
-/// lose.
-fn quorum_finding(members: &[RaftMemberStatus]) -> (bool, Finding) {
-    let voters = members.iter().filter(|member| member.is_voter).count();
-    let alive = members.iter().filter(|member| member.is_voter && member.is_alive).count();
-    let spare = alive.checked_sub(voters / 2 + 1);
-    let learner = members.iter().find(|member| !member.is_voter && member.is_alive);
-    let (consequence, next) = match spare {
-        None => {
-            ("nothing fails over, and no topic or setting can change".to_owned(), String::new())
-        }
-        Some(0) => {
-            let next = match learner {
-                _ if alive < voters => String::new(),
-                Some(member) => {
-                    format!("danube ctl cluster promote-node --node-id {}", member.node)
-                }
-                None => {
-                    "start another broker with --join; three survive the loss of one".to_owned()
-                }
-            };
-            ("the cluster cannot lose another one".to_owned(), next)
-        }
-        Some(spare) => (format!("the cluster survives the loss of {spare} of them"), String::new()),
-    };
-    (
-        spare.is_some(),
-        finding(format!("{alive} of {voters} voting brokers are reachable: {consequence}."), next),
-    )
 }

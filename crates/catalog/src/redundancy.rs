@@ -1,6 +1,7 @@
 //! Decides which failures a replicated log survives now, and why a topic is not replicated.
 
-use crate::{COPIES, Catalog, REPLICATION_LEVEL, Topic};
+use crate::diagnosis::spare_voters;
+use crate::{COPIES, Catalog, REPLICATION_LEVEL, RaftMemberStatus, Topic};
 use danube_core::ids::NodeId;
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
@@ -27,6 +28,8 @@ pub enum Redundancy {
     OwnerOnly,
     /// Another broker has the whole log, but every copy in sync is needed for a majority.
     OneDisk,
+    /// The log has all its copies, but a failover needs the catalog, which cannot lose a voter.
+    NoSpareVoter,
     OneBroker,
     OneZone,
 }
@@ -49,6 +52,9 @@ impl Redundancy {
             Redundancy::OneDisk => {
                 "the loss of one disk, but stops accepting writes if another broker with a copy \
                  fails"
+            }
+            Redundancy::NoSpareVoter => {
+                "the loss of one disk, but cannot fail over if a voting broker fails"
             }
             Redundancy::OneBroker => "the loss of any one broker and its disk",
             Redundancy::OneZone => "the loss of any one broker and its disk, or of one zone",
@@ -80,6 +86,24 @@ impl Catalog {
         } else if in_sync.len() < COPIES {
             Redundancy::OneDisk
         } else if zones.len() < in_sync.len() {
+            Redundancy::OneBroker
+        } else {
+            Redundancy::OneZone
+        }
+    }
+
+    /// Returns the failures after which the catalog still has a quorum. No log survives more.
+    pub fn quorum_redundancy(&self, members: &[RaftMemberStatus]) -> Redundancy {
+        let spare = spare_voters(members).unwrap_or(0);
+        let voters = members.iter().filter(|member| member.is_voter && member.is_alive);
+        let zones: Vec<_> = voters.map(|voter| self.zone(voter.node)).collect();
+        // A voter without a zone may be in any of them.
+        let voters_in = |zone: &Option<&str>| {
+            zones.iter().filter(|other| other.is_none() || *other == zone).count()
+        };
+        if spare == 0 {
+            Redundancy::NoSpareVoter
+        } else if zones.iter().any(|zone| voters_in(zone) > spare) {
             Redundancy::OneBroker
         } else {
             Redundancy::OneZone

@@ -8,7 +8,7 @@ mod copies;
 mod problems;
 mod uploaded;
 
-pub use copies::ReplicationReports;
+pub use copies::{ReplicationReports, log_redundancy};
 
 use crate::background::blocking;
 use crate::client::Peers;
@@ -59,6 +59,10 @@ struct LastDiagnosis {
     responding: Vec<NodeId>,
 }
 
+fn member_status(member: &RaftMember) -> RaftMemberStatus {
+    RaftMemberStatus { node: member.node, is_voter: member.is_voter, is_alive: member.is_alive() }
+}
+
 impl HealthMonitor {
     pub fn new(
         catalog: CatalogClient,
@@ -91,40 +95,39 @@ impl HealthMonitor {
         &self,
     ) -> Result<(Vec<RaftMember>, Diagnosis, ReplicationReports), Fault> {
         let members = self.catalog.meta().members().await?;
-        let to_status = |member: &RaftMember| RaftMemberStatus {
-            node: member.node,
-            is_voter: member.is_voter,
-            is_alive: member.is_alive(),
-        };
-        let statuses: Vec<_> = members.iter().map(to_status).collect();
+        let statuses: Vec<_> = members.iter().map(member_status).collect();
         let live = statuses.iter().filter(|member| member.is_alive);
         let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
         let (folders, responses) =
             tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
         let view = self.catalog.view();
-        let replication = copies::of_responses(&view, &responses);
+        let replication = ReplicationReports::new(&view, &statuses, &responses);
+        let lacks_copies = replication.lacks_copies(&view);
         let responding = responses.iter().filter(|(_, response)| response.is_ok());
         let responding = responding.map(|(node, _)| *node).collect();
         // The diagnosis visits every topic, so keep it off the async workers.
         let diagnosis = blocking(move || {
-            let diagnosis = view.diagnose_with_folders(&statuses, &folders, Clock::wall());
             let mut reports = Vec::new();
             let mut silent = Vec::new();
             for (node, response) in responses {
-                let is_down = |problem: &Problem| {
-                    (problem.kind, problem.broker) == (ProblemKind::BrokerDown, Some(node))
-                };
                 match response {
                     Ok(report) => reports.push((node, report)),
-                    Err(_) if diagnosis.problems.iter().any(is_down) => {}
                     Err(why) => {
                         silent.push(problems::with_cause(ProblemKind::BrokerDown, node, &why));
                     }
                 }
             }
+            let reported = problems::of_cluster(&view, &reports);
+            let is_log_exposed = lacks_copies || reported.iter().any(problems::prevents_failover);
+            let diagnosis =
+                view.diagnose_with_reports(&statuses, &folders, is_log_exposed, Clock::wall());
+            silent.retain(|new| {
+                let mut known = diagnosis.problems.iter();
+                !known.any(|known| known.kind == new.kind && known.broker == new.broker)
+            });
             diagnosis
                 .with_problems(silent)
-                .with_problems(problems::of_cluster(&view, &reports))
+                .with_problems(reported)
                 .with_notes(problems::set_aside_notes(&reports))
         })
         .await?;

@@ -1,16 +1,72 @@
 //! Collects the brokers' reports on the copies of their logs. Only a log's owner reports on it, so
 //! the result does not depend on the broker that collects them.
 
-use super::HealthMonitor;
-use danube_catalog::Catalog;
+use super::{HealthMonitor, member_status};
+use danube_catalog::{Catalog, ObservedLog, RaftMemberStatus, Redundancy};
 use danube_core::NodeId;
 use danube_protocol::replica_group::{CopyHealth, CopyState};
 use danube_wire::peer::{CopyReport, ReplicationReport, StorageReport};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reports of the brokers that responded and are not declared dead.
-pub type ReplicationReports = BTreeMap<NodeId, ReplicationReport>;
+/// The state of the logs' copies, and of the quorum that their failovers need.
+pub struct ReplicationReports {
+    /// The reports of the brokers that responded and are not declared dead.
+    by_owner: BTreeMap<NodeId, ReplicationReport>,
+    quorum: Redundancy,
+}
+
+impl ReplicationReports {
+    pub(super) fn new(
+        view: &Catalog,
+        members: &[RaftMemberStatus],
+        responses: &[(NodeId, Result<StorageReport, String>)],
+    ) -> ReplicationReports {
+        let by_owner = responses
+            .iter()
+            .filter(|(node, _)| !view.is_declared_dead(*node))
+            .filter_map(|(node, response)| {
+                Some((*node, response.as_ref().ok()?.replication.clone()?))
+            })
+            .collect();
+        ReplicationReports { by_owner, quorum: view.quorum_redundancy(members) }
+    }
+
+    pub fn get(&self, owner: NodeId) -> Option<&ReplicationReport> {
+        self.by_owner.get(&owner)
+    }
+
+    /// Returns the failures that both the log of `owner` and the catalog survive.
+    pub fn redundancy(&self, view: &Catalog, owner: NodeId) -> Redundancy {
+        log_redundancy(view, owner, self.get(owner)).min(self.quorum)
+    }
+
+    /// Returns whether the log of a live broker is not known to have all its copies.
+    pub(super) fn lacks_copies(&self, view: &Catalog) -> bool {
+        view.replicates()
+            && view.brokers().any(|(owner, _)| {
+                !view.is_declared_dead(owner)
+                    && log_redundancy(view, owner, self.get(owner)) < Redundancy::OneBroker
+            })
+    }
+}
+
+/// Returns the failures that the copies of the log of `owner` survive, given that broker's report.
+pub fn log_redundancy(
+    view: &Catalog,
+    owner: NodeId,
+    report: Option<&ReplicationReport>,
+) -> Redundancy {
+    let observed = report.map(|report| {
+        let in_sync = report.copies.iter().filter(|copy| copy.is_in_sync);
+        ObservedLog {
+            in_sync: in_sync.map(|copy| NodeId(copy.broker)).collect(),
+            has_majority: report.has_majority,
+            is_uploaded: report.lag_ms.is_some() && !report.lacks_objects,
+        }
+    });
+    view.redundancy(owner, observed.as_ref())
+}
 
 impl HealthMonitor {
     /// Returns this broker's report, or `None` if its log is not replicated.
@@ -43,19 +99,14 @@ impl HealthMonitor {
         let view = self.catalog.view();
         let live = owners.iter().filter(|node| view.replicates() && !view.is_declared_dead(**node));
         let requests: Vec<_> = live.map(|node| self.request_report(*node)).collect();
-        of_responses(&view, &join_all(requests).await)
+        if requests.is_empty() {
+            return ReplicationReports::new(&view, &[], &[]);
+        }
+        let (members, responses) = tokio::join!(self.catalog.meta().members(), join_all(requests));
+        // The members are unknown only while this broker is stopping.
+        let members: Vec<_> = members.iter().flatten().map(member_status).collect();
+        ReplicationReports::new(&view, &members, &responses)
     }
-}
-
-pub(super) fn of_responses(
-    view: &Catalog,
-    responses: &[(NodeId, Result<StorageReport, String>)],
-) -> ReplicationReports {
-    responses
-        .iter()
-        .filter(|(node, _)| !view.is_declared_dead(*node))
-        .filter_map(|(node, response)| Some((*node, response.as_ref().ok()?.replication.clone()?)))
-        .collect()
 }
 
 fn copy_report(copy: CopyHealth) -> CopyReport {

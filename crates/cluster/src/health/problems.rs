@@ -67,6 +67,12 @@ pub(super) fn is_self_reported(kind: ProblemKind) -> bool {
     !matches!(kind, NoQuorum | BrokerDown | StorageNotShared | Recovering)
 }
 
+/// Returns whether the problem leaves a log without a current copy that another broker can read.
+pub(super) fn prevents_failover(problem: &Problem) -> bool {
+    use ProblemKind::{FailoverStuck, StorageNotShared, UploadFailing};
+    matches!(problem.kind, UploadFailing | StorageNotShared | FailoverStuck)
+}
+
 pub(super) fn with_cause(kind: ProblemKind, node: NodeId, why: &str) -> Problem {
     let description = format!("{}: {why}.", kind.statement(Some(node)));
     let finding = Finding { description, remedy: Some(remedy(kind).into()) };

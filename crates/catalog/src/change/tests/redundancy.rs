@@ -1,8 +1,8 @@
 //! Tests of what replicated logs and topics are reported to survive.
 
-use super::brokers::{apply_from, register};
+use super::brokers::{apply_from, lose, register};
 use super::*;
-use crate::{ObservedLog, REPLICATION_LEVEL, Redundancy};
+use crate::{ObservedLog, REPLICATION_LEVEL, RaftMemberStatus, Redundancy, ReplicaSet};
 use danube_core::intent::Persistence;
 
 fn join(catalog: &mut Catalog, node: u64, level: u32) {
@@ -96,5 +96,72 @@ fn an_upgrade_announces_replication_only_if_it_will_start() {
         assert_eq!(catalog.replicates_after_upgrade(), size == 3);
         apply_from(&mut catalog, 10, FinalizeUpgrade {});
         assert_eq!((catalog.replicates(), catalog.replicates_after_upgrade()), (size == 3, false));
+    }
+}
+
+/// Returns five members from 10 on, of which the first `voters` vote and the first `alive` respond.
+fn five_members(voters: u64, alive: u64) -> Vec<RaftMemberStatus> {
+    let member = |at| RaftMemberStatus {
+        node: NodeId(10 + at),
+        is_voter: at < voters,
+        is_alive: at < alive,
+    };
+    (0..5).map(member).collect()
+}
+
+fn place_replicas(catalog: &mut Catalog, now: WallMs) {
+    for owner in (10..15).map(NodeId) {
+        let before = catalog.recorded_replica_set(owner);
+        let members = catalog.wanted_replicas(owner, now);
+        let after = ReplicaSet { epoch: 1, members, ..ReplicaSet::default() };
+        apply_from(catalog, owner.0, UpdateReplication::Replicas { owner, before, after });
+    }
+}
+
+#[test]
+fn the_summary_is_the_minimum_over_the_catalog_and_all_logs() {
+    let summary = |catalog: &Catalog, members: Vec<RaftMemberStatus>, is_log_exposed| {
+        let found = catalog.diagnose_with_reports(&members, &[].into(), is_log_exposed, WallMs(1));
+        let texts = found.findings.into_iter().map(|finding| finding.description);
+        let texts = texts.filter(|text| text.contains("voting") || text.starts_with("Every"));
+        texts.collect::<Vec<_>>().join(" ") + "\n"
+    };
+    let mut catalog = cluster(5, LEVEL);
+    place_replicas(&mut catalog, WallMs(1));
+    let mut all = summary(&catalog, five_members(5, 5), false);
+    all += &summary(&catalog, five_members(2, 5), false);
+    all += &summary(&catalog, five_members(5, 5), true);
+    all += &summary(&catalog, five_members(3, 4), false);
+    apply_from(&mut catalog, 10, lose(14));
+    all += &summary(&catalog, five_members(5, 4), false);
+    place_replicas(&mut catalog, WallMs(u64::MAX));
+    all += &summary(&catalog, five_members(5, 4), false);
+    apply_from(&mut catalog, 10, UpdateReplication::Enabled { is_enabled: false, force: true });
+    all += &summary(&catalog, five_members(5, 4), false);
+    expect![[r#"
+        5 of 5 voting brokers are reachable: the cluster survives the loss of 1 of them at a time, since a log has 3 copies. Every topic fails over when its broker is lost.
+        2 of 2 voting brokers are reachable: the cluster cannot lose another one.
+        5 of 5 voting brokers are reachable: the cluster cannot lose another one until every log has all its copies.
+        3 of 3 voting brokers are reachable: the cluster cannot lose another one until every log has all its copies.
+        4 of 5 voting brokers are reachable: the cluster cannot lose another one until every log has all its copies.
+        4 of 5 voting brokers are reachable: the cluster survives the loss of 1 of them. Every topic fails over when its broker is lost.
+        4 of 5 voting brokers are reachable: the cluster survives the loss of 1 of them, but a topic that is only on its broker's disk does not.
+    "#]].assert_eq(&all);
+}
+
+#[test]
+fn no_log_survives_a_failure_that_the_catalog_does_not() {
+    let mut catalog = cluster(5, LEVEL);
+    for (node, zone) in (10..).zip(["a", "a", "b", "b", "c"]) {
+        apply_from(&mut catalog, node, UpdateReplication::Zone { zone: Some(zone.to_owned()) });
+    }
+    for (voters, alive, expected) in [
+        (5, 5, Redundancy::OneZone),
+        (3, 5, Redundancy::OneBroker),
+        (5, 4, Redundancy::OneBroker),
+        (5, 3, Redundancy::NoSpareVoter),
+        (1, 5, Redundancy::NoSpareVoter),
+    ] {
+        assert_eq!(catalog.quorum_redundancy(&five_members(voters, alive)), expected);
     }
 }

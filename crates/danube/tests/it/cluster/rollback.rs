@@ -73,6 +73,7 @@ fn a_failover_waits_if_the_replicas_lack_what_the_catalog_has_recorded() {
     cluster.until("the copies have settled", |cluster| {
         cluster.json("cluster status")["health"] == "healthy" && holders(cluster).len() == 2
     });
+    cluster.until_status_says("survives the loss of 1 of them at a time, since a log has 3 copies");
     let followers = holders(&cluster);
     cluster.ctl_target = (0..5).find(|at| *at != owner && !followers.contains(at)).unwrap();
     let mut acknowledged = Vec::new();
