@@ -123,6 +123,7 @@ async fn open_with(
         matches_catalog: mismatch.is_none(),
         recorded_start,
         recorded_end: view.known_end_of(meta.node()),
+        has_local_writes: startup::has_local_writes(&view, meta.node()),
         holds_messages: holds_messages(&view, meta.node()),
         remote: remote.as_ref().map(RemoteLog::end),
         is_remote_unreadable: unreadable.is_some(),
@@ -150,7 +151,13 @@ async fn open_with(
             Effect::Replace { min_end } => {
                 opened = None;
                 unused_copy = None;
-                let replacement = Replacement { min_end, accepts_loss, is_repaired, must_keep_all };
+                let replacement = Replacement {
+                    min_end,
+                    min_last_start: evidence.min_last_start(),
+                    accepts_loss,
+                    is_repaired,
+                    must_keep_all,
+                };
                 match remote().replace_local(meta, &dir, replacement).await {
                     Ok(last_start) => Event::Replaced { last_start },
                     Err(cause) => {

@@ -28,6 +28,12 @@ pub fn has_replicas(view: &Catalog, node: NodeId) -> bool {
     view.replicates() && view.replica_set(node).is_some() && !view.is_lost(node)
 }
 
+/// Returns whether the last start of `node` has recorded frames of its own that may not have been
+/// uploaded. A start records the end of its log only after it has written or uploaded something.
+pub fn has_local_writes(view: &Catalog, node: NodeId) -> bool {
+    view.log_end_of(node) > view.uploaded_end_of(node)
+}
+
 /// What a starting broker has found out about its log before opening it.
 #[derive(Debug, Clone, Copy)]
 pub struct Evidence {
@@ -41,6 +47,8 @@ pub struct Evidence {
     pub recorded_start: Incarnation,
     /// The end of the log that the catalog records, as a log sequence number.
     pub recorded_end: u64,
+    /// Whether the recorded start wrote the frames before that end: see [`has_local_writes`].
+    pub has_local_writes: bool,
     /// Whether the catalog expects messages of this broker: see [`holds_messages`].
     pub holds_messages: bool,
     /// The log in remote storage, if there is one that can be read and was not given up.
@@ -62,6 +70,18 @@ impl Evidence {
     pub fn owes_recorded_end(&self) -> bool {
         self.holds_messages && !self.accepts_loss
     }
+
+    /// Returns the earliest start that may be the last writer of a replacement of the log.
+    ///
+    /// A start from a snapshot that cannot read its remote log gives that log's sequence numbers to
+    /// other frames. The remote log can then reach the recorded end without having those frames.
+    pub fn min_last_start(&self) -> Incarnation {
+        if self.has_local_writes && self.owes_recorded_end() {
+            self.recorded_start
+        } else {
+            Incarnation(0)
+        }
+    }
 }
 
 /// How far a broker's log in remote storage reaches.
@@ -76,7 +96,8 @@ pub struct RemoteEnd {
 pub enum Effect {
     /// Close the local log if it is open, and replace it with the one in remote storage, followed
     /// by the local frames that continue it. That fails if less than `min_end` can be restored:
-    /// objects behind a fence show an end that is lost.
+    /// objects behind a fence show an end that is lost. It also fails if the last writer of the
+    /// result is before [`Evidence::min_last_start`].
     Replace {
         min_end: u64,
     },
@@ -138,7 +159,7 @@ pub enum Refusal {
     NotReplaced,
     /// The local and the remote log each have frames that the other lacks.
     Diverged,
-    /// Neither log reaches the end that the catalog records.
+    /// Neither log has the frames up to the end that the catalog records.
     Behind,
     /// See [`Evidence::is_superseded`].
     Superseded,
@@ -269,6 +290,11 @@ impl Startup {
                 Effect::Finish { overrides_remote: !self.evidence.is_remote_unreadable }
             }
             Some(_) if has_diverged => Effect::Refuse(Refusal::Diverged),
+            Some(remote)
+                if end < recorded_end && remote.last_start < self.evidence.min_last_start() =>
+            {
+                Effect::Refuse(Refusal::Behind)
+            }
             Some(remote) if remote.end >= recorded_end || end > resumed_at => {
                 self.replace(resumed_at)
             }
@@ -304,6 +330,7 @@ mod tests {
             matches_catalog: true,
             recorded_start: start,
             recorded_end,
+            has_local_writes: false,
             holds_messages: true,
             is_remote_unreadable: false,
             is_repaired: false,
@@ -356,6 +383,19 @@ mod tests {
         assert_eq!(decide(0, Some(15), false), Effect::Replace { min_end: 10 });
         assert_eq!(decide(20, Some(15), false), Effect::Refuse(Refusal::Behind));
         assert_eq!(decide(20, None, false), Effect::Refuse(Refusal::Behind));
+    }
+
+    #[test]
+    fn the_frames_of_an_earlier_start_do_not_pass_for_those_of_the_recorded_one() {
+        let decide = |last_start, accepts_loss| {
+            let remote = Some(RemoteEnd { end: 30, last_start: Incarnation(last_start) });
+            let evidence =
+                Evidence { remote, has_local_writes: true, ..evidence(20, None, accepts_loss) };
+            Startup::start(evidence).0.on(opened_at(10, false))
+        };
+        assert_eq!(decide(2, false), Effect::Refuse(Refusal::Behind));
+        assert_eq!(decide(2, true), Effect::Replace { min_end: 10 });
+        assert_eq!(decide(3, false), Effect::Replace { min_end: 20 });
     }
 
     #[test]

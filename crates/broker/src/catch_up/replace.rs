@@ -26,6 +26,7 @@ const OUTDATED_DIR: &str = "outdated";
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replacement {
     pub(crate) min_end: u64,
+    pub(crate) min_last_start: Incarnation,
     pub(crate) accepts_loss: bool,
     /// Whether the local log was repaired. The remote log may then have the same damage.
     pub(crate) is_repaired: bool,
@@ -149,7 +150,7 @@ impl RemoteLog {
             danube_tier::restore(&self.store, &self.location, &restoring, mode, buffer, |_| {})
                 .await?;
         let mut rebuilt = self.append_local_suffix(dir, &restored)?;
-        if rebuilt.end < replacement.min_end {
+        if rebuilt.end < replacement.min_end || rebuilt.last_start < replacement.min_last_start {
             return unusable("that one lacks acknowledged messages too");
         }
         if replacement.must_keep_all && !rebuilt.is_complete {

@@ -14,9 +14,14 @@ pub(super) const OUTCOMES: &[&str] = &["taken over or skipped", "stale incarnati
 /// Offsets skipped on failover: more than an owner can assign while cut off from remote storage.
 /// Two million such gaps stay below 2^53, so every client can represent them exactly.
 const UNSHIPPED_OFFSETS: u64 = 1 << 32;
+/// The format level from which [`TakeOver::log_end`] must reach the old owner's uploaded end.
+const END_CHECK_LEVEL: u32 = 21;
 
 /// Transfers topics to the proposer, which has fenced the old owner's log in remote storage and
 /// copied them. Topics whose failover was superseded are skipped, so the change is idempotent.
+///
+/// A topic is also skipped if the restored log went back in time and that loss was not accepted.
+/// The proposer checks this too, but its catalog replica may lack the owner's last record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOver {
@@ -78,6 +83,11 @@ impl TakeOver {
                     == (stamp.node, copied.attempt, copied.epoch)
             });
             let Some(failover) = pending else { continue };
+            let went_back =
+                self.log_end.is_some_and(|end| end < catalog.uploaded_end_of(topic.owner));
+            if went_back && !failover.accepts_loss && catalog.level >= END_CHECK_LEVEL {
+                continue;
+            }
             let is_complete = match topic.persistence() {
                 _ if failover.accepts_loss => false,
                 Persistence::Tier => true,

@@ -29,6 +29,8 @@ pub enum Bug {
     TrustsDisk,
     /// A starting broker ignores the end of its log that the catalog records.
     IgnoresRecordedEnd,
+    /// A starting broker accepts a remote log that reaches that end, whichever start wrote it.
+    IgnoresLastWriter,
     /// A broker does not check which cluster owns remote storage.
     IgnoresClaim,
     /// A restored cluster does not fence the logs of the one that it supersedes.
@@ -45,6 +47,8 @@ pub enum Bug {
     ConfirmsOwnSuffix,
     /// The successor does not compare the restored log with the end that the catalog records.
     IgnoresUploadedEnd,
+    /// Only the successor compares them, by its own catalog replica.
+    TrustsOwnView,
     /// A repaired log is uploaded in place of its intact copy.
     TrustsRepair,
     /// No broker is ever declared dead.
@@ -62,7 +66,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Bug; 28] = [
+    pub const ALL: [Bug; 30] = [
         Bug::RegistersBeforeBeginning,
         Bug::NeverRegisters,
         Bug::KeepsLostTopics,
@@ -76,6 +80,7 @@ impl Bug {
         Bug::ConfirmsPartsBeforeUpload,
         Bug::TrustsDisk,
         Bug::IgnoresRecordedEnd,
+        Bug::IgnoresLastWriter,
         Bug::IgnoresClaim,
         Bug::RestoresWithoutFence,
         Bug::AdmitsAnyLag,
@@ -84,6 +89,7 @@ impl Bug {
         Bug::DropsTierSuffix,
         Bug::ConfirmsOwnSuffix,
         Bug::IgnoresUploadedEnd,
+        Bug::TrustsOwnView,
         Bug::TrustsRepair,
         Bug::NeverDetects,
         Bug::NeverEvacuates,

@@ -6,7 +6,7 @@ use super::consensus::current_catalog;
 use super::disk::Frame;
 use super::ledger;
 use super::remote::Body;
-use super::world::{LATE_MS, Machine, SHARED_STORE, World};
+use super::world::{Machine, SHARED_STORE, World};
 
 /// Damages one message on the machine's disk, and runs `danube doctor --repair` on it.
 pub(super) fn repair_disk(world: &World, machine: &Machine, until: u64) {
@@ -58,21 +58,16 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     log.objects.split_off(&(generation, first_lost));
     log.marker =
         log.marker.filter(|marker| (marker.generation, marker.objects) < (generation, first_lost));
+    let lands_late = log.late_creates.contains(&(generation, first_lost));
     let kept = log.restore().frames.len();
     world.note("remote log put back", format_args!("{node} to {kept}, recorded {recorded_end}"));
     drop(stores);
-    // A successor's view of the catalog may lack what was recorded after its failover began.
-    let is_failing_over = current_catalog(world)
-        .topics()
-        .any(|(_, topic)| topic.owner == node && topic.failover.is_some());
     let recorded_end = (recorded_end as usize).min(before.frames.len()).max(kept);
     let unrecorded = &before.frames[recorded_end..];
-    let is_noticed = kept < recorded_end && !is_failing_over;
+    let is_noticed = kept < recorded_end;
     ledger::roll_back(world, &before.frames[kept..recorded_end], is_noticed);
     // A request that lands late can restore the log up to its recorded end, which hides the rest.
-    let flaky_until = world.flaky_until.get();
-    let may_land_late = flaky_until > 0 && world.now() <= flaky_until + LATE_MS;
-    ledger::roll_back(world, unrecorded, is_noticed && !may_land_late);
+    ledger::roll_back(world, unrecorded, is_noticed && !lands_late);
     // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));

@@ -5,7 +5,7 @@ use super::disk::Disk;
 use super::machines::{self, add_broker, members};
 use super::remote::Store;
 use super::world::{Machine, SHARED_STORE, World};
-use super::{damage, healing, health, ledger, workload};
+use super::{broker, damage, healing, health, ledger, workload};
 use danube_catalog::change::{AssignTopic, ConfigureStorage, LoseBroker, SetBrokerState};
 use danube_catalog::{BrokerState, Catalog, Storage, StorageMode};
 use danube_core::NodeId;
@@ -31,6 +31,7 @@ enum Action {
     MoveTopic,
     Drain,
     PutSnapshotBack,
+    PutSnapshotBackTwice,
     CloneDisk,
     ReplaceDisk,
     DeleteObject,
@@ -51,6 +52,7 @@ impl Action {
         matches!(
             self,
             Action::PutSnapshotBack
+                | Action::PutSnapshotBackTwice
                 | Action::CloneDisk
                 | Action::ReplaceDisk
                 | Action::DeleteObject
@@ -65,7 +67,7 @@ impl Action {
 
 /// The actions with their weights. Each history uses about half of them, so that rare combinations
 /// are not drowned by the rest.
-const ACTIONS: [(Action, usize); 24] = [
+const ACTIONS: [(Action, usize); 25] = [
     (Action::Crash, 6),
     (Action::CrashAll, 1),
     (Action::Pause, 4),
@@ -81,6 +83,7 @@ const ACTIONS: [(Action, usize); 24] = [
     (Action::MoveTopic, 10),
     (Action::Drain, 2),
     (Action::PutSnapshotBack, 4),
+    (Action::PutSnapshotBackTwice, 1),
     (Action::CloneDisk, 2),
     (Action::ReplaceDisk, 2),
     (Action::DeleteObject, 3),
@@ -109,6 +112,9 @@ pub(super) async fn run(world: Rc<World>) {
     world.ambushes_until.set(if world.one_in(3) { end - 8_000 } else { 0 });
     world.spawn(health::watch(world.clone()));
     let actions = choose_actions(&world);
+    if actions.contains(&Action::PutRemoteLogBack) && world.one_in(2) {
+        world.rollbacks_until.set(end);
+    }
     let gap = world.pick(&[700, 3_000, 3_000, 9_000, 30_000]).expect("there are gaps");
     let mut operator = Operator { world: world.clone(), snapshots: Vec::new() };
     while world.now() < end {
@@ -198,6 +204,7 @@ impl Operator {
             Action::MoveTopic => self.move_topic(node),
             Action::Drain => self.drain(node, until),
             Action::PutSnapshotBack => self.put_snapshot_back(machine),
+            Action::PutSnapshotBackTwice => self.put_snapshot_back_twice(machine).await,
             Action::CloneDisk => machines::clone_disk(world, machine),
             Action::ReplaceDisk => machines::replace_disk(world, machine),
             Action::DeleteObject => self.delete_object(node),
@@ -270,7 +277,30 @@ impl Operator {
         else {
             return;
         };
-        let mut snapshot = snapshot.clone();
+        self.put_back(machine, snapshot.clone());
+    }
+
+    /// Starts a broker from a snapshot that only its unreachable remote log shows to be outdated,
+    /// and then takes back what that start has written.
+    async fn put_snapshot_back_twice(&self, machine: &Machine) {
+        const STEP_MS: u64 = 3_000;
+        let world = &self.world;
+        let first = machine.disk.borrow().clone();
+        machine.isolated_until.set(world.now() + STEP_MS);
+        world.sleep(STEP_MS).await;
+        self.put_back(machine, first);
+        machine.store_down_until.set(world.now() + 2 * STEP_MS);
+        world.wait_for(STEP_MS, || broker::serving(world, machine.cluster(), machine.node())).await;
+        let second = machine.disk.borrow().clone();
+        world.sleep(STEP_MS).await;
+        self.put_back(machine, second);
+        machine.store_down_until.set(0);
+        world.disturbances.borrow_mut().push(world.now());
+    }
+
+    fn put_back(&self, machine: &Machine, mut snapshot: Disk) {
+        let world = &self.world;
+        let now = machine.disk.borrow().clone();
         if world.has_replicas && world.one_in(2) {
             // It was taken below the page cache.
             world.cut_power(&mut snapshot);
@@ -278,7 +308,7 @@ impl Operator {
         machine.crash(world.now());
         world.has_destroyed_data.set(true);
         // The catalog knows the log's end as of a moment ago. Only a loss after that may be silent.
-        let recorded_end = self.verifiable_end(&now) as usize;
+        let recorded_end = current_catalog(world).log_end_of(machine.node()) as usize;
         let kept =
             now.frames.iter().zip(&snapshot.frames).take_while(|(now, then)| now == then).count();
         machine.destroyed.borrow_mut().extend(&now.frames[kept..]);
@@ -290,24 +320,6 @@ impl Operator {
             format_args!("{kept} of {} frames are kept", now.frames.len()),
         );
         machine.disk.replace(snapshot);
-    }
-
-    /// Returns the end up to which a start would notice that frames of `disk` are gone.
-    ///
-    /// That is the end that the catalog records, with one exception. If the disk was put back
-    /// before and written to without a comparison, the remote log has other frames under the same
-    /// numbers. They pass for the lost ones if they reach the recorded end.
-    fn verifiable_end(&self, disk: &Disk) -> u64 {
-        let node = NodeId(disk.node);
-        let recorded_end = current_catalog(&self.world).log_end_of(node);
-        let stores = self.world.stores.borrow();
-        let remote = stores[SHARED_STORE].logs.get(&node).and_then(|log| log.end());
-        match disk.ownership.resumed_at.zip(remote) {
-            Some((resumed_at, remote)) if remote.end >= recorded_end => {
-                resumed_at.min(recorded_end)
-            }
-            _ => recorded_end,
-        }
     }
 
     /// Deletes an object whose existence the store has recorded. Nothing can show the loss of one

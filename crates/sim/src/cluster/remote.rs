@@ -41,6 +41,8 @@ pub(super) struct RemoteLog {
     pub marker: Option<Marker>,
     /// How many restores and forced recoveries have led to the cluster that writes each generation.
     pub recoveries: BTreeMap<u64, usize>,
+    /// The generation and number of each create that has timed out and is still on its way.
+    pub late_creates: Vec<(u64, u64)>,
 }
 
 /// Records that a generation's objects up to `objects`, with the frames before `end`, were

@@ -17,8 +17,6 @@ use std::rc::Rc;
 
 /// The index of the object store that the catalog names.
 pub(super) const SHARED_STORE: usize = 0;
-/// How late a create that timed out may still take effect.
-pub(super) const LATE_MS: u64 = 5_000;
 
 /// A machine, with the faults that currently affect it. Each fault lasts until the given time.
 #[derive(Default)]
@@ -87,6 +85,8 @@ pub(super) struct World {
     pub flaky_until: Cell<u64>,
     /// Until this time, faults are also aimed at brokers that are in the middle of a race.
     pub ambushes_until: Cell<u64>,
+    /// Until this time, remote logs are also put back just before a successor reads them.
+    pub rollbacks_until: Cell<u64>,
     /// When the operator last did something, or will undo it.
     pub disturbances: RefCell<Vec<u64>>,
     /// Whether data has been destroyed, which entitles the cluster to refuse.
@@ -112,6 +112,7 @@ impl World {
             current: Cell::new(0),
             flaky_until: Cell::new(0),
             ambushes_until: Cell::new(0),
+            rollbacks_until: Cell::new(0),
             disturbances: RefCell::default(),
             has_destroyed_data: Cell::new(false),
             seed,

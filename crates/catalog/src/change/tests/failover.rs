@@ -77,6 +77,22 @@ fn offsets_grow_with_each_failover_and_no_unreplicated_suffix_is_overwritten() {
 }
 
 #[test]
+fn a_takeover_must_reach_the_uploaded_end_that_was_recorded_during_the_failover() {
+    for (level, log_end, moved) in [(21, 49, 0), (21, 50, 2), (20, 49, 2)] {
+        let mut catalog = cluster_with_storage();
+        for node in [7, 8, 9] {
+            apply_from(&mut catalog, node, RegisterBroker { level, ..register("a") });
+        }
+        apply_from(&mut catalog, 7, FinalizeUpgrade {});
+        apply_from(&mut catalog, 9, lose(7));
+        let change = TakeOver { log_end: Some(log_end), ..takeover_change(&catalog, 8, 40) };
+        let record = RecordLogEnd { incarnation: Incarnation(0), end: 50, uploaded: Some(50) };
+        apply_from(&mut catalog, 7, record);
+        assert_eq!(apply_from(&mut catalog, 8, change), Outcome::BrokerChanged { moved });
+    }
+}
+
+#[test]
 fn a_cluster_stays_at_its_level_until_it_is_raised() {
     let mut catalog = three_brokers();
     let newer = Command { level: 12, ..Command::new(lose(7).into(), WallMs(1)) };
@@ -104,7 +120,8 @@ fn failover_is_reported_as_available_only_if_every_broker_can_use_the_shared_dir
         let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
         let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
         let checks = [(NodeId(7), unusable)].into();
-        let found = cluster_with_storage().diagnose_with_folders(&members, &checks, WallMs(1));
+        let found =
+            cluster_with_storage().diagnose_with_reports(&members, &checks, false, WallMs(1));
         let findings = found.findings.iter().map(|finding| finding.description.as_str());
         let findings: Vec<_> = findings.filter(|what| !what.contains("voting")).collect();
         format!("{}: {}\n", found.health, findings.join(" "))

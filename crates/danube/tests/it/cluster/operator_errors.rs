@@ -2,6 +2,7 @@
 //! recovered, or the cluster refuses and says why.
 
 use super::Cluster;
+use super::replication::files_below;
 use crate::harness::{Node, Run, danube, get};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
@@ -135,6 +136,53 @@ fn an_owner_that_is_put_back_to_a_snapshot_of_any_age_loses_nothing() {
         assert_has(&cluster.nodes[owner], &acknowledged);
         assert_eq!(cluster.nodes[owner].stderr().matches("has been replaced by it").count(), round);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_put_back_twice_loses_messages_only_with_consent() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence wal"));
+    let owner = cluster.owner(JOBS);
+    let producer = cluster.client(owner).producer(JOBS).open().await.unwrap();
+    let uploaded: Vec<_> = (0..50).map(|number| format!("uploaded-{number}")).collect();
+    producer.send(&uploaded[0], None).await.unwrap();
+    // Without a quorum, the catalog does not record what is uploaded after the snapshot.
+    for step in [1, 2] {
+        cluster.nodes[(owner + step) % 3].kill();
+    }
+    let snapshot = cluster.snapshot(owner);
+    for payload in &uploaded[1..] {
+        producer.send(payload, None).await.unwrap();
+    }
+    drop(producer);
+    let shared = cluster.home.path().join("shared");
+    cluster.until("the last message is uploaded", |_| {
+        let mut objects = files_below(&shared).into_iter().flat_map(std::fs::read);
+        objects.any(|bytes| String::from_utf8_lossy(&bytes).contains("uploaded-49"))
+    });
+    cluster.nodes[owner].kill();
+    put_back(&cluster.nodes[owner], &snapshot);
+    std::fs::remove_dir_all(snapshot).unwrap();
+    let unmounted = cluster.home.path().join("unmounted");
+    std::fs::rename(&shared, &unmounted).unwrap();
+    cluster.restart_all();
+
+    let snapshot = cluster.snapshot(owner);
+    cluster.ok(&format!("topics publish {JOBS} -m local"));
+    cluster.avoid(owner);
+    let entry = format!("metadata get /cluster/register/{}", cluster.ids[owner]);
+    cluster.until("the end is recorded", |cluster| cluster.ok(&entry).contains("\"log_end\""));
+    cluster.nodes[owner].kill();
+    put_back(&cluster.nodes[owner], &snapshot);
+    std::fs::rename(&unmounted, &shared).unwrap();
+    let refusal = cluster.nodes[owner].refused_restart();
+    assert!(refusal.contains("is older than the one that this broker last wrote"), "{refusal}");
+
+    let log = cluster.nodes[owner].data_dir().join("wal");
+    assert_eq!(danube(&["doctor", "--accept-lost-log", log.to_str().unwrap()]).code, 0);
+    cluster.nodes[owner].restart();
+    assert_has(&cluster.nodes[owner], &uploaded);
 }
 
 #[test]

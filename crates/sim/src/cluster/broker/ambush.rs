@@ -1,8 +1,9 @@
 //! Faults aimed at the few moments at which the protocols race. Random faults rarely hit them.
 
-use super::Broker;
+use super::{Broker, serving};
 use crate::cluster::consensus::commit;
-use danube_catalog::change::{AssignTopic, Change, LoseBroker, ReleaseTopic};
+use crate::cluster::damage;
+use danube_catalog::change::{AssignTopic, Change, LoseBroker, RecordLogEnd, ReleaseTopic};
 use danube_core::NodeId;
 use std::rc::Rc;
 
@@ -47,6 +48,30 @@ impl Broker {
             }
         }
         strikes
+    }
+
+    /// May put the remote log of a live `owner` back behind a record that this successor lacks.
+    pub(super) async fn ambush_restore(&self, owner: NodeId) {
+        let world = &self.world;
+        let Some(owner) = serving(world, self.cluster, owner) else { return };
+        let is_due =
+            || world.now() < world.rollbacks_until.get() && self.cluster == world.current.get();
+        if !is_due() {
+            return;
+        }
+        world.disturbances.borrow_mut().extend([world.now(), world.now() + 8_000]);
+        // The owner must not learn that it was declared dead, or it cancels the failover.
+        for machine in [&self.machine, &owner.machine] {
+            machine.isolated_until.set(world.now() + 2_000);
+        }
+        world.sleep(world.below(1_500)).await;
+        if is_due() && owner.is_serving() && owner.upload.end.get() > 0 {
+            let end = owner.upload.end.get() as u64;
+            let record =
+                RecordLogEnd { incarnation: owner.incarnation(), end, uploaded: Some(end) };
+            let _ = commit(world, self.cluster, owner.node, record.into());
+            damage::put_remote_log_back(world, &owner.machine, world.now() + 6_000);
+        }
     }
 
     /// May delay a successor's claim, and declare the owner dead again in case it has returned.

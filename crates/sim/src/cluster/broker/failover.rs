@@ -48,6 +48,7 @@ impl Broker {
             let effect = running.swap_remove(self.world.below(running.len() as u64) as usize);
             let event = match effect {
                 Effect::Restore { .. } => {
+                    self.ambush_restore(assignment.owner).await;
                     Event::Restored(self.restore(assignment, &mut frames).await)
                 }
                 Effect::Seal | Effect::Adopt(_) => {
@@ -88,11 +89,15 @@ impl Broker {
         let catalog = restored.catalog.as_ref().map(|stored| Catalog::clone(&stored.catalog));
         let is_damaged = restored.is_damaged && !self.world.has(Bug::IgnoresDamage);
         let view = self.view();
+        let committed = self.world.clusters.borrow()[self.cluster].catalog();
         for FailoverTopic { topic, failover } in assignment.topics() {
             let stored = catalog.as_ref().and_then(|catalog| catalog.topic_by_id(topic.id));
             let is_reassigned = stored.is_some_and(|(_, later)| later.epoch > topic.epoch);
             // The store may have lost more since the operator's consent.
-            let went_back = (restored.frames.len() as u64) < view.uploaded_end_of(assignment.owner);
+            let went_back = (restored.frames.len() as u64)
+                < view
+                    .uploaded_end_of(assignment.owner)
+                    .max(committed.uploaded_end_of(assignment.owner));
             if failover.accepts_loss && (restored.is_damaged || is_reassigned || went_back) {
                 ledger::excuse(&self.world, |id, message| {
                     view.topic(&message.topic).is_some_and(|of| of.id == topic.id)
@@ -132,6 +137,9 @@ impl Broker {
         for copied in change.topics.iter_mut().filter(|_| self.world.has(Bug::ClaimsAnyAttempt)) {
             let pending = view.topic_by_id(copied.topic).and_then(|(_, topic)| topic.failover);
             copied.attempt = pending.map_or(copied.attempt, |failover| failover.attempt);
+        }
+        if self.world.has(Bug::TrustsOwnView) {
+            change.log_end = Some(u64::MAX);
         }
         self.commit(change).await?;
         self.world.note("failed over", format_args!("to {}", self.name()));

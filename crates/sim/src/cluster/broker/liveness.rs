@@ -82,14 +82,14 @@ impl Broker {
         }
     }
 
-    pub(super) async fn record_log_end(self: Rc<Self>) {
+    pub(super) async fn record_log_end(self: Rc<Self>, end_at_open: u64) {
         loop {
             self.world.sleep(RECORD_INTERVAL_MS).await;
             let end = self.synced_end() as u64;
             let view = self.view();
             let uploaded = Some(self.upload.end.get() as u64)
                 .filter(|uploaded| *uploaded > view.uploaded_end_of(self.node));
-            if end > view.log_end_of(self.node) || uploaded.is_some() {
+            if end > view.log_end_of(self.node).max(end_at_open) || uploaded.is_some() {
                 let incarnation = self.incarnation();
                 let _ = self.commit(RecordLogEnd { incarnation, end, uploaded }).await;
             }

@@ -9,7 +9,7 @@ use crate::cluster::world::{Machine, World};
 use danube_catalog::change::{AcceptLog, OpenLog, Outcome, StartIncarnation};
 use danube_core::Incarnation;
 use danube_protocol::startup::{
-    Effect, Event, Evidence, Refusal, RemoteEnd, Startup, holds_messages,
+    Effect, Event, Evidence, Refusal, RemoteEnd, Startup, has_local_writes, holds_messages,
 };
 use std::rc::Rc;
 
@@ -46,7 +46,7 @@ impl Broker {
         self.spawn(self.clone().upload_session());
         self.spawn(self.clone().detect_failures());
         self.spawn(self.clone().evacuate());
-        self.spawn(self.clone().record_log_end());
+        self.spawn(self.clone().record_log_end(self.log_end() as u64));
         self.spawn(self.clone().record_confirmed_end());
         self.spawn(self.clone().take_over_topics());
         self.spawn(self.clone().recover_suffixes());
@@ -83,6 +83,9 @@ impl Broker {
             recorded_start,
             is_superseded: false,
             recorded_end: if uses_record { view.known_end_of(self.node) } else { 0 },
+            has_local_writes: uses_record
+                && has_local_writes(&view, self.node)
+                && !self.world.has(Bug::IgnoresLastWriter),
             holds_messages: holds_messages(&view, self.node),
             remote: remote.unwrap_or_default(),
             is_remote_unreadable: remote.is_err(),
@@ -201,9 +204,13 @@ impl Broker {
         let view = self.view();
         let mut disk = self.machine.disk.borrow_mut();
         let mut frames = restored.frames;
+        let restored_end = frames.len();
         let is_complete = append_local_suffix(&mut frames, end.last_start, &disk);
+        let last_writer =
+            disk.written_by.filter(|_| frames.len() > restored_end).unwrap_or(end.last_start);
         if restored.is_damaged
             || (frames.len() as u64) < min_end
+            || last_writer < evidence.min_last_start()
             || (evidence.is_repaired && !is_complete)
             || restored.catalog.is_none_or(|stored| stored.catalog.is_ahead_of(&view))
         {

@@ -2,7 +2,7 @@
 
 use crate::cluster::Bug;
 use crate::cluster::remote::{Body, Object, RemoteLog, Store, StoredClaim};
-use crate::cluster::world::{LATE_MS, Machine, World};
+use crate::cluster::world::{Machine, World};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_core::upload::{CreateOutcome, LogFencer, ObjectContent, ObjectRequest};
@@ -11,6 +11,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 const RETRY_DELAY_MS: u64 = 300;
+/// How late a create that timed out may still take effect.
+const LATE_MS: u64 = 5_000;
 
 /// A request failed or timed out.
 #[derive(Debug, Clone, Copy)]
@@ -102,12 +104,18 @@ impl StoreClient {
             let world = self.world.clone();
             let object = object.clone();
             let store = self.machine.store(world.now());
+            let name = (generation, number);
+            if let Some(log) = world.stores.borrow_mut()[store].generation(node, generation) {
+                log.late_creates.push(name);
+            }
             self.world.spawn(async move {
                 world.sleep(world.below(LATE_MS)).await;
                 let mut stores = world.stores.borrow_mut();
-                stores[store]
-                    .generation(node, generation)
-                    .map(|log| log.create(generation, number, object));
+                let Some(log) = stores[store].generation(node, generation) else { return };
+                log.create(generation, number, object);
+                if let Some(at) = log.late_creates.iter().position(|late| *late == name) {
+                    log.late_creates.swap_remove(at);
+                }
             });
         }
         created.unwrap_or(CreateOutcome::Unknown)
