@@ -54,8 +54,11 @@ pub struct Report {
     pub membership_at: Option<Position>,
     /// Whether it has just started, so that its files may be an older copy.
     pub may_be_outdated: bool,
-    /// Size of the blobs that it still has to fetch.
+    /// Size of the blobs that it still has to fetch for the entries that it has applied.
     pub missing_bytes: u64,
+    /// Whether it has the content of every object that exists after its last entry, applied or not.
+    /// Release e7afb8c6 does not say.
+    pub has_all_content: Option<bool>,
     pub disk_bytes: u64,
     /// Whether it gets responses from a majority of the voters. Release 829d86ec does not say.
     pub reaches_majority: Option<bool>,
@@ -66,12 +69,11 @@ impl Report {
         self.voters.iter().any(|voters| voters.contains(&replica))
     }
 
-    /// Returns whether the replica has all blobs, and has applied the membership change that added
-    /// it to the group.
+    /// Returns whether the replica has its log up to the entry that added it to the group, and all
+    /// content that this log refers to. After a restart it applies nothing without a leader.
     fn has_complete_copy(&self) -> bool {
         self.nodes.contains_key(&self.replica)
-            && self.applied >= self.membership_at
-            && self.missing_bytes == 0
+            && self.has_all_content.unwrap_or(self.applied >= self.last && self.missing_bytes == 0)
     }
 
     fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
@@ -407,26 +409,30 @@ impl<'a> Poll<'a> {
         if !(is_owner || (best_broker == self.node && accepts_loss(self.view, self.owner))) {
             return false;
         }
+        // The best replica may still be catching up, and have only an earlier membership. A silent
+        // member can have a majority in a later one, whatever its role in this one.
+        self.awaited_members().is_empty()
+            && !best.has_quorum(|replica| {
+                self.responds(replica)
+                    || best.nodes.get(&replica).is_some_and(|broker| self.may_return(*broker))
+            })
+    }
+
+    /// Returns the silent members without which the group is not formed again.
+    fn awaited_members(&self) -> Vec<NodeId> {
+        self.set.members.iter().copied().filter(|member| self.may_return(*member)).collect()
+    }
+
+    fn may_return(&self, broker: NodeId) -> bool {
         // A dead broker may have the only intact copy, since the owner's own log can be damaged or
         // offloaded. The owner replaces it only if its replica has every write of its own. It may
         // lack a successor's fence, but the next log generation cancels that failover.
-        let has_every_write = self.own.is_leader && self.own.missing_bytes == 0;
+        let has_every_write = self.own.is_leader && self.own.has_complete_copy();
         let can_form_majority = is_majority(&self.wanted, |broker| self.report(*broker).is_some());
-        let is_dispensable = |broker: NodeId| {
-            !is_owner
-                || self.view.is_lost(broker)
-                || (has_every_write && (can_form_majority || !self.wanted.contains(&broker)))
-        };
-        let may_return = |broker: &NodeId| {
-            self.report(*broker).is_none()
-                && !(self.view.is_declared_dead(*broker) && is_dispensable(*broker))
-        };
-        // The best replica may still be catching up, and have only an earlier membership. A silent
-        // member can have a majority in a later one, whatever its role in this one.
-        !self.set.members.iter().any(may_return)
-            && !best.has_quorum(|replica| {
-                self.responds(replica) || best.nodes.get(&replica).is_some_and(may_return)
-            })
+        let is_dispensable = self.node != self.owner
+            || self.view.is_lost(broker)
+            || (has_every_write && (can_form_majority || !self.wanted.contains(&broker)));
+        self.report(broker).is_none() && !(self.view.is_declared_dead(broker) && is_dispensable)
     }
 }
 

@@ -170,6 +170,23 @@ impl ObjectIndex {
         self.blobs.values()
     }
 
+    /// Returns the objects that lack a blob, or whose content was in an entry before `first_entry`.
+    pub(crate) fn names_without_content(
+        &self,
+        first_entry: u64,
+        has_blob: impl Fn(&Blob) -> bool,
+    ) -> BTreeSet<String> {
+        // The usual case needs no pass over the many small objects.
+        if self.first_needed_entry() >= first_entry && self.blobs().all(&has_blob) {
+            return BTreeSet::new();
+        }
+        let lacking = self.objects.iter().filter(|(_, object)| {
+            object.entry.is_some_and(|entry| entry < first_entry)
+                || !object.blobs.iter().all(&has_blob)
+        });
+        lacking.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns the name of the object that `blob` is a part of.
     pub(crate) fn name_of(&self, blob: &Blob) -> Option<String> {
         self.objects

@@ -166,6 +166,9 @@ impl Replica {
                 .filter(|blob| !self.blobs.has(blob))
                 .map(|blob| u64::from(blob.len))
                 .sum(),
+            has_all_content: Some(
+                self.storage.has_all_content(&index, |blob| self.blobs.has(blob)),
+            ),
             disk_bytes: self.disk_bytes(),
             reaches_majority: Some(reaches_majority),
             // `Groups` fills in the free space, because all of a broker's replicas share one disk.

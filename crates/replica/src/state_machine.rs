@@ -69,6 +69,8 @@ impl RaftStateMachine<Types> for StateMachine {
                 responder.send(has_succeeded);
             }
         }
+        let applied = self.index.read().applied;
+        self.storage.on_applied(applied);
         Ok(())
     }
 

@@ -19,6 +19,8 @@ pub struct GroupHealth {
     pub wanted: usize,
     /// Why writes cannot reach a majority, if they cannot.
     pub why_no_majority: Option<String>,
+    /// The silent members that keep a group without a majority from being formed again.
+    pub awaited: Vec<NodeId>,
 }
 
 /// The copy of a log on one broker.
@@ -80,6 +82,14 @@ impl GroupHealth {
                     Some(format!(", the one on broker {broker} is unavailable ({why})"))
                 }
             });
+        let waits = self.awaited.iter().map(|broker| {
+            format!(
+                "; without a majority, the log waits for broker {broker}, which may have the only \
+                 copy of its last writes (if that disk is lost: danube ctl cluster remove-node \
+                 --node-id {broker})"
+            )
+        });
+        let causes = causes.chain(waits);
         let in_sync = self.in_sync();
         let wanted = self.wanted;
         (in_sync < wanted).then(|| {
@@ -109,7 +119,8 @@ impl HealthTracker {
             .union(&poll.wanted)
             .map(|broker| self.copy(poll, *broker, now))
             .collect();
-        let mut health = GroupHealth { copies, wanted: poll.wanted.len(), why_no_majority: None };
+        let mut health =
+            GroupHealth { copies, wanted: poll.wanted.len(), ..GroupHealth::default() };
         let has_majority = poll.committed() > self.committed
             || (poll.own.is_leader && poll.own.reaches_majority == Some(true))
             || poll.best().1.has_quorum(|replica| poll.responds(replica));
@@ -121,6 +132,8 @@ impl HealthTracker {
             health.why_no_majority = health
                 .problem()
                 .map(|problem| format!("no majority of the replicas is available: {problem}"));
+            // Set last, because clients see the text above, and the remedy is for operators.
+            health.awaited = poll.awaited_members();
         }
         health
     }
@@ -135,7 +148,9 @@ impl HealthTracker {
         };
         let is_voter = poll.best().1.voters.iter().all(|voters| voters.contains(&report.replica));
         let counts = is_voter && !report.may_be_outdated && self.committed.is_some();
-        let is_up_to_date = counts && report.last >= self.committed && report.missing_bytes == 0;
+        let knows_blobs = report.applied >= self.committed || report.has_all_content != Some(false);
+        let is_up_to_date =
+            counts && report.last >= self.committed && knows_blobs && report.missing_bytes == 0;
         let end = |position: Option<Position>| position.map_or(0, |position| position.index + 1);
         let copy = CopyHealth {
             broker,

@@ -64,7 +64,13 @@ impl Poll<'_> {
     /// Returns whether a replica has the log up to the last membership change, and the leader's
     /// blobs.
     fn has_copied(&self, report: &Report) -> bool {
-        report.applied >= self.own.membership_at && report.missing_bytes <= self.own.missing_bytes
+        // Until it has applied its log after a restart, it does not count all missing blobs.
+        let is_learner = !self.own.has_voter(report.replica);
+        let lacks_content =
+            is_learner && self.own.has_complete_copy() && report.has_all_content == Some(false);
+        report.applied >= self.own.membership_at
+            && report.missing_bytes <= self.own.missing_bytes
+            && !lacks_content
     }
 
     fn next_voters(&self) -> Option<BTreeSet<u64>> {

@@ -130,6 +130,9 @@ fn a_rebuilt_replica_votes_only_after_it_has_copied_the_log_and_the_blobs() {
     scene.report(4).missing_bytes = 1;
     assert_eq!(scene.actions(), []);
     scene.report(4).missing_bytes = 0;
+    scene.report(4).has_all_content = Some(false);
+    assert_eq!(scene.actions(), []);
+    scene.report(4).has_all_content = Some(true);
     assert_eq!(scene.actions(), [(2, Action::SetVoters([102, 103, 204].into()))]);
 }
 
@@ -280,7 +283,12 @@ fn a_learner_with_a_later_log_founds_the_group_only_if_its_copy_is_complete() {
         let mut scene = Scene::new();
         scene.register(5, 5);
         scene.record(|set| _ = set.members.insert(NodeId(5)));
-        let mut learner = Report { replica: 105, last: at(20), ..scene.reports[&3].clone() };
+        let mut learner = Report {
+            replica: 105,
+            last: at(20),
+            has_all_content: Some(true),
+            ..scene.reports[&3].clone()
+        };
         learner.nodes.insert(105, NodeId(5));
         change(&mut learner);
         scene.reports.insert(5, learner);
@@ -293,8 +301,9 @@ fn a_learner_with_a_later_log_founds_the_group_only_if_its_copy_is_complete() {
     };
     assert_eq!(founder(|_| ()), 5);
     assert_eq!(founder(|learner| learner.last = at(9)), 3);
-    assert_eq!(founder(|learner| learner.missing_bytes = 1), 3);
-    assert_eq!(founder(|learner| learner.membership_at = at(20)), 3);
+    assert_eq!(founder(|learner| learner.applied = None), 5);
+    assert_eq!(founder(|learner| learner.has_all_content = Some(false)), 3);
+    assert_eq!(founder(|learner| learner.has_all_content = None), 3, "entries are unapplied");
     assert_eq!(founder(|learner| _ = learner.nodes.remove(&105)), 3);
 }
 

@@ -79,12 +79,13 @@ impl LogFiles {
     }
 
     /// Opens a log that must have no gap from entry `start` on, and removes a torn write at its
-    /// end.
+    /// end. Passes each entry in the files to `visit`.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         start: u64,
         file_bytes: u64,
+        mut visit: impl FnMut(&Entry),
     ) -> io::Result<LogFiles> {
         let stored = MarkerFile::read(&*disk, dir)?;
         let synced_end = stored.end;
@@ -109,7 +110,10 @@ impl LogFiles {
             }
             let handle = log.disk.open(&log.path(first))?;
             bytes = record::read_all(&*handle)?;
-            let ends = parse(&bytes, first).map(|(_, end)| end).collect();
+            let ends = parse(&bytes, first)
+                .inspect(|(entry, _)| visit(entry))
+                .map(|(_, end)| end)
+                .collect();
             let file = LogFile { first, handle, ends, len: bytes.len() as u64 };
             end = end.max(file.end());
             files.push_back(file);

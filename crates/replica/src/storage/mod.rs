@@ -8,6 +8,7 @@ mod log;
 mod marker;
 mod raft_log;
 pub(crate) mod record;
+mod unapplied;
 
 pub(crate) use directory::ReplicaDir;
 pub(crate) use raft_log::RaftLog;
@@ -15,7 +16,7 @@ pub(crate) use raft_log::RaftLog;
 use crate::index::ObjectIndex;
 use crate::types::{Entry, LogId, Vote, entry_bytes};
 use danube_meta::raft_proto::{decode_vote, encode_vote};
-use danube_wire::peer::ReplicaState;
+use danube_wire::peer::{Blob, ReplicaState};
 use log::LogFiles;
 use openraft::LogIdOptionExt;
 use parking_lot::{Mutex, RwLock};
@@ -26,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use unapplied::UnappliedChanges;
 
 /// Maximum size, in bytes, of the fsynced Raft entries that stay cached in memory, for replication
 /// and for applying them.
@@ -65,6 +67,7 @@ pub(crate) struct Storage {
     files: LogFiles,
     state: Mutex<ReplicaState>,
     tail: Mutex<Tail>,
+    unapplied: Mutex<UnappliedChanges>,
     /// Serializes disk writes. Held for the whole of each write, even if the write's caller is
     /// cancelled.
     writing: Arc<tokio::sync::Mutex<()>>,
@@ -120,8 +123,11 @@ impl Storage {
         let state = dir.read_state()?;
         let index = ObjectIndex::from_snapshot(record::read_file(&*dir.disk, &dir.snapshot())?);
         let start = index.applied.next_index();
+        let mut unapplied = UnappliedChanges::default();
+        let visit = |entry: &Entry| unapplied.push(entry);
         let storage = Storage {
-            files: LogFiles::open(Arc::clone(&dir.disk), &dir.raft(), start, file_bytes)?,
+            files: LogFiles::open(Arc::clone(&dir.disk), &dir.raft(), start, file_bytes, visit)?,
+            unapplied: Mutex::new(unapplied),
             dir,
             state: Mutex::new(state),
             tail: Mutex::new(Tail { purged: index.applied, ..Tail::default() }),
@@ -207,6 +213,21 @@ impl Storage {
         self.files.set_committed(entry);
     }
 
+    pub(crate) fn on_applied(&self, applied: Option<LogId>) {
+        self.unapplied.lock().remove_below(applied.next_index());
+    }
+
+    /// Returns whether this replica would have the content of every object if it applied the rest
+    /// of its log to `index`.
+    pub(crate) fn has_all_content(
+        &self,
+        index: &ObjectIndex,
+        has_blob: impl Fn(&Blob) -> bool,
+    ) -> bool {
+        let lacking = index.names_without_content(self.snapshot_end(), &has_blob);
+        self.unapplied.lock().leave_all_content(index, lacking, has_blob)
+    }
+
     /// Writes the last committed Raft entry's id to the file `synced`, so that it is known after a
     /// restart. Does nothing if the id is there already or another write is in progress.
     pub(crate) async fn mark_committed(self: &Arc<Self>) -> io::Result<()> {
@@ -289,6 +310,7 @@ impl Storage {
             if tail.cached.is_empty() {
                 tail.synced_end = entry.log_id.index;
             }
+            self.unapplied.lock().push(&entry);
             tail.last = Some(entry.log_id);
             tail.cached_bytes += entry_bytes(&entry);
             tail.cached.push_back(entry);
@@ -346,6 +368,7 @@ impl Storage {
     async fn truncate(self: &Arc<Self>, from: u64) -> io::Result<()> {
         let truncate = move |storage: &Storage| {
             let _removing = storage.removing.write();
+            storage.unapplied.lock().truncate(from);
             storage.files.truncate(from).and_then(|()| storage.reload_tail())
         };
         self.write(|| self.last().next_index() <= from, truncate).await

@@ -105,6 +105,7 @@ impl Content {
 
     pub(super) fn remove_below(&mut self, dir: &str) {
         self.names.retain(|path, _| !path.starts_with(dir));
+        self.durable_names.retain(|path, _| !path.starts_with(dir));
     }
 
     pub(super) fn bytes_below(&self, dir: &str) -> usize {

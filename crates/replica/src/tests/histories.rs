@@ -2,6 +2,7 @@
 //!
 //! `DANUBE_TEST_SEED` is the first seed, and `DANUBE_TEST_HISTORIES` their number.
 
+use super::ledger::Ledger;
 use super::world::{FILE_BYTES, World, wait_ms};
 use bytes::Bytes;
 use danube_catalog::change::RemoveBroker;
@@ -11,7 +12,6 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Once};
 use tokio::task::JoinSet;
 
@@ -20,48 +20,9 @@ const ROUNDS: usize = 4;
 /// The number of objects that a deletion leaves.
 const KEPT: u64 = 30;
 
-/// What the clients have been told.
-#[derive(Default)]
-struct Ledger {
-    /// The content of each object whose write was acknowledged or that was read, by its number.
-    objects: BTreeMap<u64, Bytes>,
-    next: u64,
-    /// Objects below this number may have been deleted.
-    deleted_below: u64,
-    /// The number after that of the owner's last acknowledged write.
-    owner_end: u64,
-    epoch: u64,
-    violation: Option<String>,
-}
-
-impl Ledger {
-    /// An owner that forms its group again vouches only for its own writes. Other brokers write to
-    /// a real log only to fence it, and the owner's next generation cancels their failovers.
-    fn enter_epoch(&mut self, epoch: u64) {
-        if epoch > self.epoch {
-            self.epoch = epoch;
-            self.next = self.owner_end.max(self.deleted_below);
-            let excused = self.objects.split_off(&self.next).len();
-            println!("epoch {epoch} may lack {excused} objects");
-        }
-    }
-
-    fn observe(&mut self, epoch: u64, number: u64, content: Bytes) {
-        if epoch < self.epoch {
-            return;
-        }
-        if number >= self.deleted_below
-            && *self.objects.entry(number).or_insert(content.clone()) != content
-        {
-            self.violation.get_or_insert(format!("object {number} was lost and created again"));
-        }
-        self.next = self.next.max(number + 1);
-    }
-}
-
 pub(super) struct History {
     pub world: Arc<World>,
-    ledger: Mutex<Ledger>,
+    pub ledger: Mutex<Ledger>,
 }
 
 fn name(number: u64) -> Path {
@@ -77,7 +38,7 @@ impl History {
     }
 
     /// Returns the group's epoch, and makes it the ledger's.
-    fn current_epoch(&self) -> u64 {
+    pub(super) fn current_epoch(&self) -> u64 {
         let epoch = self.world.view().recorded_replica_set(OWNER).epoch;
         self.ledger.lock().enter_epoch(epoch);
         epoch
@@ -158,14 +119,15 @@ impl History {
         store.delete_stream(stream::iter(old.map(Ok)).boxed()).count().await;
     }
 
-    async fn run_client(self: Arc<Self>, is_owner: bool) {
+    pub(super) async fn run_client(self: Arc<Self>, is_owner: bool) {
         loop {
             wait_ms(self.world.random.below(if is_owner { 100 } else { 400 })).await;
             let node = if is_owner { OWNER } else { self.any_node() };
             let next = self.ledger.lock().next;
             let _ = match self.world.random.below(30) {
                 0 if is_owner => {
-                    self.delete_below(next.saturating_sub(KEPT)).await;
+                    let end = self.ledger.lock().copied_end.unwrap_or(next);
+                    self.delete_below(end.saturating_sub(KEPT)).await;
                     continue;
                 }
                 0..8 => {
@@ -182,7 +144,7 @@ impl History {
         self.world.network.faults.lock().cut.extend(links);
     }
 
-    fn add_broker(&self) {
+    pub(super) fn add_broker(&self) {
         let next =
             NodeId(self.world.machines.lock().keys().last().map_or(OWNER.0, |last| last.0 + 1));
         self.world.start(next);
@@ -203,7 +165,7 @@ impl History {
     }
 
     /// Injects a fault that destroys no synced data, or ends one.
-    async fn disturb(&self) {
+    pub(super) async fn disturb(&self) {
         let world = &self.world;
         let node = self.any_member();
         let kind = self.world.random.below(10);

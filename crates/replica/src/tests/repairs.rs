@@ -1,7 +1,7 @@
 //! Faults that the random histories do not reach.
 
 use super::world::{World, wait_ms};
-use danube_catalog::change::{LoseBroker, UpdateReplication};
+use danube_catalog::change::{LoseBroker, RemoveBroker, UpdateReplication};
 use danube_core::NodeId;
 use object_store::{Error, ObjectStore, ObjectStoreExt};
 use std::sync::Arc;
@@ -109,6 +109,78 @@ async fn a_learner_that_lacks_a_segment_does_not_replace_the_voter_that_has_its_
     for node in [OWNER, NODES[2]] {
         kill_and_remove(&world, node, "/replicas/2");
     }
+    settle(&world).await;
+    assert_nothing_is_lost(&world).await;
+}
+
+/// Returns a group whose [`LEARNER`] was killed before it could replace the dead `NODES[2]`.
+async fn with_killed_learner() -> Arc<World> {
+    let world = with_segment().await;
+    put_chunk(&world).await;
+    replace_with_learner(&world, NODES[2]);
+    until_chunk_is_on(&world, LEARNER).await;
+    world.kill(LEARNER);
+    world
+}
+
+/// Leaves only a voter that has the chunk, and a restarted learner in whose log a segment has
+/// replaced that chunk.
+async fn lose_majority_with_restarted_learner(has_snapshot: bool, has_segment: bool) -> Arc<World> {
+    let world = with_killed_learner().await;
+    store(&world).delete(&"segment".into()).await.unwrap();
+    if has_snapshot {
+        for _ in 0..5 {
+            put_chunk(&world).await;
+        }
+    }
+    world.start(NODES[2]);
+    wait_ms(5_000).await;
+    world.kill(NODES[1]);
+    // This object keeps the later entries out of the snapshot.
+    store(&world).put(&"next chunk".into(), vec![8; 1_000].into()).await.unwrap();
+    put_segment(&world, "segment of the chunk").await;
+    store(&world).delete(&"chunk".into()).await.unwrap();
+    // Without a majority, the owner sends its log to the learner but cannot promote it.
+    kill_and_remove(&world, NODES[2], "/replicas/2");
+    world.start(LEARNER);
+    wait_ms(10_000).await;
+    world.kill(LEARNER);
+    if !has_segment {
+        kill_and_remove(&world, LEARNER, "/replicas/2/blobs");
+    }
+    kill_and_remove(&world, OWNER, "/replicas/2");
+    world.start(LEARNER);
+    settle(&world).await;
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_learner_that_lacks_a_segment_does_not_found_the_group() {
+    let world = lose_majority_with_restarted_learner(true, false).await;
+    let chunk = store(&world).get(&"chunk".into()).await.unwrap();
+    assert_eq!(chunk.bytes().await.unwrap().len(), CHUNK_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_learner_that_has_its_segments_founds_the_group() {
+    let world = lose_majority_with_restarted_learner(false, true).await;
+    let segment = store(&world).get(&"segment of the chunk".into()).await.unwrap();
+    assert_eq!(segment.bytes().await.unwrap(), "messages");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_waits_for_a_dead_learner_names_the_remedy_that_ends_the_wait() {
+    let world = with_killed_learner().await;
+    world.apply(OWNER, LoseBroker { broker: LEARNER }).unwrap();
+    for node in [OWNER, NODES[2]] {
+        kill_and_remove(&world, node, "/replicas/2");
+        world.start(node);
+    }
+    wait_ms(60_000).await;
+    let problem = world.machine(OWNER).replicas.health().unwrap().problem().unwrap();
+    assert!(problem.contains("waits for broker 5, which may have the only copy"), "{problem}");
+    assert!(problem.contains("cluster remove-node --node-id 5"), "{problem}");
+    world.apply(OWNER, RemoveBroker { broker: LEARNER }).unwrap();
     settle(&world).await;
     assert_nothing_is_lost(&world).await;
 }
