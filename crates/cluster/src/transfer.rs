@@ -15,9 +15,10 @@ use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::{RemoteStorage, wait_until_uploaded};
 use danube_broker_topics::Topics;
 use danube_broker_topics::cluster_hooks::TopicMover;
-use danube_broker_topics::topic::retention;
+use danube_broker_topics::topic::FeatureMark;
 use danube_catalog::Topic;
 use danube_core::Incarnation;
+use danube_core::delivery::Progress;
 use danube_core::{Epoch, Fault, Offset, TopicId};
 use danube_protocol::incoming::{Attempt, IncomingTopics};
 use danube_protocol::outgoing::{Backoff, Effect, Event, OutgoingMove, RETRY_BACKOFF_MIN};
@@ -326,13 +327,14 @@ impl Transfers {
         let view = self.catalog.view();
         let start = log.bounds().start;
         let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
-        let cursors = topic
-            .subscriptions
-            .values()
-            .map(|subscription| log.subscription(subscription.id, subscription.start).cursor());
-        let drops_finished =
-            retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
-        cursors.min().filter(|_| drops_finished).map_or(start, |cursor| cursor.max(start))
+        let settings = self.catalog.settings(&view, name, topic);
+        if !settings.retention(topic, |_| true, FeatureMark::Trees.is_in(log)).drop_finished {
+            return start;
+        }
+        let cursors = topic.subscriptions.values().map(|subscription| {
+            log.read_subscription(subscription.id, subscription.start, Progress::cursor)
+        });
+        cursors.min().map_or(start, |cursor| cursor.max(start))
     }
 
     /// Stores one part of a topic that another broker is moving here.

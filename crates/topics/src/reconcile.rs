@@ -11,14 +11,16 @@
 use crate::cluster_hooks::TopicMover;
 use crate::lost_tails;
 use crate::queue_ends;
-use crate::topic::retention;
+use crate::topic::FeatureMark;
 use crate::topics::Topics;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::change::QueueEnd;
+use danube_catalog::settings::TopicSettings;
 use danube_catalog::{Catalog, Topic};
 use danube_core::name::NamespaceName;
 use danube_core::ownership::DrainReason;
 use danube_core::{Delivery, NodeId, TopicId, TopicName};
+use danube_store::TopicLog;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
@@ -47,13 +49,12 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
         topics.hold_history(&view, name);
         let log = topics.deps.store.topic(topic.id, topic.epoch);
-        let is_subscribed = topic.is_subscribed();
         let settings = topics.deps.catalog.settings(&view, name, topic);
-        log.set_retention(retention(&settings, &log, is_subscribed));
         log.set_persistence(settings.persistence.value);
         log.set_subscriptions(
             topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)),
         );
+        set_retention(&log, &settings, topic);
         topics.deps.count_stored_state(name, &log);
     }
     // Resume topic moves that a restart interrupted.
@@ -70,6 +71,11 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     }
     topics.start_releasing_revoked();
     tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
+}
+
+fn set_retention(log: &TopicLog, settings: &TopicSettings, topic: &Topic) {
+    let has_trees = FeatureMark::Trees.is_in(log);
+    log.set_retention(settings.retention(topic, |id| log.has_subscription(id), has_trees));
 }
 
 /// Waits until this broker's topics reflect its current replica of the catalog.
@@ -201,9 +207,8 @@ impl ReconcilePass<'_> {
             handle.apply_catalog(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {
             let log = topics.deps.store.topic(topic.id, topic.epoch);
-            let is_subscribed = topic.is_subscribed();
             let settings = topics.deps.catalog.settings(view, name, topic);
-            log.set_retention(retention(&settings, &log, is_subscribed));
+            set_retention(&log, &settings, topic);
             log.set_persistence(settings.persistence.value);
             let ids = |topic: &Topic| -> BTreeSet<_> {
                 topic.subscriptions.values().map(|subscription| subscription.id).collect()

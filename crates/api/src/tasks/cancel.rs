@@ -120,7 +120,8 @@ async fn needs_expired_tombstones(
     let Some(topic) = view.topic(name).filter(|entry| !entry.cancelled.is_empty()) else {
         return Ok(false);
     };
-    let kept_ms = deps.catalog.settings(&view, name, topic).retention(true).time_ms;
+    let retention_ms = deps.catalog.settings(&view, name, topic).retention_time_ms.value;
+    let kept_ms = (retention_ms > 0).then_some(retention_ms);
     let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(TOMBSTONE_TTL_MS_MIN)));
     if let Some(oldest) = topic.cancelled.displaced_by(root)
         && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)

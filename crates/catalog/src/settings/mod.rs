@@ -16,6 +16,7 @@ pub use unsubscribed::UnsubscribedOutcome;
 
 use crate::limits::{ScopedLimit, exceeds};
 use crate::{Catalog, Pause, Topic, is_audit_topic};
+use danube_core::SubscriptionId;
 use danube_core::intent::{Delivery, Persistence, WalSyncMode};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::retention::Retention;
@@ -206,9 +207,19 @@ impl TopicSettings {
         self.limits[limit as usize]
     }
 
-    /// Returns the retention policy for the topic's log. `is_subscribed` says whether the topic has
-    /// a subscription; some intents keep all messages until it has one.
-    pub fn retention(&self, is_subscribed: bool) -> Retention {
+    /// Decides what `topic` retains, for its own log and for every copy of it.
+    ///
+    /// Some intents keep all messages until the topic has a subscription other than an exporter's.
+    /// One counts only if it `is_protected`: the log knows it, and keeps its unfinished messages.
+    pub fn retention(
+        &self,
+        topic: &Topic,
+        is_protected: impl Fn(SubscriptionId) -> bool,
+        has_trees: bool,
+    ) -> Retention {
+        let mut subscriptions = topic.subscriptions.iter();
+        let is_subscribed = subscriptions
+            .any(|(name, record)| !topic.is_for_export(name) && is_protected(record.id));
         let waits = self.waits_for_subscription && !is_subscribed;
         let limited = |value: u64| (value > 0 && !waits).then_some(value);
         Retention {
@@ -218,6 +229,7 @@ impl TopicSettings {
             past_unfinished: false,
             is_contiguous: self.is_audit_log,
         }
+        .with_trees(is_subscribed && has_trees)
     }
 }
 

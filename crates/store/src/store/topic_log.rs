@@ -184,6 +184,12 @@ impl TopicLog {
         state.subscriptions = Some(current);
     }
 
+    /// Returns whether `id` is among the [current](Self::set_subscriptions) subscriptions.
+    pub fn has_subscription(&self, id: SubscriptionId) -> bool {
+        let state = self.topic.state.lock();
+        state.subscriptions.as_ref().is_some_and(|current| current.contains_key(&id))
+    }
+
     /// Makes a topic that has never had a message begin at `first`, as if all earlier ones had been
     /// deleted. This is stored only with its first message, so repeat it after opening the log.
     pub fn begin_at(&self, first: Offset) {

@@ -6,11 +6,10 @@
 //!
 //! Invariant: a mark is never cleared.
 
-use danube_catalog::settings::TopicSettings;
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::task::KeyHash;
-use danube_core::{Offset, Retention, SubscriptionId};
+use danube_core::{Offset, SubscriptionId};
 use danube_store::TopicLog;
 use std::collections::BTreeMap;
 
@@ -56,10 +55,4 @@ impl FeatureMark {
 /// has fired.
 pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, DedupEntry> {
     log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
-}
-
-/// Returns the retention policy of a topic's log, from the topic's settings and whether it has used
-/// task trees.
-pub fn retention(settings: &TopicSettings, log: &TopicLog, is_subscribed: bool) -> Retention {
-    settings.retention(is_subscribed).with_trees(is_subscribed && FeatureMark::Trees.is_in(log))
 }

@@ -50,7 +50,7 @@ pub use deps::PublishLimit;
 pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
-pub use feature_marks::{FeatureMark, retention, task_keys};
+pub use feature_marks::{FeatureMark, task_keys};
 pub use follow::FollowedBatch;
 pub use gauges::TopicGaugeSnapshot;
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};

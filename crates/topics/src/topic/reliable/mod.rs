@@ -137,25 +137,23 @@ impl ReliableTopic {
     /// Passes the subscriptions and the retention settings to the log, so that it keeps
     /// unacknowledged messages.
     fn sync_log_subscriptions(&self) {
+        // The policy must change before the last subscription leaves, and after the first arrives.
         self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
         self.signals.set_wakes_on_append(!self.subscriptions.all().is_empty());
         let subscriptions = self.subscriptions.all().iter();
         self.log.set_subscriptions(subscriptions.map(|sub| (sub.id, sub.start)));
+        self.sync_log_retention();
     }
 
     fn sync_log_retention(&self) {
         let settings = self.topic.settings.load();
-        let is_export = |name: &SubscriptionName| {
-            name.is_export() && {
-                let view = self.deps.catalog.view();
-                view.topic(&self.topic.name).is_none_or(|topic| topic.is_for_export(name))
-            }
-        };
-        let is_subscribed = self.subscriptions.all().iter().any(|sub| !is_export(&sub.name));
-        let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
-        self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
+        let view = self.deps.catalog.view();
+        let Some((_, record)) = view.topic_by_id(self.topic.id) else { return };
+        let has_trees = self.signals.has(FeatureMark::Trees);
+        let is_protected = |id| self.log.has_subscription(id);
+        self.log.set_retention(settings.retention(record, is_protected, has_trees));
     }
 
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
