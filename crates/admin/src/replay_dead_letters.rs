@@ -394,7 +394,7 @@ impl ReplayPlan {
         let mut batch = ReplayBatch::default();
         let mut next = first;
         let mut bytes = 0;
-        'full: while next < end && next.0 - first.0 < SCAN_LEN_MAX {
+        'full: while next < end && self.log.count_in(first..next) < SCAN_LEN_MAX {
             let read = scan::read(&self.log, next, SCAN_READ_LIMIT).await?;
             if read.records.is_empty() {
                 next = end;

@@ -325,8 +325,29 @@ pub(crate) struct Field {
 impl Partition {
     /// Returns the number of messages stored in the partition, excluding gaps in its offsets.
     pub(crate) fn messages(&self) -> u64 {
-        let gap_len = |[first, end]: &[u64; 2]| end.saturating_sub(self.start_offset.max(*first));
-        (self.next_offset - self.start_offset).saturating_sub(self.gaps.iter().map(gap_len).sum())
+        self.count_in(self.start_offset..self.next_offset)
+    }
+
+    /// Returns the number of stored messages at `offsets`.
+    pub(crate) fn count_in(&self, offsets: std::ops::Range<u64>) -> u64 {
+        let from = offsets.start.max(self.start_offset);
+        let to = offsets.end.min(self.next_offset);
+        let within = |[first, end]: &[u64; 2]| to.min(*end).saturating_sub(from.max(*first));
+        to.saturating_sub(from).saturating_sub(self.gaps.iter().map(within).sum())
+    }
+
+    /// Returns the offset at which the last `count` messages before `end` begin.
+    pub(crate) fn back_from(&self, end: u64, count: u64) -> u64 {
+        let step = |end, _| self.before_gap(end).saturating_sub(1);
+        (0..count).fold(end, step).max(self.start_offset)
+    }
+
+    /// Returns the first offset from `offset` on that is in no gap.
+    pub(crate) fn after_gap(&self, offset: u64) -> u64 {
+        let skip_gap = |offset, [first, end]: &[u64; 2]| {
+            if (*first..*end).contains(&offset) { *end } else { offset }
+        };
+        self.gaps.iter().fold(offset, skip_gap)
     }
 
     /// Adjusts the exclusive end offset of a backwards read so that it skips a gap (a range of
@@ -829,4 +850,19 @@ pub(crate) struct ExporterProcess {
     pub(crate) state: String,
     pub(crate) restarts: u64,
     pub(crate) last_exit: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_and_neighbours_skip_the_jump_of_a_failover() {
+        let jump = 1 << 32;
+        let gaps = vec![[5, jump]];
+        let part = Partition { name: String::new(), start_offset: 1, gaps, next_offset: jump + 2 };
+        assert_eq!(part.count_in(3..jump + 1), 3);
+        assert_eq!([1, 2, 9].map(|count| part.back_from(jump + 1, count)), [jump, 4, 1]);
+        assert_eq!([4, 5].map(|offset| part.after_gap(offset)), [4, jump]);
+    }
 }

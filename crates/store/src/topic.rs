@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 mod branch;
 pub(crate) mod cache;
 pub(crate) mod export;
+mod gaps;
 pub(crate) mod read_batch;
 pub(crate) mod unreplicated;
 
@@ -29,10 +30,6 @@ pub(crate) mod unreplicated;
 /// exceeding it. After a power loss, a topic that skips this many offsets therefore cannot reuse an
 /// acknowledged one.
 pub(crate) const UNSYNCED_MESSAGES_MAX: u64 = 1 << 20;
-
-/// Maximum number of skipped offset ranges (after a power loss or failed write) that are remembered
-/// per topic.
-const GAPS_MAX: usize = 1000;
 
 /// A recently written batch that is cached in memory for consumers at the end of the topic.
 #[derive(Debug)]
@@ -135,9 +132,14 @@ impl Topic {
 impl TopicState {
     /// Returns the first readable offset.
     pub(crate) fn start(&self) -> u64 {
+        self.first_stored().max(self.purged()).min(self.committed_end)
+    }
+
+    /// Like [`start`](Self::start), but includes purged messages that are not deleted yet.
+    fn first_stored(&self) -> u64 {
         let extent = self.extents.front().map(|extent| extent.base);
         let first = extent.or_else(|| self.index.front().map(|batch| batch.first));
-        first.unwrap_or(self.committed_end).max(self.purged()).min(self.committed_end)
+        first.unwrap_or(self.committed_end)
     }
 
     /// Returns the offset below which the topic has been purged.
@@ -157,17 +159,6 @@ impl TopicState {
     pub(crate) fn mark_adopted(&mut self, lsn: u64) {
         let step = ProgressStep::Moved { cursor: Offset(lsn) };
         self.apply(&ProgressRecord { subscription: SubscriptionId::ADOPTED, step });
-    }
-
-    /// Records that the offsets `first..end` were skipped and hold no messages.
-    pub(crate) fn record_gap(&mut self, first: u64, end: u64) {
-        if first < end {
-            self.gaps.push_back((first, end));
-        }
-        let start = self.start();
-        while self.gaps.front().is_some_and(|gap| gap.1 <= start) || self.gaps.len() > GAPS_MAX {
-            self.gaps.pop_front();
-        }
     }
 
     /// Updates the topic after journal file `file` was sealed: drops the in-memory batch locations
@@ -235,7 +226,7 @@ impl TopicState {
             tail_lost: snapshot.tail_lost,
             synced_mode: snapshot.synced_mode,
             extents: snapshot.extents.into(),
-            gaps: snapshot.gaps.into(),
+            gaps: gaps::normalized(snapshot.gaps),
             lineage: snapshot.lineage,
             progress: snapshot.progress.into_iter().collect(),
             sequences: snapshot.sequences,
@@ -269,6 +260,7 @@ impl TopicState {
             self.sealed = self.committed_end;
             self.mark_adopted(lsn);
         }
+        self.import_gaps(snapshot.gaps);
         self.offset_min = self.offset_min.max(snapshot.offset_min);
         self.time = self.time.max(snapshot.time);
         self.progress.retain(|id, _| *id == SubscriptionId::ADOPTED);
@@ -339,7 +331,7 @@ impl TopicState {
     pub(crate) fn complete_progress(&self, id: SubscriptionId, start: Offset) -> Option<&Progress> {
         let tracked = self.progress.get(&id)?;
         let cursor = tracked.progress.cursor();
-        let is_past_gaps = self.gaps.iter().all(|(_, end)| *end <= cursor.0);
+        let is_past_gaps = self.gaps.back().is_none_or(|(_, end)| *end <= cursor.0);
         (is_past_gaps && (tracked.anchored || start <= cursor)).then_some(&tracked.progress)
     }
 

@@ -2,7 +2,8 @@
 //! the topic's actor.
 
 use danube_broker_access::shares::ReadBudget;
-use danube_core::{Fault, Offset, Position, WallMs};
+use danube_core::delivery::ProgressStep;
+use danube_core::{Fault, Offset, Position, SubscriptionId, WallMs};
 use danube_store::{ReadBatch, ReadLimit, TopicLog};
 use tokio::sync::oneshot;
 
@@ -80,4 +81,12 @@ pub fn lossy_gaps(log: &TopicLog) -> Vec<std::ops::Range<Offset>> {
 /// Returns the offset after the last one that a task may have had, including lost ones.
 pub fn issued_end(log: &TopicLog) -> Offset {
     lossy_gaps(log).into_iter().map(|gap| gap.end).fold(log.end(), Offset::max)
+}
+
+/// Returns the number of stored dead letters that have been neither replayed nor discarded.
+pub fn pending_dead_letters(log: &TopicLog) -> u64 {
+    let bounds = log.bounds();
+    let mut replayed = log.subscription(SubscriptionId::REPLAY, Offset(0));
+    replayed.apply(&ProgressStep::Finished { first: Offset(0), end: bounds.start });
+    replayed.backlog(bounds.next)
 }

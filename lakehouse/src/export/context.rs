@@ -33,6 +33,8 @@ pub fn now_ms() -> u64 {
 struct Seen {
     /// The range of offsets that the broker stores, as last seen, or with `--once` as first seen.
     bounds: Range<u64>,
+    /// The ranges of offsets that hold no messages, such as those that a failover has skipped.
+    gaps: Vec<Range<u64>>,
     /// The log's start offset when first seen, or 0 if the partition was created after this process
     /// started.
     earliest: u64,
@@ -109,8 +111,15 @@ impl Context {
         let mut all = self.seen.lock();
         let bounds = response.start..response.end;
         let earliest = if key.0 > self.shared.started_ms { 0 } else { response.start };
-        let new = Seen { bounds: bounds.clone(), earliest, reported: 0, rewound_at: None };
+        let new = Seen {
+            bounds: bounds.clone(),
+            gaps: Vec::new(),
+            earliest,
+            reported: 0,
+            rewound_at: None,
+        };
         let seen = all.entry(key).or_insert(new);
+        seen.gaps = response.gaps.iter().map(|(first, end)| *first..*end).collect();
         if self.shared.once {
             return seen.bounds.end;
         }
@@ -161,9 +170,12 @@ impl Context {
         let ledger = self.shared.ledger.lock();
         let seen = self.seen.lock();
         let progress = ledger.0[self.index].progress.as_ref();
-        let unread = seen.iter().map(|(key, Seen { bounds, .. })| {
+        let unread = seen.iter().map(|(key, Seen { bounds, gaps, .. })| {
             let next = read(*key).or(progress.map(|of| of.next(*key))).unwrap_or(0);
-            bounds.end.saturating_sub(bounds.start.max(next))
+            let from = bounds.start.max(next);
+            let within =
+                |gap: &Range<u64>| gap.end.min(bounds.end).saturating_sub(gap.start.max(from));
+            bounds.end.saturating_sub(from).saturating_sub(gaps.iter().map(within).sum())
         });
         self.metrics.lag.set((buffered_rows + unread.sum::<u64>()).cast_signed());
     }

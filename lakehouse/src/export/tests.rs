@@ -50,6 +50,10 @@ fn the_gap_of_a_failover_is_neither_lag_nor_loss() {
     let context = observing(OLD, 0, JUMP + 105);
     context.measure_lag(2, |_| Some(JUMP + 102));
     assert_eq!(context.metrics.lag.get(), 5);
+    let gaps = [(100, JUMP + 100)].into();
+    context.observe(OLD, &ExportResponse { end: JUMP + 105, gaps, ..Default::default() });
+    context.measure_lag(0, |_| Some(90));
+    assert_eq!(context.metrics.lag.get(), 15);
     context.report_removed(OLD, "t", 100..JUMP + 100);
     assert_eq!(context.metrics.removed_offsets.get(), 0);
 }

@@ -22,8 +22,7 @@ use danube_catalog as catalog;
 use danube_core::delivery::Depth;
 use danube_core::name::PARTITION_INFIX;
 use danube_core::{
-    Delivery, Fault, NamespaceName, Offset, SubscriptionId, SubscriptionName, TopicName,
-    TopicPattern,
+    Delivery, Fault, NamespaceName, Offset, SubscriptionName, TopicName, TopicPattern,
 };
 use danube_store::{StoreStats, TopicBounds, TopicLog};
 use danube_wire::proto::control::{self, Figures, TaskTimes, TopicFigures};
@@ -195,9 +194,7 @@ impl<'a> PartitionSnapshot<'a> {
     /// Returns the number of dead letters that have not been replayed.
     fn pending_dead_letters(&self) -> u64 {
         let Some(log) = self.log.as_ref().filter(|_| self.holds_dead_letters) else { return 0 };
-        log.subscription(SubscriptionId::REPLAY, Offset(0))
-            .backlog(self.bounds.next)
-            .min(log.count())
+        danube_broker_topics::scan::pending_dead_letters(log)
     }
 }
 

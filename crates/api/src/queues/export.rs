@@ -91,6 +91,8 @@ pub(super) async fn call(
     let topic = find(&view, &name, &partition)?;
     response.start = bounds.start.0;
     response.end = bounds.next.0;
+    let gaps = log.gaps_after(bounds.start);
+    response.gaps = gaps.iter().map(|gap| (gap.start.0, gap.end.0)).collect();
     if let Some(record) = topic.subscriptions.get(&subscription) {
         response.cursor = log.read_subscription(record.id, record.start, |of| of.cursor().0);
     }

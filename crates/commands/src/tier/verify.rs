@@ -97,7 +97,7 @@ fn check_intact(copy: &RestoredLog) -> Result<doctor::DoctorReport, Failure> {
 
 fn examine(copy: &RestoredLog) -> Result<(), Failure> {
     let report = check_intact(copy)?;
-    let messages: u64 = report.topics.iter().map(|topic| topic.next - topic.start).sum();
+    let messages: u64 = report.topics.iter().map(|topic| topic.offsets).sum();
     let topics = copy.catalog.topics().count();
     output::line(format!(
         "the log is intact: {topics} topics with {messages} offsets, {} bytes",

@@ -193,14 +193,14 @@ async fn fetch_before(
     end: u64,
 ) -> Result<(VecDeque<MessageRow>, Option<String>), ConsoleError> {
     let end = part.before_gap(end.min(part.next_offset));
-    let mut from = end.saturating_sub(PAGE_SIZE);
+    let mut from = part.back_from(end, PAGE_SIZE);
     let mut rows = VecDeque::new();
     let mut first = None;
-    from = from.max(part.start_offset);
     // A response can reach its size limit before it has all the messages.
     while from < end {
+        let count = part.count_in(from..end).max(1);
         let arguments =
-            json!({"topic": part.name, "from": format!("offset:{from}"), "count": end - from});
+            json!({"topic": part.name, "from": format!("offset:{from}"), "count": count});
         let OpResult { data, command: line } =
             shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
         first.get_or_insert(line);
@@ -346,15 +346,22 @@ pub(super) async fn detail(
     offset: &str,
 ) -> Result<ConsolePage, ConsoleError> {
     let OpResult { data, command: line } = read(shared, name, offset).await?;
+    // A caller that may read messages need not be allowed to describe their topic.
+    let described = describe(shared, name).await.ok();
+    let mut parts = described.iter().flat_map(|topic| &topic.data.partitions);
+    let part = parts.find(|part| part.name == data.topic);
+    let next = data.offset.saturating_add(1);
+    let newer = part.map_or(next, |part| part.after_gap(next));
+    let older = part.map_or(data.offset.saturating_sub(1), |part| part.back_from(data.offset, 1));
     let message_path = |offset: u64| topic_path(name, &["messages", &offset.to_string()]);
     let body = html! {
         p.quiet { (bytes(data.size)) ", decoded as " (data.encoding) }
         (PayloadView::of(&data).render_full())
         (metadata(&data))
         nav.pager aria-label="Messages" {
-            a.action rel="next" href=(message_path(data.offset.saturating_add(1))) { "Newer" }
-            @if data.offset > 0 {
-                a.action rel="prev" href=(message_path(data.offset - 1)) { "Older" }
+            a.action rel="next" href=(message_path(newer)) { "Newer" }
+            @if older < data.offset {
+                a.action rel="prev" href=(message_path(older)) { "Older" }
             }
             a.action href=(links::task_path(
                 &format!("{}@{}", data.topic, data.offset)

@@ -106,18 +106,19 @@ fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
 fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Markup {
     let old = part.old_offset;
     let new = part.new_offset;
-    let end = topic.partitions.iter().find(|entry| entry.name == part.topic);
-    let remaining = end.map_or(0, |end| end.next_offset.saturating_sub(new));
+    let stored = topic.partitions.iter().find(|entry| entry.name == part.topic);
+    let passed = stored.map_or(0, |stored| stored.count_in(old.min(new)..old.max(new)));
+    let remaining = stored.map_or(0, |stored| stored.count_in(new..stored.next_offset));
     html! {
         p {
             strong { (part.topic) } ": "
             @if let Some(error) = &part.error { (error) }
             @else if new < old {
                 "moves back from " (number(old)) " to " (number(new)) ": "
-                (count(old - new, "message is", "messages are")) " delivered again."
+                (count(passed, "message is", "messages are")) " delivered again."
             } @else if new > old {
                 "moves forward from " (number(old)) " to " (number(new)) ": up to "
-                (count(new - old, "message is", "messages are"))
+                (count(passed, "message is", "messages are"))
                 " treated as acknowledged and never delivered to this subscription."
             } @else { "stays at " (number(old)) "; unacknowledged messages are delivered again." }
             " That leaves " (count(remaining, "message", "messages"))

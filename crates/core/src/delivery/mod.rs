@@ -560,6 +560,11 @@ impl DeliveryEngine {
         &self.members
     }
 
+    /// Returns the end of the log, as far as the engine has been told of it.
+    pub fn tail(&self) -> Offset {
+        self.tail
+    }
+
     pub fn config(&self) -> &EngineConfig {
         &self.config
     }

@@ -57,6 +57,8 @@ pub struct LogTopicSummary {
     pub start: u64,
     /// One past the topic's last readable message offset.
     pub next: u64,
+    /// Number of offsets from `start` to `next` that are in no gap.
+    pub offsets: u64,
     /// Number of the topic's extents (contiguous message ranges) in sealed segment files.
     pub segments: usize,
     /// Number of the topic's subscriptions for which the log holds a cursor or acks.
@@ -224,6 +226,7 @@ fn summarize_topic(id: TopicId, state: &TopicState) -> LogTopicSummary {
         id,
         start: state.start(),
         next: state.committed_end,
+        offsets: state.count_in(state.start(), state.committed_end),
         segments: state.extents.len(),
         subscriptions: state.progress.len(),
         stopped: state.damage.as_ref().map(|damage| damage.what.clone()),

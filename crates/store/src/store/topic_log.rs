@@ -181,7 +181,18 @@ impl TopicLog {
         state.raise_offset_min();
         // Reserved subscription ids are internal to the broker and not in the catalog.
         state.progress.retain(|id, _| id.is_reserved() || current.contains_key(id));
+        current.iter().for_each(|(id, start)| state.restore_forgotten_jump(*id, *start));
         state.subscriptions = Some(current);
+    }
+
+    /// Restores the gaps after the cursors of these subscriptions that an earlier release has
+    /// forgotten. [`set_subscriptions`](Self::set_subscriptions) does so too.
+    pub fn restore_forgotten_jumps(
+        &self,
+        subscriptions: impl Iterator<Item = (SubscriptionId, Offset)>,
+    ) {
+        let mut state = self.topic.state.lock();
+        subscriptions.for_each(|(id, start)| state.restore_forgotten_jump(id, start));
     }
 
     /// Returns whether `id` is among the [current](Self::set_subscriptions) subscriptions.
@@ -218,22 +229,22 @@ impl TopicLog {
         Offset(self.topic.state.lock().committed_end)
     }
 
-    /// Returns the offset ranges that were skipped after a power loss or a failed `async` append.
-    /// They will never hold messages and do not count as backlog. Gaps below [`TopicBounds::start`]
-    /// may be omitted.
+    /// Returns the offset ranges that were skipped after a power loss, a failover, a restore or a
+    /// failed `async` append, in order. They will never hold messages and do not count as backlog.
     pub fn gaps(&self) -> Vec<Range<Offset>> {
-        let state = self.topic.state.lock();
-        state.gaps.iter().map(|(first, end)| Offset(*first)..Offset(*end)).collect()
+        self.gaps_after(Offset(0))
     }
 
-    /// Returns the number of offsets in the topic's readable range, excluding those skipped after a
-    /// power loss or a failed `async` append.
+    /// Returns the [`gaps`](Self::gaps) that end after `offset`.
+    pub fn gaps_after(&self, offset: Offset) -> Vec<Range<Offset>> {
+        let state = self.topic.state.lock();
+        state.gaps_after(offset.0).map(|(first, end)| Offset(first)..Offset(end)).collect()
+    }
+
+    /// Returns the number of offsets in the topic's readable range that are in no gap.
     pub fn count(&self) -> u64 {
         let state = self.topic.state.lock();
-        let start = state.start();
-        let next = state.committed_end;
-        let within = |(first, end): &(u64, u64)| next.min(*end).saturating_sub(start.max(*first));
-        (next - start).saturating_sub(state.gaps.iter().map(within).sum())
+        state.count_in(state.start(), state.committed_end)
     }
 
     /// Returns about how many bytes the messages at `offsets` take.
@@ -244,8 +255,10 @@ impl TopicLog {
             u64::try_from(share).unwrap_or(bytes)
         };
         let state = self.topic.state.lock();
-        let sealed =
-            state.extents.iter().map(|extent| share(extent.base, extent.end, extent.bytes));
+        let sealed = state
+            .extents
+            .iter()
+            .map(|extent| state.bytes_within(extent, offsets.start.0, offsets.end.0));
         let unsealed = state
             .index
             .iter()

@@ -17,6 +17,10 @@ impl TopicState {
         let extents = self.extents.iter().filter(|extent| extent.base < end);
         let index = self.index.iter().filter(|batch| batch.first < end);
         let gaps = self.gaps.iter().filter(|(first, _)| *first < end);
+        let shared_part = |extent| Extent {
+            bytes: self.bytes_within(extent, 0, end),
+            ..Extent::below(extent, end)
+        };
         // Messages purged from the source stay purged in the branch.
         let purged = self.progress.get(&SubscriptionId::PURGED).cloned();
         TopicState {
@@ -25,7 +29,7 @@ impl TopicState {
             sealed: self.sealed.min(end),
             time: self.time,
             synced_mode: true,
-            extents: extents.map(|extent| extent.below(end)).collect(),
+            extents: extents.map(shared_part).collect(),
             index: index.map(|batch| batch.below(end)).collect(),
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
             lineage: ancestry.branch(end),
@@ -63,15 +67,14 @@ impl TopicState {
     /// Returns the first offset that should be in the journal but is missing, if any.
     pub(crate) fn first_missing_offset(&self) -> Option<u64> {
         let begin = if self.extents.is_empty() { self.start() } else { self.sealed };
-        let is_gap = |from: u64, to: u64| self.gaps.iter().any(|gap| gap.0 <= from && to <= gap.1);
         let mut next = begin;
         for batch in &self.index {
-            if batch.first > next && !is_gap(next, batch.first) {
+            if batch.first > next && !self.may_be_gap(next, batch.first) {
                 return Some(next);
             }
             next = batch.end();
         }
-        (next < self.committed_end && !is_gap(next, self.committed_end)).then_some(next)
+        (next < self.committed_end && !self.may_be_gap(next, self.committed_end)).then_some(next)
     }
 }
 

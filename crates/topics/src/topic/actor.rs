@@ -133,7 +133,7 @@ impl TopicActor {
         };
         metrics.subscriptions(dispatch.subscription_count());
         let tick = deps.clock.now();
-        let published = dispatch.range().next.0;
+        let published = dispatch.published();
         let totals = dispatch.measure(tick);
         let mut rate_baseline = RateBaseline::start(published, &totals);
         rate_baseline.write(gauges, tick, MEASURE_DELAY_MS, published, 0, &totals);
@@ -252,7 +252,7 @@ impl TopicActor {
                 let totals = self.dispatch.measure(now);
                 self.shared.metrics.consumers(totals.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
-                let published = self.dispatch.range().next.0;
+                let published = self.dispatch.published();
                 let producers = self.shared.admission.producer_count();
                 self.rate_baseline.write(
                     &self.shared.gauges,

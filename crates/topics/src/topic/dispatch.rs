@@ -50,6 +50,11 @@ pub(super) trait Dispatch: Send {
     /// Returns the range of readable offsets. A new subscription starts at its end.
     fn range(&self) -> ReadableRange;
 
+    /// Returns a counter that grows by one with each message, also where offsets jump.
+    fn published(&self) -> u64 {
+        self.range().next.0
+    }
+
     /// Checks whether `consumer` may attach to `subscription` with type `kind`, or with the
     /// existing type if `kind` is `None`.
     ///

@@ -163,7 +163,7 @@ impl RateBaseline {
         producers: u64,
         sums: &SubscriptionTotals,
     ) {
-        // An increase beyond `u32::MAX` is the offset gap left by a failover, not real messages.
+        // An increase beyond `u32::MAX` is a gap that the log has forgotten, not real messages.
         let increase =
             |after: u64, before: u64| u32::try_from(after.saturating_sub(before)).unwrap_or(0);
         let new_messages = increase(published, self.published);

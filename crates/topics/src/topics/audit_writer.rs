@@ -115,7 +115,7 @@ async fn restore_chain(topics: &Topics, name: &TopicName) -> Result<AuditChain, 
         return Ok(AuditChain::default());
     }
     // The last offsets may hold no records if they were reserved and then lost in a power failure.
-    let from = Offset(bounds.next.0.saturating_sub(TAIL_SCAN_MAX as u64)).max(bounds.start);
+    let from = log.last(TAIL_SCAN_MAX as u64).max(bounds.start);
     let limit = ReadLimit { records_max: TAIL_SCAN_MAX, bytes_max: usize::MAX };
     let batch = scan::read(&log, from, limit).await?;
     let damaged = |why: String| {

@@ -49,7 +49,7 @@ pub(super) fn extent_of(
 ) -> Option<LogExtent> {
     let first = orphans.first()?.spawn.record;
     let records = orphans.chunk_by(|a, b| a.spawn.record == b.spawn.record).count() as u64;
-    let average = steps.bytes_in(first..end) / end.0.saturating_sub(first.0).max(1);
+    let average = steps.bytes_in(first..end) / steps.count_in(first..end).max(1);
     Some(LogExtent { first, bytes: records * average })
 }
 

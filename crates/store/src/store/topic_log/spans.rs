@@ -1,11 +1,10 @@
 //! Measures a part of a topic from the in-memory index, without reading its messages.
 
 use super::TopicLog;
-use crate::topic::TopicState;
 use danube_core::{Offset, WallMs};
 use std::ops::Range;
 
-/// Consecutive messages: one batch of the journal, or a topic's part of one sealed segment.
+/// Consecutive messages: one batch of the journal, or a gapless part of one sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredSpan {
     pub first: Offset,
@@ -16,15 +15,10 @@ pub struct StoredSpan {
     pub is_sealed: bool,
 }
 
-fn count_in(state: &TopicState, from: u64, to: u64) -> u64 {
-    let within = |(first, end): &(u64, u64)| to.min(*end).saturating_sub(from.max(*first));
-    to.saturating_sub(from).saturating_sub(state.gaps.iter().map(within).sum())
-}
-
 impl TopicLog {
     /// Returns the number of `offsets` that are not in one of the [`gaps`](Self::gaps).
     pub fn count_in(&self, offsets: Range<Offset>) -> u64 {
-        count_in(&self.topic.state.lock(), offsets.start.0, offsets.end.0)
+        self.topic.state.lock().count_in(offsets.start.0, offsets.end.0)
     }
 
     /// Visits the messages from `from` on, in order. The size of a span that `from` cuts is
@@ -35,14 +29,22 @@ impl TopicLog {
         let batches = state.index.range(state.index.partition_point(|it| it.end() <= from.0)..);
         let extents = extents.map(|it| (it.base, it.end, it.bytes, it.last_time, true));
         let batches = batches.map(|it| (it.first, it.end(), it.payload_len.into(), it.time, false));
-        for (first, end, mut bytes, time, is_sealed) in extents.chain(batches) {
-            if first < from.0 {
-                let [part, all] = [from.0, first].map(|at| u128::from(count_in(&state, at, end)));
-                bytes = (u128::from(bytes) * part / all.max(1)) as u64;
+        for (base, end, bytes, time, is_sealed) in extents.chain(batches) {
+            let count = u128::from(state.count_in(base, end).max(1));
+            let mut first = base.max(from.0);
+            let gaps = state.gaps_after(first).take_while(|(gap_first, _)| *gap_first < end);
+            for (gap_first, gap_end) in gaps.chain([(end, end)]) {
+                if first < gap_first {
+                    visit(StoredSpan {
+                        first: Offset(first),
+                        end: Offset(gap_first),
+                        bytes: (u128::from(bytes) * u128::from(gap_first - first) / count) as u64,
+                        last_time: WallMs(time),
+                        is_sealed,
+                    });
+                }
+                first = gap_end;
             }
-            let first = from.max(Offset(first));
-            let end = Offset(end);
-            visit(StoredSpan { first, end, bytes, last_time: WallMs(time), is_sealed });
         }
     }
 

@@ -66,6 +66,10 @@ impl Dispatch for ReliableTopic {
         ReadableRange { start: bounds.start, next: bounds.next }
     }
 
+    fn published(&self) -> u64 {
+        self.log.count_in(Offset(0)..self.log.end())
+    }
+
     fn admit(
         &self,
         now: Tick,
@@ -364,7 +368,7 @@ impl Dispatch for ReliableTopic {
 
     fn measure(&mut self, now: Tick) -> SubscriptionTotals {
         let mut totals = SubscriptionTotals::default();
-        let tail = self.tail;
+        let published = self.log.count_in(Offset(0)..self.tail);
         let mut read_bytes = 0;
         self.with_each(now, |sub, turn| {
             read_bytes += read_ahead_bytes(&sub.engine);
@@ -385,14 +389,11 @@ impl Dispatch for ReliableTopic {
             totals.waiting += stats.waiting_redelivery;
             totals.blocked += stats.blocked;
             totals.dead_lettering += stats.dead_lettering;
-            totals.finished += tail.0.saturating_sub(stats.backlog);
+            totals.finished += published.saturating_sub(stats.backlog);
         });
         self.count_state(read_bytes);
         if self.topic.name.is_dead_letter() {
-            let bounds = self.log.bounds();
-            let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
-            let waiting = replayed.backlog(bounds.next) - replayed.backlog(bounds.start);
-            self.metrics.dead_letters(waiting);
+            self.metrics.dead_letters(crate::scan::pending_dead_letters(&self.log));
         }
         totals
     }

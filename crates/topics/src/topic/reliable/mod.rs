@@ -88,6 +88,7 @@ impl ReliableTopic {
         signals: &Arc<ActorSignals>,
     ) -> ReliableTopic {
         let log = deps.completions.attach(topic, deps.store.topic(topic.id, topic.epoch));
+        log.restore_forgotten_jumps(record.subscriptions.values().map(|sub| (sub.id, sub.start)));
         let mut loaded = ReliableTopic {
             deps: Arc::clone(deps),
             topic: Arc::clone(topic),
@@ -186,6 +187,7 @@ impl ReliableTopic {
             sub.apply_queue_policy(turn);
             sub.cancel(turn, &cancelled, |_, _| ());
             sub.report_losses(turn, Offset(0));
+            sub.journal_gaps(turn);
             sub.release_revoked_leases(turn);
         });
     }

@@ -4,7 +4,7 @@ use super::{ReliableSubscription, Turn};
 use crate::topic::{TopicDeps, TopicIdentity};
 use danube_catalog::OUTCOMES_LEVEL;
 use danube_core::Offset;
-use danube_core::delivery::{EngineEvent, OutcomeRecords};
+use danube_core::delivery::{EngineEvent, OutcomeRecords, ProgressRecord, ProgressStep};
 use std::ops::Range;
 
 /// Returns how much the subscriptions of `topic` may journal now.
@@ -34,6 +34,19 @@ impl ReliableSubscription {
         let from = from.max(self.engine.first_covered(self.start));
         for Range { start: first, end } in turn.log.unfinished_gaps(self.id, from) {
             self.step(turn, EngineEvent::Lost { first, end });
+        }
+    }
+
+    /// Journals the gaps that the engine was loaded with as finished. It would never do so itself,
+    /// and the stored cursor would stay before them.
+    pub(in crate::topic::reliable) fn journal_gaps(&self, turn: &mut Turn<'_>) {
+        let from = self.engine.first_covered(self.start);
+        for Range { start: first, end } in turn.log.unfinished_gaps(self.id, from) {
+            // A gap that has arisen since is reported with the next message.
+            if self.engine.progress().is_finished(first) {
+                let step = ProgressStep::Finished { first, end };
+                turn.steps.push(ProgressRecord { subscription: self.id, step });
+            }
         }
     }
 

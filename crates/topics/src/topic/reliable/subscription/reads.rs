@@ -57,6 +57,10 @@ impl ReliableSubscription {
         result: Result<ReadBatch, ReadError>,
     ) {
         self.awaits_replication = false;
+        // A read can pass a gap before the actor has seen the message after it.
+        if result.as_ref().is_ok_and(|batch| batch.next > self.engine.tail()) {
+            self.report_gaps(turn, self.engine.tail());
+        }
         let event = match self.load_batch(turn, result) {
             Some((items, next)) => EngineEvent::Fetched { items, next },
             None => EngineEvent::FetchFailed,
@@ -163,14 +167,12 @@ impl ReliableSubscription {
 
     /// Reports to the engine the offset ranges at or after `from` that contain no messages.
     pub(in crate::topic::reliable) fn report_gaps(&mut self, turn: &mut Turn<'_>, from: Offset) {
-        let gaps = turn.log.gaps();
-        if gaps.last().is_some_and(|gap| gap.end > from) {
+        let gaps = turn.log.gaps_after(from);
+        if !gaps.is_empty() {
             self.report_losses(turn, from);
         }
         for Range { start: first, end } in gaps {
-            if end > from {
-                self.step(turn, EngineEvent::Gap { first, end });
-            }
+            self.step(turn, EngineEvent::Gap { first, end });
         }
     }
 }
