@@ -18,7 +18,7 @@ use danube_core::intent::PoisonPolicy;
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionName, TopicName, WallMs};
 use danube_store::TopicLog;
-use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
+use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse, Task};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,6 +121,7 @@ pub(super) async fn look_up(
         let messages = read_messages(&log, offsets, &budget).await?.into_iter().collect();
         let mut tasks =
             history::rows(deps, &name, topic, tasks, &messages, Detail::Full, &budget).await?;
+        add_missing_summaries(&log, &mut tasks, &budget).await?;
         if !unknown.is_empty() || tasks.iter().any(outcome::needs_owner) {
             deps.topics.confirm_ownership(&name).await?;
         }
@@ -132,6 +133,33 @@ pub(super) async fn look_up(
             unknown: unknown.iter().map(|offset| offset.0).collect(),
         });
     }
+}
+
+/// Completes the tasks whose ack was recorded before their message had been read again, as earlier
+/// releases did after every restart.
+async fn add_missing_summaries(
+    log: &TopicLog,
+    tasks: &mut [Task],
+    budget: &ReadBudget,
+) -> Result<(), Fault> {
+    let mut incomplete: BTreeMap<Offset, &mut Task> = tasks
+        .iter_mut()
+        .filter(|task| task.state == "done" && task.since > 0 && task.published == 0)
+        .filter_map(|task| Some((task.id.parse::<TaskId>().ok()?.offset, task)))
+        .collect();
+    let offsets = incomplete.keys().copied().collect();
+    for (offset, message) in read_messages(log, offsets, budget).await? {
+        let Some(task) = incomplete.get_mut(&offset) else { continue };
+        task.root = message.root;
+        task.parent = message.parent;
+        task.retry_of = message.retry_of;
+        task.key = message.key;
+        task.routing_key = message.routing_key;
+        task.dedup_key = message.dedup_key;
+        task.published = message.published;
+        task.priority = message.priority;
+    }
+    Ok(())
 }
 
 /// Keeps one state of each task: that in the subscription which the request names, or else in the

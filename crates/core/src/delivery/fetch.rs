@@ -1,8 +1,8 @@
 //! Reads ahead from the log: decides when to fetch and which fetched messages to track.
 //!
-//! Unless tasks can expire, nothing is read while no consumer has an open stream, so an idle
-//! subscription uses no memory for messages. A fetch has a minimum size unless it reaches the end
-//! of the log.
+//! Nothing is read while no consumer has an open stream, so an idle subscription uses no memory for
+//! messages. The exceptions are tasks that can expire, and [`unattended`](super::unattended)
+//! queues. A fetch has a minimum size unless it reaches the end of the log.
 //!
 //! Invariant: every offset before the read position is tracked in a slot, deferred, finished, or
 //! recorded as skipped.
@@ -13,7 +13,6 @@ use super::records::EndReason;
 use super::slot::SlotId;
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
 use crate::ids::{ConsumerId, Offset, Tick};
-use std::sync::Arc;
 
 /// Maximum number of messages per fetch from the log.
 const FETCH_LEN_MAX: u32 = 1_024;
@@ -96,7 +95,7 @@ impl DeliveryEngine {
         if capacity == 0 || is_waiting || self.tail <= self.reader.next {
             return;
         }
-        if !self.members.any_open() && self.expiries.is_none() {
+        if !self.members.any_open() && self.expiries.is_none() && !self.reads_unattended() {
             return;
         }
         let from = self.progress.first_unfinished(self.reader.next);
@@ -280,14 +279,8 @@ impl DeliveryEngine {
         {
             return false;
         }
-        if let Some(root) = task.and_then(|task| task.root.clone()) {
-            self.roots.insert(offset, root);
-        }
-        if let Some(list) = task.and_then(|task| task.ancestors.as_ref()) {
-            // Siblings follow each other, and share one allocation.
-            let previous = self.ancestors.values().next_back().filter(|other| *other == list);
-            let list = Arc::clone(previous.unwrap_or(list));
-            self.ancestors.insert(offset, list);
+        if let Some(task) = task {
+            self.track_lineage(offset, task);
         }
         if let Some(id) = self.slots.find(offset) {
             self.update_schedule_key(id, item);

@@ -15,7 +15,7 @@
 //!
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
-//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`].
+//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`].
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
@@ -81,6 +81,7 @@ mod task_status;
 mod tests;
 mod timers;
 mod true_status;
+mod unattended;
 mod wait_reason;
 
 pub use attempt_notice::AttemptNotice;
@@ -110,6 +111,7 @@ pub use suspects::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
+pub use unattended::UnattendedReads;
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
@@ -269,6 +271,7 @@ pub struct DeliveryEngine {
     death_is_recent_until: Tick,
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
+    unattended_reads: UnattendedReads,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
@@ -333,6 +336,7 @@ impl DeliveryEngine {
             uses_leases: false,
             death_is_recent_until: Tick(0),
             reports_attempts: false,
+            unattended_reads: UnattendedReads::Never,
             pull: PullDemand::default(),
             asked_leases_max: 0,
             ended_pulls: LazyBox::default(),
@@ -563,6 +567,11 @@ impl DeliveryEngine {
     /// Returns the end of the log, as far as the engine has been told of it.
     pub fn tail(&self) -> Offset {
         self.tail
+    }
+
+    /// Returns whether the message at `offset` has been read, and is neither deferred nor finished.
+    pub fn is_tracked(&self, offset: Offset) -> bool {
+        self.slots.find(offset).is_some()
     }
 
     pub fn config(&self) -> &EngineConfig {

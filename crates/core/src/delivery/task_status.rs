@@ -62,7 +62,7 @@ pub enum TaskPhase {
     /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
     /// The task has exhausted its redeliveries, and a restart or a move came before its poison
-    /// policy. That is applied once a consumer connects.
+    /// policy. That is applied once the task is read again.
     Exhausted,
     /// The task has ended, for the given reason. `None` means that it was acknowledged, or that the
     /// reason is no longer on record.

@@ -42,6 +42,8 @@ use tokio::task::coop::consume_budget;
 
 /// Maximum delay between a turn and the update of the topic's gauges.
 pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
+/// The longest time for which requests wait while a loaded topic reads its tasks again.
+const RELOAD_WAIT: Duration = Duration::from_secs(2);
 /// The least time between two searches for departed consumers. It exceeds the time for which the
 /// key filters of a disconnected consumer stay in effect.
 const DEPARTURE_MS: u64 = 600_000;
@@ -157,8 +159,31 @@ impl TopicActor {
         actor
     }
 
+    /// Holds requests back until they would get the same answers as before the topic was unloaded.
+    async fn reload(&mut self) {
+        let signals = Arc::clone(&self.shared.signals);
+        let end = tokio::time::Instant::now() + RELOAD_WAIT;
+        while signals.stopping().is_none() && tokio::time::Instant::now() < end {
+            let now = self.shared.deps.clock.now();
+            self.dispatch.advance_reload(now);
+            self.dispatch.flush(now);
+            if !self.dispatch.is_reloading() {
+                break;
+            }
+            signals.set_waiting(true);
+            let _ = tokio::time::timeout_at(end, poll_fn(|cx| signals.poll_woken(cx))).await;
+            signals.set_waiting(false);
+            consume_budget().await;
+        }
+        // The wait may have taken the wake-up of a request.
+        signals.wake();
+    }
+
     /// Runs turns until the actor is signalled to stop. Returns the consumers that were attached.
     pub(super) async fn run(&mut self) -> Vec<ConsumerId> {
+        if self.dispatch.is_reloading() {
+            Box::pin(self.reload()).await;
+        }
         let signals = Arc::clone(&self.shared.signals);
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut armed = None;

@@ -50,6 +50,15 @@ pub(super) trait Dispatch: Send {
     /// Returns the range of readable offsets. A new subscription starts at its end.
     fn range(&self) -> ReadableRange;
 
+    /// Returns whether the topic, which was just loaded, still reads what it knew of its tasks.
+    fn is_reloading(&self) -> bool {
+        false
+    }
+
+    /// Handles the results of those reads. Unlike a turn, it lets no lease expire whose renewal may
+    /// be in the mailbox.
+    fn advance_reload(&mut self, _now: Tick) {}
+
     /// Returns a counter that grows by one with each message, also where offsets jump.
     fn published(&self) -> u64 {
         self.range().next.0

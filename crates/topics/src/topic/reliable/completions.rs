@@ -26,6 +26,11 @@ pub(super) enum Completion {
         from: Offset,
         result: Result<ReadBatch, ReadError>,
     },
+    /// Messages of tasks that had started before the topic was loaded were read.
+    Reloaded {
+        subscription: SubscriptionId,
+        result: Result<ReadBatch, ReadError>,
+    },
     /// The first unfinished message was read, for its age.
     FirstRead {
         subscription: SubscriptionId,
@@ -100,6 +105,13 @@ impl ReliableTopic {
             }
             Completion::Refetched { subscription, from, result } => {
                 self.with_id(now, subscription, |sub, turn| sub.refetched(turn, from, result));
+            }
+            Completion::Reloaded { subscription, result } => {
+                let found = self.with_id(now, subscription, |sub, turn| sub.reloaded(turn, result));
+                let cancelled = Vec::from_iter(found.unwrap_or_default());
+                if !cancelled.is_empty() {
+                    self.cancel_descendants(now, &cancelled);
+                }
             }
             Completion::DeadLettered { subscription, offset, result } => {
                 self.with_id(now, subscription, |sub, turn| {

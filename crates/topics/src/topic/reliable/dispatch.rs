@@ -273,6 +273,17 @@ impl Dispatch for ReliableTopic {
         self.with_each(now, |sub, turn| _ = sub.step(turn, EngineEvent::BrokerPaused));
     }
 
+    fn is_reloading(&self) -> bool {
+        self.subscriptions.all().iter().any(ReliableSubscription::is_reloading)
+    }
+
+    fn advance_reload(&mut self, now: Tick) {
+        for completion in self.completions.take().unwrap_or_default() {
+            self.on_completion(now, completion);
+        }
+        self.with_each(now, |sub, turn| while sub.take_cached(turn) {});
+    }
+
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
         self.record_new_marks(now);
         self.on_tail(now);
@@ -377,6 +388,8 @@ impl Dispatch for ReliableTopic {
                 turn.signals.wake();
             }
             sub.release_memory(turn);
+            read_bytes += sub.prune_summaries();
+            sub.continue_reload(turn);
             sub.protect_unsent(turn);
             let stats = sub.measure(turn);
             totals.subscriptions += 1;

@@ -180,16 +180,24 @@ impl ReliableTopic {
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
         let state_limit = self.state_limit;
+        // The call that cancels a task may be the one that loads its topic.
+        let mut interrupted = Vec::new();
         self.with_subscription(now, name, |sub, turn| {
             if state_limit != StateLimit::None {
                 sub.step(turn, EngineEvent::StateLimitChanged(state_limit));
             }
+            sub.begin_reload(turn);
             sub.apply_queue_policy(turn);
-            sub.cancel(turn, &cancelled, |_, _| ());
+            sub.cancel(turn, &cancelled, |root, count| {
+                interrupted.extend((count > 0).then(|| (Arc::clone(root), count)));
+            });
             sub.report_losses(turn, Offset(0));
             sub.journal_gaps(turn);
             sub.release_revoked_leases(turn);
+            sub.continue_reload(turn);
         });
+        self.interrupted.extend(interrupted);
+        self.interrupted.truncate(tasks::INTERRUPTED_MAX);
     }
 
     /// Lets the subscriptions journal what the cluster's format level allows by now.

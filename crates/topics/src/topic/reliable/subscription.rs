@@ -14,9 +14,11 @@ mod offers;
 mod outcomes;
 mod pulls;
 mod reads;
+mod reload;
 mod retries;
 mod revocation;
 mod status;
+mod summaries;
 mod tasks;
 mod timing;
 mod withdrawal;
@@ -56,6 +58,7 @@ use danube_store::{ReadBatch, TopicLog};
 use danube_wire::delivery::Envelope;
 pub(super) use outcomes::outcome_records;
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 thread_local! {
@@ -103,6 +106,10 @@ pub(super) struct ReliableSubscription {
     /// The names of the attached consumers, for the history.
     pub(super) names: SmallMap<ConsumerId, ConsumerName>,
     bodies: MessageBodies,
+    /// The encoded [`summaries`] of tasks whose bodies are not in memory.
+    summaries: BTreeMap<Offset, Box<[u8]>>,
+    /// Set after the load, until the messages of the started tasks have been read.
+    reload: Option<Box<reload::Reload>>,
     pub(super) memory: memory::MemoryCharge,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
     cached: Option<ReadBatch>,
@@ -175,6 +182,8 @@ impl ReliableSubscription {
             absent: SmallMap::default(),
             names: SmallMap::default(),
             bodies: MessageBodies::default(),
+            summaries: BTreeMap::new(),
+            reload: None,
             memory: memory::MemoryCharge::new(&deps.delivery_account(&topic.name, None)),
             cached: None,
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),

@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// topic's unfinished tasks, in bytes.
 const SAVED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
-const INTERRUPTED_MAX: usize = 1_024;
+pub(super) const INTERRUPTED_MAX: usize = 1_024;
 /// A count this high includes offsets that a failover has skipped. The log forgets such a gap with
 /// its messages, and an earlier release did not record it in the subscription.
 const IMPLAUSIBLE_COUNT: u64 = 1 << 30;
@@ -66,7 +66,7 @@ impl ReliableTopic {
 
     /// Cancels the descendants in memory of tasks that were cancelled on other topics. Those that
     /// are read later are checked against the catalog.
-    fn cancel_descendants(&mut self, now: Tick, ancestors: &[Arc<str>]) {
+    pub(super) fn cancel_descendants(&mut self, now: Tick, ancestors: &[Arc<str>]) {
         self.watchers.wake_all();
         for ancestor in ancestors {
             let mut count = 0;

@@ -75,9 +75,8 @@ impl ReliableSubscription {
                     queue.revoke(offset, attempt);
                 }
             }
-            EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
-                self.bodies.remove(offset);
-            }
+            EngineEffect::Release { offset } => self.bodies.remove(offset),
+            EngineEffect::Evict { offset } => self.evict(offset),
             EngineEffect::Record(step) => self.record(turn, step),
             EngineEffect::DeadLetter { offset, attempt, reason } => {
                 self.dead_letter(turn, offset, attempt, reason);

@@ -7,7 +7,7 @@ use crate::topic::reliable::history::Need;
 use danube_catalog::Tombstone;
 use danube_core::delivery::history::{Ending, HistoryEntry};
 use danube_core::delivery::records::EndReason;
-use danube_core::task::{KEY_LEN_MAX, TaskId, attribute};
+use danube_core::task::TaskId;
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{Attempt, TaskEvent};
@@ -89,22 +89,8 @@ impl ReliableSubscription {
             events,
             discard_type: discard_type.to_owned(),
             duplicate_of: duplicate_of.map(|original| original.0),
-            ..TaskEvent::default()
+            ..self.summary(offset)
         };
-        // The message may be deleted as soon as its task has finished.
-        if let Some(body) = self.bodies.get(offset) {
-            let short = |text: Option<&str>| {
-                text.filter(|text| text.len() <= KEY_LEN_MAX).unwrap_or_default().to_owned()
-            };
-            event.root = short(body.attribute(attribute::ROOT));
-            event.parent = short(body.attribute(attribute::PARENT));
-            event.priority = short(body.attribute(attribute::PRIORITY));
-            event.key = short(Some(body.fairness_key()));
-            event.retry_of = body.retry_of().map(|task| task.id.to_string()).unwrap_or_default();
-            event.routing_key = body.other_routing_key().to_owned();
-            event.dedup_key = body.dedup_key().to_owned();
-            event.published = body.publish_time().0;
-        }
         task_log::set_heads(&mut event, heads);
         // The heads are a finished task's only way to its logs.
         let need = match event.state.as_str() {

@@ -1,0 +1,66 @@
+//! Makes the state of a task independent of whether a worker has connected since the last start.
+//!
+//! Only its message says that a task is a duplicate or has a cancelled ancestor, and the poison
+//! policy applies only to messages that have been read. A subscription that has had workers
+//! therefore reads the head of its backlog without them. Tasks that have started can be anywhere in
+//! the backlog, so the driver reads those by their offsets.
+
+use super::DeliveryEngine;
+use crate::ids::Offset;
+use crate::task::TaskOptions;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The number of tracked messages at which a subscription without consumers stops reading.
+const UNATTENDED_MESSAGES_MAX: usize = 4_096;
+
+/// When a subscription that has had workers reads its log although no consumer is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnattendedReads {
+    Never,
+    /// While an unfinished task has failed.
+    AfterFailures,
+    /// The topic has had tasks that their attributes can end.
+    Always,
+}
+
+impl DeliveryEngine {
+    /// Takes effect with the next step.
+    pub fn set_unattended_reads(&mut self, reads: UnattendedReads) {
+        self.unattended_reads = reads;
+    }
+
+    /// Returns whether the subscription reads further even if it has no consumer.
+    pub fn reads_unattended(&self) -> bool {
+        let is_needed = match self.unattended_reads {
+            UnattendedReads::Never => false,
+            UnattendedReads::AfterFailures => self.progress.failures().next().is_some(),
+            UnattendedReads::Always => true,
+        };
+        is_needed
+            && self.progress.tasks().outcome_scope().has_workers
+            && self.tracked_len() + self.deferred.len() < UNATTENDED_MESSAGES_MAX
+    }
+
+    /// Returns the unfinished tasks that have failed, or have saved state or logs.
+    pub fn interrupted_tasks(&self) -> BTreeSet<Offset> {
+        let tasks = self.progress.tasks();
+        let failed = self.progress.failures().map(|(offset, _)| offset);
+        let logged = tasks.logs.iter().map(|(offset, _)| offset);
+        failed.chain(logged).chain(tasks.saved.keys().copied()).collect()
+    }
+
+    /// Remembers the root and the ancestors of an unfinished task, so that their cancellation
+    /// reaches it.
+    pub fn track_lineage(&mut self, offset: Offset, task: &TaskOptions) {
+        if let Some(root) = &task.root {
+            self.roots.insert(offset, Arc::clone(root));
+        }
+        if let Some(list) = &task.ancestors {
+            // Siblings follow each other, and share one allocation.
+            let previous = self.ancestors.values().next_back().filter(|other| *other == list);
+            let list = Arc::clone(previous.unwrap_or(list));
+            self.ancestors.insert(offset, list);
+        }
+    }
+}

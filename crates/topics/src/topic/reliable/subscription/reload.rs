@@ -1,0 +1,136 @@
+//! Reads again, after a topic is loaded, what the journal lacks of the tasks that have started:
+//! their ancestors, and their [summaries](super::summaries).
+//!
+//! A worker can settle such a task, and a client can cancel its parent, before any consumer makes
+//! the subscription read its log.
+
+use super::{ReliableSubscription, Turn, summaries};
+use crate::topic::FeatureMark;
+use crate::topic::reliable::Completion;
+use danube_core::Offset;
+use danube_core::delivery::UnattendedReads;
+use danube_store::{ReadBatch, ReadError, ReadLimit};
+use danube_wire::record::Record;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The range of offsets that one read covers, and its size.
+const READ_SPAN: u64 = 256;
+const READ_BYTES: usize = 256 << 10;
+
+/// The started tasks whose messages are still to be read.
+pub(super) struct Reload {
+    /// These come first, because their workers are about to settle them.
+    leased: BTreeSet<Offset>,
+    others: BTreeSet<Offset>,
+    is_reading: bool,
+}
+
+impl Reload {
+    fn current(&mut self) -> &mut BTreeSet<Offset> {
+        if self.leased.is_empty() { &mut self.others } else { &mut self.leased }
+    }
+}
+
+impl ReliableSubscription {
+    /// Call this for a new engine, before it gets its queue policy.
+    pub(in crate::topic::reliable) fn begin_reload(&mut self, turn: &Turn<'_>) {
+        let leased: BTreeSet<_> = self.engine.progress().tasks().leases.keys().copied().collect();
+        let mut others = BTreeSet::new();
+        if turn.signals.has(FeatureMark::Trees) {
+            others = &self.engine.interrupted_tasks() - &leased;
+        }
+        if !leased.is_empty() || !others.is_empty() {
+            self.reload = Some(Box::new(Reload { leased, others, is_reading: false }));
+        }
+    }
+
+    /// Starts the next read unless one is in progress, or ends the reload.
+    pub(in crate::topic::reliable) fn continue_reload(&mut self, turn: &mut Turn<'_>) {
+        let Some(reload) = self.reload.as_mut().filter(|reload| !reload.is_reading) else { return };
+        let Some(&from) = reload.current().first() else {
+            self.reload = None;
+            return self.apply_queue_policy(turn);
+        };
+        let last = *reload.current().range(..from.plus(READ_SPAN)).next_back().unwrap_or(&from);
+        let limit =
+            ReadLimit { records_max: (last.0 - from.0) as usize + 1, bytes_max: READ_BYTES };
+        reload.is_reading = true;
+        let completions = turn.completions.clone();
+        let subscription = self.id;
+        turn.log.read(from, limit, move |result| {
+            completions.send(Completion::Reloaded { subscription, result });
+        });
+    }
+
+    /// Handles the result of a read. Returns the cancellations that reach one of its tasks.
+    pub(in crate::topic::reliable) fn reloaded(
+        &mut self,
+        turn: &mut Turn<'_>,
+        result: Result<ReadBatch, ReadError>,
+    ) -> BTreeSet<Arc<str>> {
+        let mut cancelled = BTreeSet::new();
+        let Some(reload) = &mut self.reload else { return cancelled };
+        reload.is_reading = false;
+        let wanted = reload.current();
+        match result {
+            // The next update of the gauges tries again.
+            Err(ReadError::Busy) => return cancelled,
+            // Delivery reports a log that cannot be read.
+            Err(_) => wanted.clear(),
+            Ok(ReadBatch { mut records, next, .. }) => {
+                records.retain(|(offset, _)| wanted.contains(offset));
+                wanted.pop_first();
+                *wanted = wanted.split_off(&next);
+                for (offset, stored) in records {
+                    if let Ok(record) = Record::parse(stored) {
+                        cancelled.extend(self.reload_task(turn, offset, &record));
+                    }
+                }
+            }
+        }
+        self.continue_reload(turn);
+        cancelled
+    }
+
+    fn reload_task(
+        &mut self,
+        turn: &Turn<'_>,
+        offset: Offset,
+        record: &Record,
+    ) -> Option<Arc<str>> {
+        if self.engine.progress().is_finished(offset) {
+            return None;
+        }
+        if self.engine.is_tracked(offset) {
+            self.summaries.insert(offset, summaries::encode(record));
+        }
+        let mut view = None;
+        let task = self.task(record, turn, &mut view)?;
+        self.engine.track_lineage(offset, &task);
+        let tombstone = view.as_ref()?.cancellation(&turn.topic.name, task.lineage())?;
+        Some(Arc::clone(&tombstone.root))
+    }
+
+    pub(super) fn unattended_reads(&self, turn: &Turn<'_>) -> UnattendedReads {
+        let has_cancellations = || {
+            let view = turn.catalog.view();
+            view.topic(&turn.topic.name).is_some_and(|topic| !topic.cancelled.is_empty())
+        };
+        if self.reload.is_some() {
+            UnattendedReads::Never
+        } else if self.reorders || turn.signals.has(FeatureMark::Trees) || has_cancellations() {
+            UnattendedReads::Always
+        } else {
+            UnattendedReads::AfterFailures
+        }
+    }
+
+    /// Returns whether a read is in progress that may change the state of a task.
+    pub(in crate::topic::reliable) fn is_reloading(&self) -> bool {
+        // Those two hold a fetch back until a later turn.
+        let is_held = self.awaits_replication || self.expiry.is_some();
+        self.reload.as_ref().is_some_and(|reload| reload.is_reading)
+            || (self.engine.is_reading() && self.engine.reads_unattended() && !is_held)
+    }
+}

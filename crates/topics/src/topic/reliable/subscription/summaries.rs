@@ -1,0 +1,68 @@
+//! Keeps what the history says about a task's message while its body is not in memory.
+//!
+//! A message may be deleted as soon as its task has finished, so the event of that end is the last
+//! record of the task's parent, root and keys.
+
+use super::ReliableSubscription;
+use danube_core::Offset;
+use danube_core::delivery::{OutcomeRecords, StateLimit};
+use danube_core::task::{KEY_LEN_MAX, attribute};
+use danube_wire::proto::task::TaskEvent;
+use danube_wire::record::Record;
+use danube_wire::unary::Message;
+
+/// The number of summaries from which on only leased tasks get one.
+const UNLEASED_SUMMARIES: usize = 4_096;
+/// The estimated memory of a summary, without its texts.
+const ENTRY_BYTES: usize = 48;
+
+/// Returns an event that has only the fields which come from the message.
+fn summarize(body: &Record) -> TaskEvent {
+    let short = |text: Option<&str>| {
+        text.filter(|text| text.len() <= KEY_LEN_MAX).unwrap_or_default().to_owned()
+    };
+    TaskEvent {
+        root: short(body.attribute(attribute::ROOT)),
+        parent: short(body.attribute(attribute::PARENT)),
+        priority: short(body.attribute(attribute::PRIORITY)),
+        key: short(Some(body.fairness_key())),
+        retry_of: body.retry_of().map(|task| task.id.to_string()).unwrap_or_default(),
+        routing_key: body.other_routing_key().to_owned(),
+        dedup_key: body.dedup_key().to_owned(),
+        published: body.publish_time().0,
+        ..TaskEvent::default()
+    }
+}
+
+/// Encodes the summary of a message, which makes it several times smaller.
+pub(super) fn encode(body: &Record) -> Box<[u8]> {
+    summarize(body).encode_to_vec().into()
+}
+
+impl ReliableSubscription {
+    /// Returns an event with what is known of the message at `offset`.
+    pub(super) fn summary(&self, offset: Offset) -> TaskEvent {
+        let kept = || TaskEvent::decode(&**self.summaries.get(&offset)?).ok();
+        self.bodies.get(offset).map(summarize).or_else(kept).unwrap_or_default()
+    }
+
+    /// Drops the body of an unfinished message, and keeps its summary if it is a task.
+    pub(super) fn evict(&mut self, offset: Offset) {
+        let config = self.engine.config();
+        let has_room = config.outcome_records == OutcomeRecords::All
+            && config.state_limit == StateLimit::None
+            && self.summaries.len() < UNLEASED_SUMMARIES;
+        if (has_room || self.engine.lease(offset).is_some())
+            && let Some(body) = self.bodies.get(offset)
+        {
+            self.summaries.insert(offset, encode(body));
+        }
+        self.bodies.remove(offset);
+    }
+
+    /// Drops the summaries that are no longer needed, and returns the memory of the others.
+    pub(in crate::topic::reliable) fn prune_summaries(&mut self) -> u64 {
+        self.summaries.retain(|offset, _| self.engine.is_tracked(*offset));
+        self.summaries.values().map(|summary| (ENTRY_BYTES + summary.len()) as u64).sum()
+    }
+}
