@@ -6,7 +6,7 @@ pub(crate) mod branches;
 
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
-use crate::transfer::{Transfers, read_frames};
+use crate::transfer::{Transfers, read_frames, read_state};
 use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
@@ -259,7 +259,7 @@ impl RestoredLog {
         }
         self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
         // That offset already skips whatever the former owner may have acknowledged.
-        let rest = [last, from.export_state(WalSyncMode::FsyncBatch)].concat();
+        let rest = [last, read_state(&from, WalSyncMode::FsyncBatch).await?].concat();
         failovers.transfers.append_frames(&to, rest.into()).await?;
         Ok(end)
     }

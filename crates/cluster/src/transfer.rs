@@ -19,11 +19,11 @@ use danube_broker_topics::topic::FeatureMark;
 use danube_catalog::Topic;
 use danube_core::Incarnation;
 use danube_core::delivery::Progress;
-use danube_core::{Epoch, Fault, Offset, TopicId};
+use danube_core::{Epoch, Fault, Offset, TopicId, WalSyncMode};
 use danube_protocol::incoming::{Attempt, IncomingTopics};
 use danube_protocol::outgoing::{Backoff, Effect, Event, OutgoingMove, RETRY_BACKOFF_MIN};
 use danube_store::Store;
-use danube_store::{ExportedFrames, ReadError, TopicLog};
+use danube_store::{ExportedFrames, ReadError, TopicLog, take_frames};
 use danube_wire::peer::{LogPart, PartTaken};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -48,6 +48,8 @@ const MOVES_MAX: usize = 512;
 const LARGE_MOVES_MAX: usize = 16;
 /// Maximum number of received parts that are written at once. Each blocks a thread until its fsync.
 const IMPORTS_MAX: usize = 64;
+/// The size of the parts in which a large state is sent and written.
+const STATE_PART_BYTES: usize = 8 << 20;
 
 /// Sends topics to other brokers and receives topics from them.
 pub struct Transfers {
@@ -98,6 +100,12 @@ pub(crate) async fn read_frames(
     log.export_messages(from, bytes, move |copied: Result<_, ReadError>| drop(tx.send(copied)));
     let copied = rx.await.map_err(|_| Fault::retry("the log is closing"))?;
     Ok(copied?)
+}
+
+/// Encodes a topic's state for another log. A large one would hold up a serving thread.
+pub(crate) async fn read_state(log: &TopicLog, sync: WalSyncMode) -> Result<Vec<u8>, Fault> {
+    let log = log.clone();
+    blocking(move || log.export_state(sync)).await
 }
 
 impl TopicMover for Transfers {
@@ -296,8 +304,13 @@ impl Transfers {
 
     async fn send_state(&self, attempt: &OutgoingMove, log: &TopicLog) -> Result<Event, Fault> {
         self.wait_for_companions(attempt).await?;
-        let frames = log.export_state(attempt.topic.wal_sync_mode()).into();
-        self.send_part(attempt, LogPart { frames, is_last: true, ..LogPart::default() }).await?;
+        let mut state = Bytes::from(read_state(log, attempt.topic.wal_sync_mode()).await?);
+        while !state.is_empty() {
+            // Each part counts as the last, so that no later attempt resumes after it.
+            let frames = take_frames(&mut state, STATE_PART_BYTES);
+            self.send_part(attempt, LogPart { frames, is_last: true, ..LogPart::default() })
+                .await?;
+        }
         Ok(Event::StateSent)
     }
 
@@ -389,12 +402,20 @@ impl Transfers {
     }
 
     /// Appends frames that a failover has read from another log, at the rate of the upload.
-    pub(crate) async fn append_frames(&self, log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
-        self.topics.pace_copy(frames.len()).await;
-        let log = log.clone();
-        blocking(move || log.import_frames(&frames))
-            .await?
-            .map_err(|error| Fault::retry(error.to_string()))
+    pub(crate) async fn append_frames(
+        &self,
+        log: &TopicLog,
+        mut frames: Bytes,
+    ) -> Result<(), Fault> {
+        while !frames.is_empty() {
+            let part = take_frames(&mut frames, STATE_PART_BYTES);
+            self.topics.pace_copy(part.len()).await;
+            let log = log.clone();
+            blocking(move || log.import_frames(&part))
+                .await?
+                .map_err(|error| Fault::retry(error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// Returns an empty local log for the failover that the catalog entry `planned` records.

@@ -53,6 +53,16 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     out
 }
 
+/// Returns how many of the first `records` take at most `bytes_max`, and at least one if there is.
+pub(crate) fn count_fitting(records: &[ProgressRecord], bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let exceeds = |record| {
+        bytes += encode(std::slice::from_ref(record)).len();
+        bytes > bytes_max
+    };
+    records.iter().position(exceeds).map_or(records.len(), |count| count.max(1))
+}
+
 /// Decodes `count` progress records. Returns `None` if `payload` is malformed or has trailing data.
 pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> {
     let mut input = ByteReader(payload);

@@ -27,6 +27,7 @@ pub(crate) mod append;
 pub(crate) mod copy;
 mod deliverable;
 pub(crate) mod lost_tail;
+pub(crate) mod restate;
 pub(crate) mod spans;
 mod stored_at;
 

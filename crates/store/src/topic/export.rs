@@ -2,16 +2,20 @@
 //! alone.
 //!
 //! Offsets, timestamps and record bytes are preserved. Frame extras are omitted; producer state and
-//! subscription progress follow in one final state frame.
+//! subscription progress follow in a state frame, and in further frames if that is too small.
 
 use crate::format::batch::RecordBatch;
 use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
-use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind, NO_TOPIC};
+use crate::format::frame::{FRAME_HEADER_LEN, FRAME_PAYLOAD_MAX, FrameHeader, FrameKind, NO_TOPIC};
+use crate::format::step;
 use bytes::Bytes;
+use danube_core::delivery::{Progress, ProgressRecord};
 use danube_core::{Offset, TopicId};
 
 /// The placeholder file number that seeds the checksums of exported frames.
 const NO_FILE: u64 = u64::MAX;
+/// The size of the progress frames of a large state.
+const PROGRESS_FRAME_BYTES: usize = 512 << 10;
 
 /// A run of a topic's messages, encoded for import into another log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub(crate) enum ImportedFrame {
     Messages { first: u64, time: u64, batch: RecordBatch },
     /// The topic's metadata, decoded and in its original encoding.
     State(Box<TopicSnapshot>, Vec<u8>),
+    /// Progress that completes that metadata, likewise.
+    Progress(Vec<ProgressRecord>, Vec<u8>),
 }
 
 impl ExportedFrames {
@@ -66,11 +72,52 @@ impl ExportedFrames {
     }
 }
 
-/// Encodes a topic's metadata as the final frame of an export.
+/// Encodes a topic's metadata as the final frames of an export.
+///
+/// That is one frame if possible, since earlier releases import no more. Otherwise the first has
+/// the cursors and the producers, which always fit, and the rest of the progress follows.
 pub(crate) fn encode_state(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
-    let payload = directory::encode(&TopicDirectory::from([(topic, snapshot)]));
-    frame(topic, FrameKind::State, 0, time, 1, &payload)
+    let mut topics = TopicDirectory::from([(topic, snapshot)]);
+    let mut payload = directory::encode(&topics);
+    let mut rest = Vec::new();
+    if payload.len() > FRAME_PAYLOAD_MAX {
+        for (id, tracked) in topics.values_mut().flat_map(|snapshot| &mut snapshot.progress) {
+            // The first step is the cursor. As a record, it would anchor the subscription.
+            let steps = tracked.progress.snapshot_steps().into_iter().skip(1);
+            let records = steps.map(|step| ProgressRecord { subscription: *id, step });
+            encode_progress(topic, time, &Vec::from_iter(records), &mut rest);
+            tracked.progress = Progress::at(tracked.progress.cursor());
+        }
+        payload = directory::encode(&topics);
+    }
+    [frame(topic, FrameKind::State, 0, time, 1, &payload), rest].concat()
+}
+
+fn encode_progress(topic: TopicId, time: u64, mut records: &[ProgressRecord], out: &mut Vec<u8>) {
+    while !records.is_empty() {
+        let (part, rest) = records.split_at(step::count_fitting(records, PROGRESS_FRAME_BYTES));
+        let payload = step::encode(part);
+        out.extend(frame(topic, FrameKind::Progress, 0, time, part.len() as u32, &payload));
+        records = rest;
+    }
+}
+
+/// Removes and returns the first of the exported `frames`, and those after it that fit into
+/// `bytes_max`. Such parts can be imported one after another.
+pub fn take_frames(frames: &mut Bytes, bytes_max: usize) -> Bytes {
+    let mut len = 0;
+    while len < frames.len() {
+        let header =
+            frames[len..].first_chunk().and_then(|bytes| FrameHeader::decode(bytes, NO_FILE));
+        // The import reports what is not a frame.
+        let end = header.map_or(frames.len(), |header| len + header.frame_len() as usize);
+        if len > 0 && end > bytes_max {
+            break;
+        }
+        len = end.min(frames.len());
+    }
+    frames.split_to(len)
 }
 
 fn frame(
@@ -134,6 +181,9 @@ pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<Import
             FrameKind::State => {
                 let (_, snapshot) = directory::decode(&payload, 1)?.pop_first()?;
                 ImportedFrame::State(Box::new(snapshot), payload.to_vec())
+            }
+            FrameKind::Progress => {
+                ImportedFrame::Progress(step::decode(&payload, header.count)?, payload.to_vec())
             }
             _ => return None,
         });

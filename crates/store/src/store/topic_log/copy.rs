@@ -64,8 +64,8 @@ impl TopicLog {
         batches.map(|batch| u64::from(batch.payload_len)).sum()
     }
 
-    /// Encodes the topic's subscription progress and producer state as a frame for another log.
-    /// Call it after writes have stopped, and import it last. The topic's `sync` mode decides
+    /// Encodes the topic's subscription progress and producer state as frames for another log.
+    /// Call it after writes have stopped, and import them last. The topic's `sync` mode decides
     /// whether the other log skips offsets that a power loss may have taken here.
     pub fn export_state(&self, sync: WalSyncMode) -> Vec<u8> {
         let snapshot = self.topic.state.lock().export_snapshot(sync == WalSyncMode::FsyncBatch);
@@ -92,6 +92,10 @@ impl TopicLog {
                     let imported = Some(ImportPosition { first, time });
                     let done = Some(WriteCallback::new(None, done));
                     WritePayload::Append { batch, imported, attached: Vec::new(), done }
+                }
+                ImportedFrame::Progress(records, payload) => {
+                    let done = WriteCallback::new(None, move |outcome| drop(tx.send(outcome)));
+                    WritePayload::Record { records, payload, done: Some(done) }
                 }
                 ImportedFrame::State(point, payload) => {
                     let done = WriteCallback::new(None, move |outcome| drop(tx.send(outcome)));

@@ -5,6 +5,7 @@ use super::ReliableTopic;
 use super::history::{HistoryLink, SettleRequest};
 use super::subscription::ReliableSubscription;
 use super::subscription_set::SubscriptionSet;
+use crate::topic::FeatureMark;
 use crate::topic::describe::SubscriptionDescription;
 use crate::topic::dispatch::{AttachRefusal, Dispatch, ReadableRange};
 use crate::topic::gauges::SubscriptionTotals;
@@ -332,12 +333,14 @@ impl Dispatch for ReliableTopic {
             self.progress.steps.extend(mark.clone());
         }
         let restate = || {
+            let features = FeatureMark::ALL.into_iter().filter(|mark| self.marks[*mark as usize]);
             let subscriptions = self.subscriptions.all().iter();
             subscriptions
                 .flat_map(ReliableSubscription::restate)
                 .chain(seek_records(log, &self.subscriptions))
                 .chain(self.logs.iter().flat_map(|staging| staging.restate()))
                 .chain(mark)
+                .chain(features.map(FeatureMark::record))
                 .collect()
         };
         self.watchers.on_progress(&self.progress.steps);

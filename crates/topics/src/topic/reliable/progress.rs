@@ -15,10 +15,10 @@ use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Fault, Offset, SubscriptionId, Tick, WalSyncMode};
-use danube_store::{TopicLog, WriterWakeup};
+use danube_store::{Restatement, TopicLog, WriterWakeup};
 use danube_wire::peer::Copies;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// Delay before the topic's progress is rewritten after a failed journal write.
@@ -42,6 +42,8 @@ pub(super) struct ProgressJournal {
     /// Responses to send once `steps` are durable.
     pub(super) waiting: Few<JournalWaiter>,
     journaled: ProgressJournalState,
+    /// Alive until the log has completed the last write of a rewrite.
+    rewrite: Weak<()>,
 }
 
 impl ProgressJournal {
@@ -78,12 +80,23 @@ impl ProgressJournal {
             }
             return;
         }
+        self.journaled = ProgressJournalState::RestateAt(now.after_ms(RESTATE_DELAY_MS));
+        // What a large rewrite needs depends on what the previous one has stored.
+        if self.rewrite.strong_count() > 0 {
+            return;
+        }
         let Ok(events) = history(true) else { return self.on_write_failed(now, topic) };
-        self.journaled = ProgressJournalState::Restating;
-        write(topic, log, completions, restate(), events, |write, result| {
-            if result.is_ok() {
+        let Restatement { records, is_last } = log.restate(restate());
+        if is_last {
+            self.journaled = ProgressJournalState::Restating;
+        }
+        let in_flight = Arc::new(());
+        self.rewrite = Arc::downgrade(&in_flight);
+        write(topic, log, completions, records, events, move |write, result| {
+            if result.is_ok() && is_last {
                 write.completions.send(Completion::ProgressRestated);
             }
+            drop(in_flight);
         });
     }
 

@@ -1,8 +1,5 @@
 //! Task queue operations that span all subscriptions of a reliable topic: cancellation, inspection,
 //! and the limit on saved task state.
-//!
-//! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
-//! transfers them that way.
 
 use super::super::dispatch::Dispatch;
 use super::super::kept_memory::{delayed_bytes, progress_bytes};

@@ -1,0 +1,142 @@
+//! Brings the stored progress of a topic up to date after a failed write, whatever its size.
+//!
+//! A snapshot of a subscription begins by erasing its progress, so a crash between two frames of it
+//! would lose the rest. If the snapshots do not fit into one frame, only what the log lacks is
+//! written.
+
+use super::TopicLog;
+use crate::format::frame::FRAME_PAYLOAD_MAX;
+use crate::format::step;
+use danube_core::delivery::records::{Suspicion, TaskStep};
+use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
+use danube_core::{Offset, SubscriptionId};
+use std::collections::HashSet;
+
+/// The size of one write. It leaves room in its frame for the results of tasks.
+const RESTATED_BYTES: usize = FRAME_PAYLOAD_MAX / 2;
+
+/// One write towards a topic's complete progress.
+#[derive(Debug)]
+pub struct Restatement {
+    pub records: Vec<ProgressRecord>,
+    /// If not, plan the next write once this one has completed.
+    pub is_last: bool,
+}
+
+impl TopicLog {
+    /// Plans the next write that leads to the progress of `snapshots`. They are the
+    /// [`Progress::snapshot_steps`] of one subscription after another, and then any other records.
+    pub fn restate(&self, snapshots: Vec<ProgressRecord>) -> Restatement {
+        if step::count_fitting(&snapshots, RESTATED_BYTES) == snapshots.len() {
+            return Restatement { records: snapshots, is_last: true };
+        }
+        let mut records = Vec::new();
+        for snapshot in snapshots.chunk_by(|a, b| a.subscription == b.subscription) {
+            records.extend(self.missing_records(snapshot).unwrap_or_else(|| snapshot.to_vec()));
+        }
+        let fitting = step::count_fitting(&records, RESTATED_BYTES);
+        let Some(cut) = records.get(fitting).map(|record| record.subscription) else {
+            return Restatement { records, is_last: true };
+        };
+        // A subscription's records stay together unless they exceed a write on their own.
+        let whole = records[..fitting].iter().rposition(|record| record.subscription != cut);
+        records.truncate(whole.map_or(fitting, |last| last + 1));
+        Restatement { records, is_last: false }
+    }
+
+    fn missing_records(&self, snapshot: &[ProgressRecord]) -> Option<Vec<ProgressRecord>> {
+        let ProgressRecord { subscription, step: ProgressStep::Moved { .. } } =
+            *snapshot.first()?
+        else {
+            return None;
+        };
+        let mut wanted = Progress::default();
+        snapshot.iter().for_each(|record| wanted.apply(&record.step));
+        let state = self.topic.state.lock();
+        let start = state.subscriptions.as_ref().and_then(|all| all.get(&subscription).copied());
+        let stored = state.subscription(subscription, start.unwrap_or_default());
+        drop(state);
+        let steps = difference(stored, &wanted)?;
+        Some(steps.into_iter().map(|step| ProgressRecord { subscription, step }).collect())
+    }
+}
+
+/// Returns the steps that turn `stored` into `wanted`, unless that needs a seek.
+fn difference(mut stored: Progress, wanted: &Progress) -> Option<Vec<ProgressStep>> {
+    let mut steps = Vec::new();
+    // A failure ends a lease, so leases follow. How a message ended precedes its end.
+    for stage in [changed_attempts, changed_tasks, newly_finished] {
+        for step in stage(&stored, wanted) {
+            stored.apply(&step);
+            steps.push(step);
+        }
+    }
+    (stored == *wanted).then_some(steps)
+}
+
+fn changed_attempts(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
+    let old = stored.tasks();
+    let new = wanted.tasks();
+    let failed = stored.failures().chain(wanted.failures()).map(|(offset, _)| offset);
+    let mut offsets: Vec<Offset> = failed.chain(old.leases.keys().copied()).collect();
+    offsets.sort_unstable();
+    offsets.dedup();
+    let mut steps = Vec::new();
+    for offset in offsets.into_iter().filter(|offset| !wanted.is_finished(*offset)) {
+        let has_ended = |before: bool, after: bool| before && !after;
+        let is_changed = stored.attempts(offset) != wanted.attempts(offset)
+            || has_ended(old.leases.contains_key(&offset), new.leases.contains_key(&offset))
+            || has_ended(
+                old.lease_tokens.contains_key(&offset),
+                new.lease_tokens.contains_key(&offset),
+            );
+        if !is_changed {
+            continue;
+        }
+        steps.push(ProgressStep::Delivered { offset, attempt: 0 });
+        if let Some(attempts) = wanted.attempts(offset) {
+            steps.push(ProgressStep::Failed {
+                offset,
+                attempt: attempts.count,
+                blocked: attempts.blocked,
+                reason: attempts.reason.clone(),
+            });
+            steps.push(ProgressStep::Delayed { offset, delay_ms: attempts.delay_ms });
+        }
+    }
+    steps
+}
+
+fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
+    let encode = |step| step::encode(&[ProgressRecord { subscription: SubscriptionId(0), step }]);
+    let known: HashSet<_> = stored.snapshot_steps().into_iter().map(encode).collect();
+    let mut steps = wanted.snapshot_steps();
+    steps.retain(|step| {
+        matches!(step, ProgressStep::Task(_)) && !known.contains(&encode(step.clone()))
+    });
+
+    let old = stored.tasks();
+    let new = wanted.tasks();
+    for key in old.keys.keys().filter(|key| !new.keys.contains_key(key)) {
+        steps.push(TaskStep::Dedup(*key, None).into());
+    }
+    for offset in old.suspicions.keys().filter(|offset| !new.suspicions.contains_key(offset)) {
+        steps.push(TaskStep::Suspected(*offset, Suspicion::default()).into());
+    }
+    for (id, _) in old.logs.spawns().filter(|(id, _)| new.logs.spawn(*id).is_none()) {
+        steps.push(TaskStep::Spawning(id, None).into());
+    }
+    let pending: HashSet<_> = new.logs.cancellations().map(|(offset, _)| offset).collect();
+    for (offset, _) in old.logs.cancellations().filter(|(offset, _)| !pending.contains(offset)) {
+        steps.push(TaskStep::Cancelling(offset, None).into());
+    }
+    steps
+}
+
+fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
+    let ranges = [(Offset(0), wanted.cursor())].into_iter().chain(wanted.finished_above_cursor());
+    ranges
+        .filter(|(first, end)| stored.first_unfinished(*first) < *end)
+        .map(|(first, end)| ProgressStep::Finished { first, end })
+        .collect()
+}
