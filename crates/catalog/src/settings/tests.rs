@@ -140,17 +140,18 @@ fn durability_and_retention_are_read_back_from_each_level() {
         let changes = vec![create(queue), configure(own.clone())];
         assert_eq!(explain_setting(changes), (of_override.to_owned(), Origin::Override), "{name}");
     }
-    let catalog = catalog_after(vec![create(queue), configure(own)]);
+    let catalog = catalog_after(vec![create(queue), configure(own), subscribe()]);
     let record = catalog.topic(&topic()).expect("it exists");
     let settings = TopicSettings::resolve(&catalog, &topic(), record, &broker());
-    assert_eq!(settings.retention(true).time_ms, Some(60_000));
-    assert_eq!(settings.retention(true).bytes, None);
-    assert!(settings.retention(true).drop_finished, "the intent's default still applies");
-    let unsubscribed = settings.retention(false);
+    let retention = settings.retention(record, |_| true, false);
+    assert_eq!(retention.time_ms, Some(60_000));
+    assert_eq!(retention.bytes, None);
+    assert!(retention.drop_finished, "the intent's default still applies");
+    let unsubscribed = settings.retention(record, |_| false, false);
     assert_eq!(
         (unsubscribed.time_ms, unsubscribed.drop_finished),
         (None, false),
-        "retention is suspended until there is a subscription"
+        "retention is suspended until the log knows a subscription"
     );
 }
 

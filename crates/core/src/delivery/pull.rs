@@ -19,7 +19,7 @@ pub const PULLED_LEASES_MAX: u32 = 10_000;
 /// The highest [limit on leases](PullDemand::leases_max) that a pull may ask for.
 pub const REQUESTED_LEASES_MAX: u32 = 120_000;
 /// Maximum size of the keys and root ids of all leases at which pulls may exceed
-/// [`PULLED_LEASES_MAX`]. A topic's state must fit into one journal frame, so the driver lets only
+/// [`PULLED_LEASES_MAX`]. A topic's state is in every checkpoint, so the driver lets only
 /// one of its subscriptions exceed it.
 const LEASE_TEXT_BYTES_MAX: usize = 8 << 20;
 

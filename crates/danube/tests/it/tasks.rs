@@ -2,6 +2,7 @@
 //! features are tested in `python/tests`.
 
 mod commands;
+mod reload;
 pub mod results;
 pub mod steps;
 mod workers;

@@ -13,6 +13,8 @@ mod faults;
 mod format;
 mod health;
 mod history;
+mod jumps;
+mod large_state;
 mod lone;
 mod model;
 mod normal_operation;

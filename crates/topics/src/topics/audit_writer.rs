@@ -8,7 +8,7 @@ use danube_catalog::audit_topic;
 use danube_catalog::change::CreateTopic;
 use danube_core::name::ProducerName;
 use danube_core::text::message;
-use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName};
+use danube_core::{Delivery, Fault, FaultKind, Intent, ProducerId, TopicName};
 use danube_keys::{AuditChain, AuditEntry};
 use danube_store::ReadLimit;
 use danube_wire::proto::danube::StreamMessage;

@@ -38,6 +38,7 @@ mod power;
 mod publish_consume;
 mod publish_read;
 mod pull;
+mod queue_state;
 #[cfg(target_os = "linux")]
 mod repair;
 mod replication;

@@ -1,0 +1,72 @@
+//! Tasks have the same fate after a restart, although no worker has pulled since.
+
+use super::{JOBS, ctl_ok, start};
+use crate::harness::{Node, get};
+use crate::pull::{ACK, Puller};
+use danube_core::task::attribute::{ANCESTORS, PARENT};
+use danube_sdk::{Keep, NewMessage};
+use danube_wire::proto::queue::settlement::Action;
+use danube_wire::proto::queue::{Leased, Nack, Park};
+use danube_wire::proto::stream::TaskError;
+use serde_json::Value;
+
+fn task(node: &Node, offset: u64) -> Value {
+    let response = get(&format!("{}/v1/tasks{JOBS}@{offset}?wait_ms=20000", node.addresses().http));
+    let (_, body) = response.split_once("\r\n\r\n").expect("a response");
+    serde_json::from_str(body).expect("JSON")
+}
+
+async fn restart(node: &mut Node) -> Puller {
+    node.kill();
+    node.restart();
+    Puller::connect(node).await
+}
+
+async fn lease(node: &Node, count: usize) -> Vec<Leased> {
+    Puller::connect(node).await.take(JOBS, count).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_finished_subtask_keeps_its_parent_and_root_beyond_its_message() {
+    let (mut node, client) = start().await;
+    let subtask = NewMessage::new("part").root("run").attribute(PARENT, "plan");
+    client.submit(JOBS, subtask).await.expect("stored");
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    let leased = lease(&node, 1).await;
+    assert_eq!(restart(&mut node).await.settle(&leased, ACK).await.unwrap(), [false]);
+    ctl_ok(&node, &format!("topics purge {JOBS} --yes"));
+    let done = task(&node, 0);
+    assert_eq!([&done["state"], &done["parent"], &done["root"]], ["done", "plan", "run"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancellation_reaches_running_and_parked_descendants() {
+    let (mut node, client) = start().await;
+    let parent = client.submit(JOBS, NewMessage::new("plan")).await.expect("stored").to_string();
+    for _ in 0..2 {
+        let child = NewMessage::new("part").root("run").attribute(ANCESTORS, &parent);
+        client.submit(JOBS, child).await.expect("stored");
+    }
+    let leased = lease(&node, 3).await;
+    let park = Action::Park(Park { reason: "may I?".into(), ..Park::default() });
+    Puller::connect(&node).await.settle(&leased[2..], park).await.unwrap();
+    let puller = restart(&mut node).await;
+    client.cancel_task_tree(JOBS, &parent, None).await.expect("cancelled");
+
+    // Otherwise the child would become a dead letter that cannot be replayed.
+    let error = Some(TaskError { is_permanent: true, ..TaskError::default() });
+    let rejection = Action::Nack(Nack { error, ..Nack::default() });
+    assert_eq!(puller.settle(&leased[1..2], rejection).await.unwrap(), [true]);
+    client.resume(&format!("{JOBS}@2"), "yes").await.expect_err("it is cancelled");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_duplicate_of_a_running_task_is_dropped() {
+    let (mut node, client) = start().await;
+    let job = || NewMessage::new("index").dedup("doc", Keep::First);
+    client.submit(JOBS, job()).await.expect("stored");
+    lease(&node, 1).await;
+    restart(&mut node).await;
+    let second = client.submit(JOBS, job()).await.expect("stored");
+    assert_eq!(task(&node, second.offset())["state"], "duplicate");
+}
