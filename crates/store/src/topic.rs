@@ -319,6 +319,13 @@ impl TopicState {
             // Acks form a union of ranges, so this is equivalent to having started at `start`.
             progress.apply(&ProgressStep::Finished { first: Offset(0), end: start });
         }
+        // These cursors are plain numbers, of which 0 means "none".
+        if matches!(
+            id,
+            SubscriptionId::REPLAY_END | SubscriptionId::PURGED | SubscriptionId::ADOPTED
+        ) {
+            return progress;
+        }
         // Skipped offsets do not count as backlog.
         for (first, end) in &self.gaps {
             progress.apply(&ProgressStep::Finished { first: Offset(*first), end: Offset(*end) });

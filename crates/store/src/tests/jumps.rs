@@ -25,6 +25,9 @@ fn a_jump_before_the_first_message_survives_another_jump_a_move_and_a_restart() 
     put_at(&source, &from, JUMP);
     put_at(&source, &from, 1 << 40);
     assert_eq!(backlog(&from), 2);
+    for id in [SubscriptionId::REPLAY_END, SubscriptionId::PURGED] {
+        assert_eq!(from.subscription(id, Offset(0)).cursor(), Offset(0));
+    }
     let target = open(dirs[1].path());
     import_all(&from, &topic(&target, 7), 1_000);
     assert_eq!(topic(&target, 7).gaps(), from.gaps());
