@@ -111,7 +111,6 @@ pub use suspects::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
-pub use unattended::UnattendedReads;
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
@@ -271,7 +270,7 @@ pub struct DeliveryEngine {
     death_is_recent_until: Tick,
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
-    unattended_reads: UnattendedReads,
+    allows_unattended_reads: bool,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
@@ -336,7 +335,7 @@ impl DeliveryEngine {
             uses_leases: false,
             death_is_recent_until: Tick(0),
             reports_attempts: false,
-            unattended_reads: UnattendedReads::Never,
+            allows_unattended_reads: false,
             pull: PullDemand::default(),
             asked_leases_max: 0,
             ended_pulls: LazyBox::default(),

@@ -14,31 +14,21 @@ use std::sync::Arc;
 /// The number of tracked messages at which a subscription without consumers stops reading.
 const UNATTENDED_MESSAGES_MAX: usize = 4_096;
 
-/// When a subscription that has had workers reads its log although no consumer is connected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnattendedReads {
-    Never,
-    /// While an unfinished task has failed.
-    AfterFailures,
-    /// The topic has had tasks that their attributes can end.
-    Always,
-}
-
 impl DeliveryEngine {
     /// Takes effect with the next step.
-    pub fn set_unattended_reads(&mut self, reads: UnattendedReads) {
-        self.unattended_reads = reads;
+    pub fn allow_unattended_reads(&mut self) {
+        self.allows_unattended_reads = true;
+    }
+
+    /// Returns whether the subscription has ever granted a lease.
+    pub fn has_had_workers(&self) -> bool {
+        self.progress.tasks().outcome_scope().has_workers
     }
 
     /// Returns whether the subscription reads further even if it has no consumer.
     pub fn reads_unattended(&self) -> bool {
-        let is_needed = match self.unattended_reads {
-            UnattendedReads::Never => false,
-            UnattendedReads::AfterFailures => self.progress.failures().next().is_some(),
-            UnattendedReads::Always => true,
-        };
-        is_needed
-            && self.progress.tasks().outcome_scope().has_workers
+        self.allows_unattended_reads
+            && self.has_had_workers()
             && self.tracked_len() + self.deferred.len() < UNATTENDED_MESSAGES_MAX
     }
 

@@ -75,7 +75,7 @@ impl ReliableSubscription {
                     queue.revoke(offset, attempt);
                 }
             }
-            EngineEffect::Release { offset } => self.bodies.remove(offset),
+            EngineEffect::Release { offset } => self.release(offset),
             EngineEffect::Evict { offset } => self.evict(offset),
             EngineEffect::Record(step) => self.record(turn, step),
             EngineEffect::DeadLetter { offset, attempt, reason } => {

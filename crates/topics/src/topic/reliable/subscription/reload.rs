@@ -8,7 +8,6 @@ use super::{ReliableSubscription, Turn, summaries};
 use crate::topic::FeatureMark;
 use crate::topic::reliable::Completion;
 use danube_core::Offset;
-use danube_core::delivery::UnattendedReads;
 use danube_store::{ReadBatch, ReadError, ReadLimit};
 use danube_wire::record::Record;
 use std::collections::BTreeSet;
@@ -37,7 +36,7 @@ impl ReliableSubscription {
     pub(in crate::topic::reliable) fn begin_reload(&mut self, turn: &Turn<'_>) {
         let leased: BTreeSet<_> = self.engine.progress().tasks().leases.keys().copied().collect();
         let mut others = BTreeSet::new();
-        if turn.signals.has(FeatureMark::Trees) {
+        if self.engine.has_had_workers() || turn.signals.has(FeatureMark::Trees) {
             others = &self.engine.interrupted_tasks() - &leased;
         }
         if !leased.is_empty() || !others.is_empty() {
@@ -102,7 +101,7 @@ impl ReliableSubscription {
         if self.engine.progress().is_finished(offset) {
             return None;
         }
-        if self.engine.is_tracked(offset) {
+        if summaries::is_needed(&self.engine, offset) {
             self.summaries.insert(offset, summaries::encode(record));
         }
         let mut view = None;
@@ -110,20 +109,6 @@ impl ReliableSubscription {
         self.engine.track_lineage(offset, &task);
         let tombstone = view.as_ref()?.cancellation(&turn.topic.name, task.lineage())?;
         Some(Arc::clone(&tombstone.root))
-    }
-
-    pub(super) fn unattended_reads(&self, turn: &Turn<'_>) -> UnattendedReads {
-        let has_cancellations = || {
-            let view = turn.catalog.view();
-            view.topic(&turn.topic.name).is_some_and(|topic| !topic.cancelled.is_empty())
-        };
-        if self.reload.is_some() {
-            UnattendedReads::Never
-        } else if self.reorders || turn.signals.has(FeatureMark::Trees) || has_cancellations() {
-            UnattendedReads::Always
-        } else {
-            UnattendedReads::AfterFailures
-        }
     }
 
     /// Returns whether a read is in progress that may change the state of a task.

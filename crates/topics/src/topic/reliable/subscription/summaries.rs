@@ -5,13 +5,13 @@
 
 use super::ReliableSubscription;
 use danube_core::Offset;
-use danube_core::delivery::{OutcomeRecords, StateLimit};
+use danube_core::delivery::{DeliveryEngine, StateLimit};
 use danube_core::task::{KEY_LEN_MAX, attribute};
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::record::Record;
 use danube_wire::unary::Message;
 
-/// The number of summaries from which on only leased tasks get one.
+/// The number of summaries from which on only leased and parked tasks get one.
 const UNLEASED_SUMMARIES: usize = 4_096;
 /// The estimated memory of a summary, without its texts.
 const ENTRY_BYTES: usize = 48;
@@ -39,6 +39,11 @@ pub(super) fn encode(body: &Record) -> Box<[u8]> {
     summarize(body).encode_to_vec().into()
 }
 
+/// Returns whether the task at `offset` keeps its summary.
+pub(super) fn is_needed(engine: &DeliveryEngine, offset: Offset) -> bool {
+    engine.is_tracked(offset) || engine.progress().tasks().saved.contains_key(&offset)
+}
+
 impl ReliableSubscription {
     /// Returns an event with what is known of the message at `offset`.
     pub(super) fn summary(&self, offset: Offset) -> TaskEvent {
@@ -48,9 +53,8 @@ impl ReliableSubscription {
 
     /// Drops the body of an unfinished message, and keeps its summary if it is a task.
     pub(super) fn evict(&mut self, offset: Offset) {
-        let config = self.engine.config();
-        let has_room = config.outcome_records == OutcomeRecords::All
-            && config.state_limit == StateLimit::None
+        let has_room = self.engine.has_had_workers()
+            && self.engine.config().state_limit == StateLimit::None
             && self.summaries.len() < UNLEASED_SUMMARIES;
         if (has_room || self.engine.lease(offset).is_some())
             && let Some(body) = self.bodies.get(offset)
@@ -60,9 +64,19 @@ impl ReliableSubscription {
         self.bodies.remove(offset);
     }
 
+    /// Drops the body of a message that has finished or is deferred. A parked task keeps a summary.
+    pub(super) fn release(&mut self, offset: Offset) {
+        if self.engine.progress().tasks().parked(offset).is_some()
+            && let Some(body) = self.bodies.get(offset)
+        {
+            self.summaries.insert(offset, encode(body));
+        }
+        self.bodies.remove(offset);
+    }
+
     /// Drops the summaries that are no longer needed, and returns the memory of the others.
     pub(in crate::topic::reliable) fn prune_summaries(&mut self) -> u64 {
-        self.summaries.retain(|offset, _| self.engine.is_tracked(*offset));
+        self.summaries.retain(|offset, _| is_needed(&self.engine, *offset));
         self.summaries.values().map(|summary| (ENTRY_BYTES + summary.len()) as u64).sum()
     }
 }

@@ -32,7 +32,9 @@ impl ReliableSubscription {
         let starts_reordering =
             !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
         self.reorders |= starts_reordering;
-        self.engine.set_unattended_reads(self.unattended_reads(turn));
+        if self.reload.is_none() {
+            self.engine.allow_unattended_reads();
+        }
         let uses_leases = policy.uses_leases || turn.signals.has(FeatureMark::Leases);
         let events = [
             Some(EngineEvent::QueueChanged(policy)),
