@@ -9,6 +9,7 @@
 
 use super::manifests::field;
 use super::{storage, write_buffer};
+use crate::deletion::Deletion;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::change::{
@@ -308,19 +309,23 @@ async fn propose(
     replaced: &BTreeSet<&TopicName>,
     batch: &[(usize, &ApplyStep, Option<Position>)],
 ) -> Vec<ApplyItemResult> {
+    let mut deletion = Deletion::default();
     let mut steps = Vec::with_capacity(batch.len());
     for (_, step, start) in batch {
         let mut step = (*step).clone();
         // A replaced topic starts empty, so the old topic's offsets do not apply.
         let is_of_replaced =
             matches!(&step.object, ObjectKey::Subscription(topic, _) if replaced.contains(topic));
-        if !is_of_replaced && let Err(fault) = fill_starts(deps, &mut step, *start).await {
+        if !is_of_replaced
+            && let Err(fault) = fill_starts(deps, &mut step, *start, &mut deletion).await
+        {
             return vec![ApplyItemResult::Failed(fault.message); batch.len()];
         }
         steps.push(step);
     }
     let change = ApplySteps { owner: owner.to_owned(), by: caller.attribution(""), steps };
-    match deps.access.commit_and_wait_for(change, caller).await {
+    let committed = async { deletion.commit(deps, deps.access.command_of(change, caller)?).await };
+    match committed.await {
         Ok(Outcome::StepsApplied { results }) => {
             let outcomes = results.iter().map(|result| match result {
                 StepResult::Done(_) => ApplyItemResult::Done,
@@ -346,6 +351,7 @@ async fn fill_starts(
     deps: &Arc<AdminDeps>,
     step: &mut ApplyStep,
     start: Option<Position>,
+    deletion: &mut Deletion,
 ) -> Result<(), Fault> {
     for change in &mut step.changes {
         match change {
@@ -354,9 +360,9 @@ async fn fill_starts(
             {
                 create.starts = super::start_offsets(deps, &create.topic, start).await?;
             }
-            Change::DeleteTopic(delete) => deps.partitions.drain_spawns(&delete.name, None).await?,
+            Change::DeleteTopic(delete) => deletion.prepare(deps, &delete.name, None).await?,
             Change::DeleteSubscription(delete) => {
-                deps.partitions.drain_spawns(&delete.topic, Some(&delete.subscription)).await?;
+                deletion.prepare(deps, &delete.topic, Some(&delete.subscription)).await?;
                 delete.ends = super::end_offsets(deps, &delete.topic).await?
             }
             _ => {}

@@ -1,6 +1,7 @@
 //! Deletes a topic with all its partitions, subscriptions and messages. Its dead-letter topic is
 //! deleted too only if empty, because it may hold the only copy of a message.
 
+use crate::deletion::Deletion;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
@@ -22,10 +23,12 @@ pub(super) async fn call(
         return Ok(proto::TopicResponse { success: true });
     }
     let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
-    deps.partitions.drain_spawns(&name, None).await?;
+    let mut deletion = Deletion::default();
+    deletion.prepare(deps, &name, None).await?;
     let change = DeleteTopic { name: name.clone() };
     // After the commit the topic cannot be loaded again, and its owner unloads it.
-    deps.access.commit_and_wait_as(change, &caller).await?;
+    let command = deps.access.command_of(change, &caller)?.by(caller.attribution(""));
+    deletion.commit(deps, command).await?;
     tracing::info!(topic = %name, "topic deleted");
     if let Some(dlq) = dlq
         && deps.topics.remove_if_empty(&dlq, caller.attribution("")).await?

@@ -18,6 +18,7 @@ mod configure_topic;
 mod connections;
 mod create_topic;
 mod delete_topic;
+mod deletion;
 mod deps;
 mod describe_cluster;
 mod describe_topic;

@@ -1,6 +1,7 @@
 //! Lists, creates and deletes a topic's subscriptions, and gets and sets their limit on
 //! unacknowledged messages.
 
+use crate::deletion::Deletion;
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::change::{
@@ -35,13 +36,15 @@ pub(super) async fn delete(
     let topic = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     deps.catalog.partitions(&topic)?;
-    deps.partitions.drain_spawns(&topic, Some(&subscription)).await?;
+    let mut deletion = Deletion::default();
+    deletion.prepare(deps, &topic, Some(&subscription)).await?;
     let change = Change::DeleteSubscription(DeleteSubscription {
         topic: topic.clone(),
         subscription: subscription.clone(),
         ends: super::end_offsets(deps, &topic).await?,
     });
-    deps.access.commit_and_wait_as(change, &caller).await?;
+    let command = deps.access.command_of(change, &caller)?.by(caller.attribution(""));
+    deletion.commit(deps, command).await?;
     tracing::info!(%topic, %subscription, "subscription deleted");
     Ok(proto::SubscriptionResponse { success: true })
 }

@@ -94,6 +94,17 @@ fn custom_targets(topic: &Topic) -> BTreeSet<&TopicName> {
 }
 
 impl Catalog {
+    /// Returns the other topics that may have dead letters of `topic`, some more than once.
+    pub fn dead_letter_targets<'a>(
+        &'a self,
+        name: &TopicName,
+        topic: &'a Topic,
+    ) -> impl Iterator<Item = &'a Topic> {
+        let own = name.base().dead_letter().ok().and_then(|own| self.topic(&own));
+        let named = named_targets(topic).filter_map(|target| self.topic(target));
+        named.chain(own).filter(|target| target.id != topic.id)
+    }
+
     /// Updates the index for the topics and templates that have changed since `before`.
     pub(crate) fn index_dead_letter_sources(&mut self, before: &Catalog) {
         let Some(touched) = self.recent_changes.since(&before.recent_changes) else {

@@ -10,6 +10,7 @@ use crate::transfer::{Transfers, read_frames, read_state};
 use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
+use danube_broker_node::fault_points;
 use danube_broker_node::storage;
 use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::change::TakeOver;
@@ -297,6 +298,7 @@ impl Attempt {
             }
             Effect::Copy(group) => Event::Copied(group, self.copy(group).await),
             Effect::Upload => {
+                fault_points::reach("failover.before_upload").await;
                 let Failovers { store, storage, .. } = &*self.failovers;
                 Event::Uploaded(storage::wait_while_uploading(store, storage).await)
             }
@@ -311,6 +313,7 @@ impl Attempt {
     }
 
     async fn restore(&self, reads_buffer: bool) -> Result<takeover::RestoredLog, Fault> {
+        fault_points::reach("failover.before_fence").await;
         let failovers = Arc::clone(&self.failovers);
         let assignment = Arc::clone(&self.assignment);
         let dir = self.dir.clone();
@@ -347,6 +350,7 @@ impl Attempt {
     }
 
     async fn copy(&self, index: usize) -> Result<Vec<Offset>, Fault> {
+        fault_points::reach("failover.before_copy").await;
         let restored = self.restored();
         let group = &self.assignment.groups[index];
         let adopted = self.adopted.lock().remove(&index);
@@ -362,6 +366,7 @@ impl Attempt {
         if is_retry {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        fault_points::reach("failover.before_commit").await;
         let count = change.topics.len();
         self.failovers.catalog.commit(change).await?;
         tracing::info!(count, "took over the topics of the failed broker");

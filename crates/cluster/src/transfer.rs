@@ -4,14 +4,13 @@
 //! This module does the I/O. `danube_protocol::outgoing` and `danube_protocol::incoming` make the
 //! decisions.
 
-mod shared_read;
-
 use crate::background::blocking;
 use crate::client::Peers;
 use crate::snapshot_pause::SnapshotPause;
 use bytes::Bytes;
 use danube_broker_access::push::PushActivity;
 use danube_broker_node::CatalogClient;
+use danube_broker_node::fault_points;
 use danube_broker_node::storage::{RemoteStorage, wait_until_uploaded};
 use danube_broker_topics::Topics;
 use danube_broker_topics::cluster_hooks::TopicMover;
@@ -28,7 +27,6 @@ use danube_wire::peer::{LogPart, PartTaken};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use shared_read::SharedRead;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -71,7 +69,6 @@ pub struct Transfers {
     move_permits: Semaphore,
     large_move_permits: Semaphore,
     import_permits: Arc<Semaphore>,
-    catch_up: SharedRead,
     attempts: AtomicU32,
     pause: Arc<SnapshotPause>,
 }
@@ -147,7 +144,6 @@ impl Transfers {
             move_permits: Semaphore::new(MOVES_MAX),
             large_move_permits: Semaphore::new(LARGE_MOVES_MAX),
             import_permits: Arc::new(Semaphore::new(IMPORTS_MAX)),
-            catch_up: SharedRead::default(),
             attempts: AtomicU32::new(1),
         }
     }
@@ -229,6 +225,7 @@ impl Transfers {
                     self.send_messages(attempt, &log, from, bytes, &mut target).await
                 }
                 Effect::StopTopic => {
+                    fault_points::reach("move.after_copy").await;
                     _drained_webhooks = self.webhooks.drain(id).await;
                     self.pause.until_moves_resume().await;
                     suspended = Some(self.topics.suspend(id));
@@ -248,7 +245,10 @@ impl Transfers {
                         revisions.mark_unchanged();
                         let _ = timeout(RETRY_BACKOFF_MIN, revisions.changed()).await;
                     }
-                    Ok(Event::Released(self.catalog.commit(change).await.map(drop)))
+                    fault_points::reach("move.before_commit").await;
+                    let released = self.catalog.commit(change).await.map(drop);
+                    fault_points::reach("move.after_commit").await;
+                    Ok(Event::Released(released))
                 }
                 Effect::Cancel(change) => {
                     tracing::warn!(
@@ -276,9 +276,12 @@ impl Transfers {
         attempt: &OutgoingMove,
         target: &mut TargetLimit,
     ) -> Result<Event, Fault> {
+        if danube_catalog::is_companion_topic(&attempt.name) {
+            fault_points::reach("move.before_companion").await;
+        }
         self.topics.branch(attempt.topic.id).await?;
         // If uploads have stalled, the attempt fails here, while the topic is still served.
-        self.wait_for_companions(attempt).await?;
+        self.wait_for_related_records(attempt).await?;
         let taken =
             self.send_part(attempt, LogPart { is_first: true, ..LogPart::default() }).await?;
         target.update(&taken);
@@ -303,7 +306,7 @@ impl Transfers {
     }
 
     async fn send_state(&self, attempt: &OutgoingMove, log: &TopicLog) -> Result<Event, Fault> {
-        self.wait_for_companions(attempt).await?;
+        self.wait_for_related_records(attempt).await?;
         let mut state = Bytes::from(read_state(log, attempt.topic.wal_sync_mode()).await?);
         while !state.is_empty() {
             // Each part counts as the last, so that no later attempt resumes after it.
@@ -315,10 +318,14 @@ impl Transfers {
     }
 
     /// Waits until the records that the topic's state refers to would survive this broker.
-    async fn wait_for_companions(&self, attempt: &OutgoingMove) -> Result<(), Fault> {
+    async fn wait_for_related_records(&self, attempt: &OutgoingMove) -> Result<(), Fault> {
+        let is_unneeded = |view: &_| !attempt.needs_upload(self.storage.phase(), view);
+        let unneeded = async {
+            while timeout(RETRY_BACKOFF_MIN, self.catalog.until(is_unneeded)).await.is_err() {}
+        };
         tokio::select! {
             biased;
-            () = self.catalog.until(|view| !attempt.needs_upload(view)) => Ok(()),
+            () = unneeded => Ok(()),
             uploaded = wait_until_uploaded(&self.store) => uploaded,
         }
     }
@@ -358,7 +365,7 @@ impl Transfers {
         let taken = move |log: &TopicLog| PartTaken { next: log.bounds().next.0, part_bytes_max };
         self.wait_for_space(part.frames.len() as u64).await?;
         if part.is_first {
-            self.catch_up.run(self.catalog.meta().catch_up()).await?;
+            self.catalog.current_view().await?;
             let mut incoming = self.incoming.lock();
             let empty_log = |epoch| self.empty_log(id, epoch);
             return incoming
@@ -382,6 +389,7 @@ impl Transfers {
         };
         let taken = blocking(import).await?.map_err(|error| Fault::retry(error.to_string()))?;
         if write.waits_for_upload {
+            fault_points::reach("move.before_upload").await;
             wait_until_uploaded(&self.store).await?;
         }
         Ok(taken)

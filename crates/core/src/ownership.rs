@@ -96,7 +96,9 @@ pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, Li
     use LifecycleState::{Absent, Draining, Elsewhere, Held, Loading, Serving};
     match (state, event) {
         (Absent, LifecycleEvent::Needed) => (Loading, Load),
-        (Absent | Held, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
+        (Absent, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
+        // The move may fail, and the topic may then still be deleted.
+        (Held, LifecycleEvent::Assigned(Some(_))) => (Held, Nothing),
 
         (Absent, LifecycleEvent::Hold) => (Held, Nothing),
         (Held, LifecycleEvent::Needed) => (Held, Wait),
@@ -246,7 +248,7 @@ mod tests {
         // Assigned(here, 3).
         let expected = [
             "absent: loading Load, held, -, -, -, -, -, -, -, -, -, at 3",
-            "held: - Wait, -, absent, -, -, -, -, absent, absent, -, -, at 3",
+            "held: - Wait, -, absent, -, -, -, -, absent, absent, -, -, -",
             "loading: - Wait, -, -, serving Start, absent, d:idle, d:unload, d:delete, d:stop, -, \
              -, d:to 3",
             "serving: - Serve, -, -, -, -, d:idle Stop, d:unload Stop, d:delete Stop, d:stop Stop, \

@@ -271,6 +271,11 @@ impl Meta {
         while alive.changed().await.is_ok() {}
     }
 
+    /// Waits until [`Meta::close`] has been called.
+    pub async fn closing(&self) {
+        self.published.closing().await;
+    }
+
     #[cfg(test)]
     pub(crate) fn alive(&self) -> watch::Receiver<()> {
         self.alive.clone()

@@ -2,8 +2,10 @@
 
 use crate::CALL_TIMEOUT;
 use crate::change_turns::ChangeTurns;
+use crate::proposal::{self, Hold};
+use crate::shared_read::SharedRead;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{Change, Command, Outcome, TASKS_LEVEL};
+use danube_catalog::change::{Change, Command, FENCE_LEVEL, Fence, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
 use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
@@ -41,6 +43,7 @@ struct Inner {
     last_settings: Mutex<Option<Arc<TopicSettings>>>,
     limiter: OnceLock<ChangeLimiter>,
     turns: ChangeTurns,
+    reads: SharedRead,
 }
 
 impl CatalogClient {
@@ -50,7 +53,9 @@ impl CatalogClient {
         let last_settings = Mutex::default();
         let limiter = OnceLock::new();
         let turns = ChangeTurns::default();
-        let inner = Inner { meta, in_cluster, defaults, reconciled, last_settings, limiter, turns };
+        let reads = SharedRead::default();
+        let inner =
+            Inner { meta, in_cluster, defaults, reconciled, last_settings, limiter, turns, reads };
         CatalogClient(Arc::new(inner))
     }
 
@@ -68,6 +73,21 @@ impl CatalogClient {
     /// Returns an immutable snapshot of the local replica.
     pub fn view(&self) -> Arc<Catalog> {
         self.0.meta.view()
+    }
+
+    /// Returns a catalog with every change that was committed before the call. Concurrent callers
+    /// share one request to the leader.
+    ///
+    /// # Errors
+    /// As [`Meta::catch_up`], or the error that has stopped the catalog.
+    pub async fn current_view(&self) -> Result<Arc<Catalog>, Fault> {
+        if let Some(failure) = self.meta().failure() {
+            return Err(failure.clone());
+        }
+        if self.in_cluster() {
+            Box::pin(self.0.reads.run(self.meta().catch_up())).await?;
+        }
+        Ok(self.view())
     }
 
     /// Returns this broker's id.
@@ -103,20 +123,51 @@ impl CatalogClient {
     /// # Errors
     /// As [`Meta::propose`].
     pub async fn commit_command(&self, command: Command) -> Result<Outcome, Fault> {
+        self.commit_holding(command, Hold::default()).await
+    }
+
+    /// Commits a [deletion](Change::needs_fence), and keeps `hold` until the local catalog shows
+    /// its final outcome. That can be long after this call has failed or was cancelled.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn commit_holding(
+        &self,
+        mut command: Command,
+        mut hold: Hold,
+    ) -> Result<Outcome, Fault> {
         if self.view().should_await_queue_end(&command.change) {
             let reported = self.until(|view| !view.should_await_queue_end(&command.change));
             let _ = tokio::time::timeout(QUEUE_END_TIMEOUT, reported).await;
         }
-        let Some(check) = self.0.limiter.get() else {
-            return self.0.meta.propose_command(command).await;
+        let admitted = match self.0.limiter.get() {
+            Some(check) => {
+                let turn = self.0.turns.wait(self.view(), &command).await?;
+                Some((turn, check(&self.view(), &command.change)?))
+            }
+            None => None,
         };
-        let turn = self.0.turns.wait(self.view(), &command).await?;
-        let reserved = check(&self.view(), &command.change)?;
+        let needs_fence = command.change.needs_fence();
+        if needs_fence {
+            // Without a quorum it fails here, and nothing stays held.
+            let view = self.current_view().await?;
+            if self.in_cluster() && view.level() >= FENCE_LEVEL {
+                let fence = Fence { incarnation: view.incarnation(), unused: hold.unused.take() };
+                command = command.with_fence(fence);
+            }
+        }
         let meta = self.0.meta.clone();
         // The proposal goes on if its caller disconnects, so it must keep what it has taken.
         let proposal = tokio::spawn(async move {
-            let outcome = meta.propose_command(command).await;
-            drop((turn, reserved));
+            let fence = command.fence.as_ref().map(|fence| fence.incarnation);
+            let outcome = proposal::propose(&meta, command).await;
+            drop(admitted);
+            if needs_fence && outcome.as_ref().is_err_and(proposal::is_in_doubt) {
+                tokio::spawn(async move {
+                    proposal::settle(&meta, fence).await;
+                    drop(hold);
+                });
+            }
             outcome
         });
         proposal.await.unwrap_or_else(|_| Err(Fault::retry("the broker is stopping; try again")))
@@ -138,12 +189,17 @@ impl CatalogClient {
     /// As [`Meta::propose`].
     pub async fn commit_command_and_wait(&self, command: Command) -> Result<Outcome, Fault> {
         let outcome = self.commit_command(command).await?;
+        self.wait_for_reconciler().await;
+        Ok(outcome)
+    }
+
+    /// Waits, for at most [`CALL_TIMEOUT`], until this broker's topics reflect the local catalog.
+    pub async fn wait_for_reconciler(&self) {
         let revision = *self.watch().borrow();
         let reached = self.until_reconciled(revision);
         if tokio::time::timeout(CALL_TIMEOUT, reached).await.is_err() {
             tracing::warn!(revision, "timed out waiting for catalog revision to be applied");
         }
-        Ok(outcome)
     }
 
     /// Waits until this broker's topics reflect the catalog up to `revision`.

@@ -11,8 +11,10 @@ mod change_turns;
 pub mod data_dir;
 pub mod fault_points;
 mod options;
+mod proposal;
 mod rejoin;
 pub mod set_aside;
+mod shared_read;
 pub mod storage;
 mod topic_changes;
 pub mod tuning;
@@ -21,6 +23,7 @@ pub use addresses::Addresses;
 pub use availability::{Availability, STALLED};
 pub use catalog::CatalogClient;
 pub use options::StorageOptions;
+pub use proposal::Hold;
 pub use rejoin::mark_alive;
 pub use topic_changes::{AffectedTopics, TopicChanges};
 

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wal_shipped_queue_needs_an_upload_until_its_history_has_left() {
+    fn a_wal_shipped_queue_needs_an_upload_until_its_history_and_dead_letters_have_left() {
         let mut view = six_queues();
         let moves = Evacuation::new(NodeId(7)).moves(&view);
         let name_of = |assign: &AssignTopic| view.topic_by_id(assign.topic).unwrap().0.clone();
@@ -234,20 +234,22 @@ mod tests {
         let history = moves[at];
         let topic = view.placement_group(&name_of(&history));
         let queue = view.topic(&topic).unwrap().id;
+        let target = topic.dead_letter().unwrap();
+        let dead_letters = *moves.iter().find(|assign| name_of(assign) == target).unwrap();
         moves.into_iter().for_each(|assign| apply(&mut view, 7, assign));
         let needs_upload = |view: &Catalog| {
             let attempt = OutgoingMove::scheduled(view, NodeId(7), queue, Incarnation(1), 1);
-            attempt.unwrap().needs_upload(view)
+            attempt.unwrap().needs_upload(crate::admission::UploadPhase::Ended, view)
         };
         assert!(!needs_upload(&view), "a replicated queue acknowledges only what is uploaded");
 
         let persistence = Some(Persistence::WalShipped);
         let set = TopicOverrides { persistence, ..TopicOverrides::default() };
         apply(&mut view, 7, ConfigureTopic { topic, set, clear: Vec::new() });
-        assert!(needs_upload(&view));
-
-        let AssignTopic { topic, epoch, to, .. } = history;
-        apply(&mut view, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
+        for AssignTopic { topic, epoch, to, .. } in [history, dead_letters] {
+            assert!(needs_upload(&view));
+            apply(&mut view, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
+        }
         assert!(!needs_upload(&view));
     }
 }

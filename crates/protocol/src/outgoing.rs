@@ -6,6 +6,7 @@
 //! Invariant: a topic stays stopped until the outcome of its release is known, because the target
 //! may already own it.
 
+use crate::admission::UploadPhase;
 use danube_catalog::change::{AssignTopic, HANDOVER_LEVEL, Handover, ReleaseTopic};
 use danube_catalog::{Catalog, Topic};
 use danube_core::intent::Persistence;
@@ -120,12 +121,23 @@ impl OutgoingMove {
             .is_some_and(|(_, now)| identity(now) == identity(&self.topic))
     }
 
-    /// Returns whether this broker's log must be uploaded before the topic's state leaves. A
-    /// queue's state refers to results and steps in its companions, and a failover of those that
-    /// are still here would lose the records that are acknowledged but not uploaded.
-    pub fn needs_upload(&self, view: &Catalog) -> bool {
-        self.topic.persistence() == Persistence::WalShipped
-            && view.companions(self.topic.id).any(|(_, other)| other.owner == self.topic.owner)
+    /// Returns whether this broker's log must be uploaded before the topic's state leaves. That
+    /// state refers to records in other topics: results, steps, dead letters, replays and children.
+    /// A failover of those that are still here would lose what is acknowledged but not uploaded.
+    ///
+    /// Topics must be able to leave a broker that cannot upload. Each then waits only until its
+    /// companions and its dead-letter topics have left.
+    pub fn needs_upload(&self, uploads: UploadPhase, view: &Catalog) -> bool {
+        if uploads == UploadPhase::Local {
+            return false;
+        }
+        let Some((name, topic)) = view.topic_by_id(self.topic.id) else { return false };
+        let may_lag = |other: &Topic| {
+            other.persistence() == Persistence::WalShipped && other.owner == self.topic.owner
+        };
+        let companions = view.companions(topic.id).map(|(_, companion)| companion);
+        let mut related = companions.chain(view.dead_letter_targets(name, topic));
+        (may_lag(topic) && uploads.is_healthy()) || related.any(may_lag)
     }
 
     /// Returns the first effect. `is_log_current` is false while remote storage may have a newer

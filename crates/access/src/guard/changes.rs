@@ -107,6 +107,14 @@ impl AccessControl {
         self.catalog.commit_command_and_wait(caller.command(self, change.into())?).await
     }
 
+    /// Authorizes `change` for `caller`, and returns the command that makes it.
+    ///
+    /// # Errors
+    /// `Denied`.
+    pub fn command_of(&self, change: impl Into<Change>, caller: &Caller) -> Result<Command, Fault> {
+        caller.command(self, change.into())
+    }
+
     /// Applies `changes` in order to a copy of `view`, with the checks of
     /// [`commit_and_wait_as`](Self::commit_and_wait_as). Commits nothing.
     ///

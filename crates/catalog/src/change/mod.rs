@@ -34,6 +34,7 @@ mod delete_subscription;
 mod delete_template;
 mod delete_topic;
 mod expire_topics;
+mod fence;
 mod finalize_upgrade;
 mod force_move;
 mod forget_tails;
@@ -96,6 +97,7 @@ pub use delete_subscription::DeleteSubscription;
 pub use delete_template::DeleteTemplate;
 pub use delete_topic::DeleteTopic;
 pub use expire_topics::{EXPIRE_TOPICS_MAX, ExpireTopics, UnusedPartition, UnusedTopic};
+pub use fence::{FENCE_LEVEL, Fence};
 pub use finalize_upgrade::FinalizeUpgrade;
 pub use force_move::ForceMove;
 pub use forget_tails::ForgetTails;
@@ -182,13 +184,16 @@ pub struct Command {
     /// Requester to record in the audit trail, if any. Requires format level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// What keeps the command from being applied late. Requires [`FENCE_LEVEL`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<Box<Fence>>,
     pub change: Change,
 }
 
 impl Command {
     /// Creates a command for `change`, proposed at time `at`.
     pub fn new(change: Change, at: WallMs) -> Command {
-        Command { level: change.level(), stamp: Stamp::at(at), by: None, change }
+        Command { level: change.level(), stamp: Stamp::at(at), by: None, fence: None, change }
     }
 
     /// Sets the proposing broker.
@@ -762,6 +767,9 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, Fault> {
         if command.level > LEVEL {
             return Err(too_new("command", command.level));
+        }
+        if let Some(fence) = &command.fence {
+            fence.check(self)?;
         }
         let mut next = self.clone();
         if command.level >= crate::QUEUE_ENDS_LEVEL {

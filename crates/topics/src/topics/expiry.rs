@@ -4,13 +4,16 @@
 //! Idle time starts when the topic's actor ends. During the check the topic is held: requests wait,
 //! and then continue with the same topic or recreate it.
 //!
-//! Invariant: nothing can be published between the check and the deletion, and the catalog deletes
-//! a topic only in the state that was checked.
+//! Invariant: nothing can be published between the check and the deletion, even if its outcome is
+//! unknown for a time, and the catalog deletes a topic only in the state that was checked.
 
 mod spread;
 
 use super::Topics;
+use super::table::Table;
 use crate::scan;
+use crate::topic::TopicHandle;
+use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
 use danube_catalog::change::{
@@ -18,7 +21,7 @@ use danube_catalog::change::{
 };
 use danube_catalog::{Catalog, Companion};
 use danube_core::ownership::DrainReason;
-use danube_core::{Fault, Position, Tick, TopicName, WallMs};
+use danube_core::{Fault, Position, Tick, TopicId, TopicName, WallMs};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,21 +88,32 @@ impl Topics {
     /// Deletes those topics in `due` that are unused and have no pending messages.
     async fn remove_unused(&self, now: Tick, due: &[TopicName]) {
         let view = self.deps.catalog.view();
-        let mut held = HeldTopics { topics: self, unused: Vec::new() };
         let due = due.iter().filter(|name| view.unpaused_expiry_ms(name).is_some());
         let with_dead_letter_topics =
             due.flat_map(|name| [Some(name.clone()), name.dead_letter().ok()]);
-        for name in with_dead_letter_topics.flatten() {
-            held.add(UnusedTopic::of(&view, &name));
-        }
+        let names: Vec<TopicName> = with_dead_letter_topics.flatten().collect();
+        let mut checked = Vec::new();
         let mut finished = Vec::new();
-        for topic in &held.unused {
-            if self.can_expire(&view, &topic.name).await {
-                finished.push(topic.clone());
+        let mut holds = Vec::new();
+        for name in names {
+            let topic = UnusedTopic::of(&view, &name);
+            let Some(held) = HeldTopic::take(&self.table, &topic) else {
+                // The timer of a topic in use starts when its actor ends. Any other is still held
+                // for an earlier attempt.
+                if topic.partitions.iter().all(|one| self.if_loaded(one.topic).is_none()) {
+                    checked.push(name);
+                }
+                continue;
+            };
+            if self.can_expire(&view, &name).await {
+                finished.push(topic);
+                holds.push(held);
             }
+            checked.push(name);
         }
         if !finished.is_empty() {
-            match self.deps.catalog.commit(ExpireTopics { topics: finished }).await {
+            let command = Command::new(ExpireTopics { topics: finished }.into(), Clock::wall());
+            match self.deps.catalog.commit_holding(command, Hold::new(holds)).await {
                 Ok(Outcome::TopicDeleted { deleted }) => {
                     for topic in deleted {
                         tracing::info!(
@@ -115,9 +129,9 @@ impl Topics {
         // Restart the idle timer of the topics that were not deleted.
         let view = self.deps.catalog.view();
         let mut unused = self.unused.lock();
-        for topic in &held.unused {
-            if let Some(template) = view.source_template(&topic.name) {
-                unused.mark_idle(now, template, &topic.name);
+        for name in &checked {
+            if let Some(template) = view.source_template(name) {
+                unused.mark_idle(now, template, name);
             }
         }
     }
@@ -136,16 +150,15 @@ impl Topics {
             return Ok(false);
         }
         self.drain(topic.id, DrainReason::Unload).await;
-        let mut held = HeldTopics { topics: self, unused: Vec::new() };
-        held.add(UnusedTopic::of(&view, name));
+        let unused = UnusedTopic::of(&view, name);
+        let Some(held) = HeldTopic::take(&self.table, &unused) else { return Ok(false) };
         // Check again, now that publishes are blocked.
-        let is_empty = !held.unused.is_empty() && self.is_finished(&view, name);
-        if is_empty {
-            let change = DeleteTopic { name: name.clone() };
-            let command = Command::new(change.into(), Clock::wall()).by(by);
-            self.deps.catalog.commit_command(command).await?;
+        if !self.is_finished(&view, name) {
+            return Ok(false);
         }
-        Ok(is_empty)
+        let command = Command::new(DeleteTopic { name: name.clone() }.into(), Clock::wall()).by(by);
+        self.deps.catalog.commit_holding(command, Hold::new(held).of_topic(unused)).await?;
+        Ok(true)
     }
 
     /// Returns whether the topic is finished, and this broker keeps no results, errors or output
@@ -196,32 +209,28 @@ impl Topics {
     }
 }
 
-/// Guard that keeps unused topics from being loaded until it is dropped.
-struct HeldTopics<'a> {
-    topics: &'a Topics,
-    unused: Vec<UnusedTopic>,
+/// Guard that keeps the partitions of an unused topic from being loaded until it is dropped.
+struct HeldTopic {
+    table: Table<TopicHandle>,
+    partitions: Vec<TopicId>,
 }
 
-impl HeldTopics<'_> {
-    /// Holds a topic if it exists and is not in use. A topic in use becomes an expiry candidate
-    /// again when its actor ends.
-    fn add(&mut self, topic: UnusedTopic) {
-        let mut partitions = topic.partitions.iter();
-        let is_unused = partitions.all(|partition| self.topics.table.hold(partition.topic));
-        if is_unused && !topic.partitions.is_empty() {
-            self.unused.push(topic);
-        } else {
-            self.release(&topic);
+impl HeldTopic {
+    /// Holds a topic if it exists and is neither in use nor held.
+    fn take(table: &Table<TopicHandle>, topic: &UnusedTopic) -> Option<HeldTopic> {
+        let mut held = HeldTopic { table: table.clone(), partitions: Vec::new() };
+        for partition in &topic.partitions {
+            if !table.hold(partition.topic) {
+                return None;
+            }
+            held.partitions.push(partition.topic);
         }
-    }
-
-    fn release(&self, topic: &UnusedTopic) {
-        topic.partitions.iter().for_each(|partition| self.topics.table.release(partition.topic));
+        (!held.partitions.is_empty()).then_some(held)
     }
 }
 
-impl Drop for HeldTopics<'_> {
+impl Drop for HeldTopic {
     fn drop(&mut self) {
-        self.unused.iter().for_each(|topic| self.release(topic));
+        self.partitions.iter().for_each(|id| self.table.release(*id));
     }
 }

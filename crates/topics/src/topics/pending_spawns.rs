@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 const DRAIN_TIME: Duration = Duration::from_secs(8);
 const OBSTRUCTED_DRAIN_TIME: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a queue refuses new spawns for a deletion, which is committed within that time.
+/// How long a queue refuses new spawns for a deletion. One that takes longer renews it.
 const REFUSAL_MS: u64 = 15_000;
 
 /// A pending spawn whose entry is in the log of no unfinished task.

@@ -23,6 +23,7 @@ pub trait Handle: Clone + Send + Sync + 'static {
 }
 
 /// The lifecycle state and actor handle of each topic on this broker.
+#[derive(Clone)]
 pub(crate) struct Table<H> {
     topics: Arc<RwLock<Topics<H>>>,
 }
@@ -166,10 +167,12 @@ impl<H: Handle> Table<H> {
     }
 
     /// Blocks loading of an unloaded topic, so that requests wait until it is released. Returns
-    /// whether the topic is now held.
+    /// whether the caller now holds the topic. Only one caller can.
     pub(crate) fn hold(&self, id: TopicId) -> bool {
         let mut topics = self.topics.write();
-        !topics.is_closed && topics.apply(id, LifecycleEvent::Hold).0 == LifecycleState::Held
+        !topics.is_closed
+            && !topics.by_id.contains_key(&id)
+            && topics.apply(id, LifecycleEvent::Hold).0 == LifecycleState::Held
     }
 
     pub(crate) fn release(&self, id: TopicId) {

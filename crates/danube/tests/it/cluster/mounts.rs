@@ -105,6 +105,46 @@ async fn a_queue_leaves_a_broker_without_its_mount_only_with_its_results() {
     not_uploaded.check(&client).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(target_os = "linux")]
+async fn a_topic_leaves_a_broker_without_its_mount_only_with_its_dead_letters() {
+    let mounts = Mounts::new();
+    let mut cluster = mounts.start_cluster();
+    let settings = "--intent event_stream --persistence wal_shipped";
+    cluster.ok(&format!("topics create {JOBS} {settings}"));
+    let owner = cluster.owner(JOBS);
+    let mut names = (0..).map(|number| format!("/default/failed-{number}"));
+    let target = names.find(|name| {
+        cluster.ok(&format!("topics create {name} {settings}"));
+        cluster.owner(name) == owner
+    });
+    let target = target.expect("each broker gets topics");
+    let client = cluster.client(owner);
+    let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
+    cluster.ok(&format!(
+        "topics set-failure-policy {JOBS} -s workers --max-redelivery-count 0 --poison-policy \
+         dead_letter --dead-letter-topic {target}"
+    ));
+    cluster.ok(&format!("topics publish {JOBS} -m fails"));
+    let message = crate::wire::within("a message", consumer.next()).await.expect("received");
+    cluster.until_uploaded(owner);
+    cluster.avoid(owner);
+    mounts.unmount(owner);
+    consumer.nack(&message, std::time::Duration::ZERO, "fails").await.expect("nacked");
+    consumer.close().await;
+
+    // The command may time out before the broker gives up its other topics.
+    cluster.ctl(&format!("topics unload {JOBS}"));
+    cluster.until("the topic has left", |cluster| cluster.owner(JOBS) != owner);
+    cluster.nodes[owner].kill();
+    cluster.until("the dead letters are served", |cluster| cluster.owner(&target) != owner);
+    // On a slow machine, both topics fail over to their state before the nack.
+    let described = cluster.json(&format!("topics describe {JOBS}"));
+    if described["subscriptions"][0]["backlog"] != 1 {
+        assert_eq!(cluster.payloads(&target), ["fails"]);
+    }
+}
+
 #[test]
 #[cfg(target_os = "linux")]
 fn the_topics_of_a_broker_that_loses_its_mount_move_and_it_gets_none() {

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 ///
 /// Invariant: a caller gets the result of a read that began after its call, never an earlier one.
 #[derive(Default)]
-pub(super) struct SharedRead {
+pub(crate) struct SharedRead {
     begun: AtomicU64,
     /// The number and the result of the last read that has ended.
     last: Mutex<Option<(u64, Result<(), Fault>)>>,
@@ -16,7 +16,7 @@ pub(super) struct SharedRead {
 
 impl SharedRead {
     /// Awaits `read`, unless another caller's read makes that unnecessary.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         read: impl Future<Output = Result<(), Fault>>,
     ) -> Result<(), Fault> {

@@ -1,0 +1,52 @@
+//! Deletes queues and subscriptions without dropping the children that their tasks have spawned.
+
+use crate::deps::AdminDeps;
+use danube_broker_node::Hold;
+use danube_catalog::change::{Command, Outcome};
+use danube_core::{Fault, SubscriptionName, TopicName};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// How often a queue is told again to refuse spawns. It stops refusing by itself after some time.
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Keeps queues from accepting spawns until the outcome of their deletion is known.
+#[derive(Default)]
+pub(crate) struct Deletion {
+    renewals: JoinSet<()>,
+}
+
+impl Deletion {
+    /// Stops the new spawns of a topic or of one subscription, and waits for the pending ones.
+    ///
+    /// # Errors
+    /// `Precondition` if spawns remain.
+    pub(crate) async fn prepare(
+        &mut self,
+        deps: &AdminDeps,
+        topic: &TopicName,
+        subscription: Option<&SubscriptionName>,
+    ) -> Result<(), Fault> {
+        deps.partitions.drain_spawns(topic, subscription).await?;
+        let partitions = Arc::clone(&deps.partitions);
+        let topic = topic.clone();
+        let subscription = subscription.cloned();
+        self.renewals.spawn(async move {
+            loop {
+                tokio::time::sleep(RENEW_INTERVAL).await;
+                if let Err(fault) = partitions.drain_spawns(&topic, subscription.as_ref()).await {
+                    tracing::warn!(%topic, %fault, "cannot stop spawns during a deletion");
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Commits `command`, and waits until this broker has applied it.
+    pub(crate) async fn commit(self, deps: &AdminDeps, command: Command) -> Result<Outcome, Fault> {
+        let outcome = deps.catalog.commit_holding(command, Hold::new(self.renewals)).await?;
+        deps.catalog.wait_for_reconciler().await;
+        Ok(outcome)
+    }
+}

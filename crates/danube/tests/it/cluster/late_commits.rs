@@ -1,0 +1,63 @@
+//! A deletion whose outcome was unknown reaches the catalog after a message was acknowledged.
+
+use super::Cluster;
+
+const TEMPLATE: &str =
+    "templates: [{pattern: /default/idle/*, intent: task_queue, expires_after_idle: 1s}]";
+const AFTER: &str = "commit.after_late_proposal";
+const BEFORE: &str = "commit.before_late_proposal";
+
+impl Cluster {
+    pub(super) fn set_fault_points(&self, points: &[&str]) {
+        self.nodes.iter().for_each(|node| node.set_fault_points(points));
+    }
+
+    pub(super) fn times_reached(&self, point: &str) -> usize {
+        self.nodes.iter().map(|node| node.times_reached(point)).sum()
+    }
+
+    /// Makes the topics below `/default/idle` task queues that expire after a second.
+    pub(super) fn let_idle_queues_expire(&self) {
+        let manifest = self.home.path().join("templates.yml");
+        std::fs::write(&manifest, TEMPLATE).expect("written");
+        self.ok(&format!("apply -f {}", manifest.display()));
+    }
+
+    /// Makes the changes with this tag fail, and holds their proposals back.
+    fn delay_commits(&self, tag: &str) {
+        let unknown = format!("commit.unknown_outcome=return({tag})");
+        self.set_fault_points(&[&unknown, &format!("{BEFORE}=pause"), &format!("{AFTER}=off")]);
+    }
+
+    /// Publishes to `topic` before the delayed proposals arrive, and checks that it survives them.
+    fn assert_survives_late_commit(&self, topic: &str) {
+        self.until("a proposal is delayed", |cluster| {
+            cluster.times_reached(BEFORE) > cluster.times_reached(AFTER)
+        });
+        self.ok(&format!("topics publish {topic} -m kept"));
+        self.set_fault_points(&[&format!("{BEFORE}=off"), &format!("{AFTER}=off")]);
+        self.until("the proposals have arrived", |cluster| {
+            cluster.times_reached(BEFORE) <= cluster.times_reached(AFTER)
+        });
+        assert_eq!(self.payloads(topic), ["kept"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_expiry_or_deletion_takes_no_acknowledged_message() {
+    const QUEUE: &str = "/default/idle/jobs";
+    let cluster = Cluster::start();
+    cluster.let_idle_queues_expire();
+    cluster.delay_commits("expire_topics");
+    drop(cluster.client(0).producer(QUEUE).open().await.expect("opens"));
+    cluster.assert_survives_late_commit(QUEUE);
+
+    // The operator repeats a deletion that has failed, and then uses the name again.
+    let delete = format!("topics delete {QUEUE} --yes");
+    cluster.delay_commits("delete_topic");
+    cluster.refused(&delete, "may still happen");
+    cluster.set_fault_points(&[&format!("{BEFORE}=pause")]);
+    cluster.until(&delete, |cluster| cluster.ctl(&delete).code == 0);
+    cluster.ok(&format!("topics create {QUEUE} --intent task_queue"));
+    cluster.assert_survives_late_commit(QUEUE);
+}

@@ -1,0 +1,72 @@
+//! Proposes a catalog change, and settles the outcome of a deletion that may still be applied.
+
+use crate::fault_points;
+use danube_broker_telemetry::Clock;
+use danube_catalog::change::{Command, Outcome, StartIncarnation, UnusedTopic};
+use danube_core::{Fault, FaultKind, Incarnation};
+use danube_meta::Meta;
+use std::time::Duration;
+
+const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// What keeps clients from writing to something while it is being deleted.
+#[derive(Default)]
+pub struct Hold {
+    _guard: Option<Box<dyn Send>>,
+    pub(crate) unused: Option<UnusedTopic>,
+}
+
+impl Hold {
+    /// Creates a hold that ends when `guard` is dropped.
+    pub fn new(guard: impl Send + 'static) -> Hold {
+        Hold { _guard: Some(Box::new(guard)), unused: None }
+    }
+
+    /// Makes the deletion fail if the topic changes first. A hold has no effect at its next owner.
+    #[must_use]
+    pub fn of_topic(self, unused: UnusedTopic) -> Hold {
+        Hold { unused: Some(unused), ..self }
+    }
+}
+
+pub(crate) async fn propose(meta: &Meta, command: Command) -> Result<Outcome, Fault> {
+    // The argument selects one kind of change, or all if it is empty.
+    let selected = fault_points::injected("commit.unknown_outcome").await;
+    if !selected.is_some_and(|tag| tag.is_empty() || tag == command.change.tag()) {
+        return meta.propose_command(command).await;
+    }
+    let meta = meta.clone();
+    tokio::spawn(async move {
+        fault_points::reach("commit.before_late_proposal").await;
+        let _ = meta.propose_command(command).await;
+        fault_points::reach("commit.after_late_proposal").await;
+    });
+    Err(Fault::retry("the catalog did not respond; the change may still happen"))
+}
+
+/// Returns whether a proposal that has failed in this way may be applied all the same.
+pub(crate) fn is_in_doubt(fault: &Fault) -> bool {
+    matches!(fault.kind, FaultKind::Retry | FaultKind::Internal | FaultKind::Unsupported)
+}
+
+/// Waits until a failed proposal is in the local catalog or never will be, or the catalog closes.
+///
+/// Without a `fence`, this covers a proposal that has reached the leader, as all those of a
+/// standalone broker have.
+pub(crate) async fn settle(meta: &Meta, fence: Option<Incarnation>) {
+    let settled = async {
+        while fence.is_none_or(|fence| meta.view().incarnation() == fence) {
+            // A leader without a quorum would add an entry to its log for each attempt.
+            if meta.catch_up().await.is_ok()
+                && meta.propose(StartIncarnation {}, Clock::wall()).await.is_ok()
+            {
+                return;
+            }
+            tokio::time::sleep(SETTLE_RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        () = settled => {}
+        () = meta.closing() => {}
+    }
+}
