@@ -1,5 +1,8 @@
 //! The checks, before a client gets a topic's state, that no other broker can have taken over the
 //! topic.
+//!
+//! The broker's lease does not prove that: a broker behind a firewall that rejects connections
+//! looks like one that has exited, and is declared dead before its lease expires.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -8,45 +11,46 @@ use danube_core::{Fault, TopicName};
 use futures::FutureExt;
 use futures::future::select_ok;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
-/// How long a read waits for this broker's lease.
-const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a producer waits for the upload that replaces the lease.
+/// How long a read waits for the leader, and how long if this broker has just heard from one.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT_WITH_LEASE: Duration = Duration::from_secs(5);
+/// How long a producer waits for the leader before an upload is tried too.
+const UPLOAD_DELAY: Duration = Duration::from_millis(100);
+/// How long a producer waits for that upload.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Topics {
     /// Checks that what was just read from the topic `name` is its latest state. A broker that was
     /// paused or is cut off may not know of a failover, and lacks all that has happened since. It
-    /// costs no I/O while the broker holds its lease.
+    /// costs a request to the leader, which concurrent calls share.
     ///
     /// # Errors
     /// `Retry` if another broker owns the topic, or may have taken it over.
     pub async fn confirm_ownership(&self, name: &TopicName) -> Result<(), Fault> {
         let Some(lease) = &self.deps.lease else { return Ok(()) };
-        let deadline = Instant::now() + LEASE_TIMEOUT;
-        loop {
-            let renewed = lease.next_renewal();
-            // Read the lease first, so that the catalog view is at least as recent as the renewal.
-            let has_lease = lease.is_held();
-            let view = self.deps.catalog.view();
-            let Some(topic) = view.topic(name) else { return Ok(()) };
-            if topic.owner != self.deps.catalog.node() {
+        let epoch = match self.deps.catalog.view().topic(name) {
+            Some(topic) if topic.owner != self.deps.catalog.node() => {
                 return Err(has_another_owner(name));
             }
-            if has_lease || topic.persistence() == Persistence::Wal {
-                return Ok(());
-            }
-            if timeout_at(deadline, renewed).await.is_err() {
-                return Err(may_have_failed_over(name));
-            }
+            Some(topic) if topic.persistence() != Persistence::Wal => topic.epoch,
+            _ => return Ok(()),
+        };
+        let limit = if lease.is_held() { LEADER_TIMEOUT_WITH_LEASE } else { LEADER_TIMEOUT };
+        let Ok(Ok(view)) = timeout(limit, self.deps.catalog.current_view()).await else {
+            return Err(may_have_failed_over(name));
+        };
+        match view.topic(name) {
+            Some(topic) if topic.epoch != epoch => Err(has_another_owner(name)),
+            _ => Ok(()),
         }
     }
 
     /// Checks that a producer may continue from the sequence numbers that this broker has. If those
     /// were outdated, it would reuse one, and the successor would drop its message as a repeat.
     ///
-    /// Publishing needs no lease, so an upload counts as proof too: a successor fences this
+    /// Publishing needs no leader, so an upload counts as proof too: a successor fences this
     /// broker's log before it serves the topic.
     ///
     /// # Errors
@@ -55,14 +59,13 @@ impl Topics {
         if self.deps.lease.is_none() || !topic.identity().persistence().needs_object_store() {
             return Ok(());
         }
-        let mut by_lease = self.confirm_ownership(&topic.identity().name).boxed();
-        if let Some(result) = by_lease.as_mut().now_or_never() {
-            return result;
-        }
-        select_ok([by_lease, self.confirm_ownership_by_upload(topic).boxed()]).await.map(drop)
+        let name = &topic.identity().name;
+        let by_leader = self.confirm_ownership(name).boxed();
+        select_ok([by_leader, self.confirm_ownership_by_upload(topic).boxed()]).await.map(drop)
     }
 
     async fn confirm_ownership_by_upload(&self, topic: &TopicHandle) -> Result<(), Fault> {
+        sleep(UPLOAD_DELAY).await;
         let identity = topic.identity();
         let uploaded = timeout(UPLOAD_TIMEOUT, topic.upload_empty_write()).await;
         uploaded.map_err(|_| may_have_failed_over(&identity.name))??;

@@ -23,6 +23,8 @@
 
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 enum { PEERS = 9, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2, LOG_FAILS = 3, LOG_FAILS_ONCE = 4 };
+// The value of `seed` with which the listed peers reject connections.
+enum { REJECTS = -1 };
 
 static volatile struct {
     int64_t clock_s, stalled, seed, bytes_per_s, sync_delay_ms, drops_old, peers[PEERS], sync_round;
@@ -109,14 +111,24 @@ int close(int file) {
     return real(file);
 }
 
+static int is_peer(const struct sockaddr_in *end) {
+    for (int at = 0; at < PEERS; at++)
+        if (faults->peers[at] == ((int64_t)ntohl(end->sin_addr.s_addr) << 16 | ntohs(end->sin_port))) return 1;
+    return 0;
+}
+
 // Returns whether the address at one end of a socket is listed. `get_name` selects the end.
 static int is_listed(int socket, __typeof__(getpeername) *get_name) {
     struct sockaddr_in end;
     socklen_t len = sizeof end;
-    if (!faults->peers[0] || get_name(socket, (struct sockaddr *)&end, &len)) return 0;
-    for (int at = 0; at < PEERS; at++)
-        if (faults->peers[at] == ((int64_t)ntohl(end.sin_addr.s_addr) << 16 | ntohs(end.sin_port))) return 1;
-    return 0;
+    return faults->peers[0] && !get_name(socket, (struct sockaddr *)&end, &len) && is_peer(&end);
+}
+
+int connect(int socket, const struct sockaddr *to, socklen_t len) {
+    REAL(connect);
+    if (faults->seed == REJECTS && to->sa_family == AF_INET && is_peer((const struct sockaddr_in *)to))
+        return errno = ECONNREFUSED, -1;
+    return real(socket, to, len);
 }
 
 // Has the kernel pace the socket, so that the sender fills its buffer as on a real slow link.
@@ -137,6 +149,7 @@ static ssize_t injected_result(int socket, size_t len) {
     if (!faults->drops_old) is_old[(unsigned)socket % SOCKETS] = 1;
     if (!faults->bytes_per_s && is_old[(unsigned)socket % SOCKETS] && is_listed(socket, getpeername)) {
         if (!faults->seed) return *is_broken = 1, len;
+        if (faults->seed == REJECTS) return *is_broken = 1, errno = ECONNRESET, -1;
         uint64_t chance = (faults->seed + count++) * 0x9e3779b97f4a7c15 >> 32;
         usleep(chance % 20000);
         *is_broken |= chance % 23 == 0;

@@ -32,6 +32,8 @@ pub(super) enum Fault<'a> {
     DiskStalls,
     /// Traffic that the broker sends to the listed brokers is silently dropped.
     PartitionedFrom(&'a [usize]),
+    /// Connections to the listed brokers are reset and refused, as if those had exited.
+    RejectedBy(&'a [usize]),
     /// The broker's established connections to other brokers go silent, as when a firewall forgets
     /// them. New connections work.
     ConnectionsDropped,
@@ -117,6 +119,7 @@ impl Faults {
             Fault::LogFails => ([0, 3, 0, 0, 0, 0], &[]),
             Fault::LogFailsOnce => ([0, 4, 0, 0, 0, 0], &[]),
             Fault::PartitionedFrom(peers) => ([0; 6], peers),
+            Fault::RejectedBy(peers) => ([0, 0, -1, 0, 0, 0], peers),
             Fault::ConnectionsDropped => ([0, 0, 0, 0, 0, 1], &others),
             Fault::Lossy(peers, seed) => ([0, 0, seed, 0, 0, 0], peers),
             Fault::Slow(bytes_per_s) => ([0, 0, 0, bytes_per_s, 0, 0], &others),

@@ -25,12 +25,13 @@ async fn final_answer<T: Debug>(
 }
 
 /// Unlike a paused broker that wakes, one that is cut off stays outdated for as long as it takes.
+/// The others find its ports closed, so they do not wait for its lease to expire.
 fn cut_off_until_failover(cluster: &Cluster, faults: &Faults, former: usize) {
     let others = [(former + 1) % 3, (former + 2) % 3];
     cluster.until_healthy();
     faults.set(cluster, former, Fault::PartitionedFrom(&others));
     for other in others {
-        faults.set(cluster, other, Fault::PartitionedFrom(&[former]));
+        faults.set(cluster, other, Fault::RejectedBy(&[former]));
     }
     cluster.until_declared_dead(former);
     cluster.until("the queue has failed over", |cluster| cluster.owner(JOBS) != former);
