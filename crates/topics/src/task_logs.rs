@@ -5,6 +5,7 @@ use crate::scan;
 use danube_broker_access::shares::ReadBudget;
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::task_log::{Link, LogHead, LogHeads, TaskLog};
+use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::TaskEvent;
@@ -209,6 +210,14 @@ impl<'a> LogReader<'a> {
         }
         Ok(kept.map(|record| FoundRecord { link: record.links.at(offset), record }))
     }
+}
+
+/// Returns the error for an unfinished task whose step log lacks records.
+pub fn steps_lost(task: &TaskId) -> Fault {
+    Fault::precondition(format!(
+        "steps of task `{task}` were lost with a broker's disk; once the task has failed, run it \
+         again with: danube ctl tasks retry {task} --from-start"
+    ))
 }
 
 fn malformed(record: Offset) -> Fault {

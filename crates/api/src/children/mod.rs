@@ -10,6 +10,7 @@ mod cancel;
 mod dead_parents;
 mod family;
 mod lanes;
+mod lost_steps;
 mod outcome;
 mod owner;
 mod publish;

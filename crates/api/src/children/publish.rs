@@ -2,9 +2,10 @@
 
 use super::family::{Family, Lineage};
 use super::lanes::{self, Round, Spawn};
-use super::{cancel, outcome};
+use super::{cancel, lost_steps, outcome};
 use bytes::Bytes;
 use danube_broker_access::shares::Resource;
+use danube_broker_node::fault_points;
 use danube_broker_topics::owner_down;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
 use danube_core::task::TaskId;
@@ -50,14 +51,23 @@ fn pending(family: &Family, spawn: &Spawn) -> Option<PendingSpawn> {
     family.find(spawn.parent.subscription, |logs| logs.spawn(spawn.id).copied())
 }
 
-async fn read_entry(family: &Family, spawn: PendingSpawn) -> Result<StoredStep, Fault> {
+/// Returns the entry of a spawn, unless that has ended. Ends a spawn whose entry is lost.
+async fn read_entry(
+    family: &Family,
+    spawn: &Spawn,
+) -> Result<Option<(PendingSpawn, StoredStep)>, Fault> {
+    let Some(found) = pending(family, spawn) else { return Ok(None) };
     let budget = family.read_budget();
-    let after = spawn.position.saturating_sub(1);
-    let page = family.deps.topics.read_steps(family.id, spawn.head(), after, &budget).await?;
-    let found = page.entries.into_iter().find(|paged| paged.position == spawn.position);
-    found.map(|paged| paged.entry).ok_or_else(|| {
-        Fault::internal(format!("a spawn of task `{}` is missing", family.task_id(spawn.task)))
-    })
+    let after = found.position.saturating_sub(1);
+    let page = family.deps.topics.read_steps(family.id, found.head(), after, &budget).await?;
+    if let Some(paged) = page.entries.into_iter().find(|paged| paged.position == found.position) {
+        return Ok(Some((found, paged.entry)));
+    }
+    if pending(family, spawn) != Some(found) {
+        return Err(Fault::retry("the entry of a spawn has just been copied"));
+    }
+    lost_steps::end_spawn(family, spawn).await?;
+    Ok(None)
 }
 
 /// Returns the target of each spawn that is pending. That is durable, and so safe to act on.
@@ -68,8 +78,8 @@ pub(super) async fn read_targets(
     family.barrier().await?;
     let mut targets = Vec::with_capacity(spawns.len());
     for spawn in spawns {
-        let target = match pending(family, &spawn) {
-            Some(found) => Some(TopicName::parse(&read_entry(family, found).await?.entry.topic)?),
+        let target = match read_entry(family, &spawn).await? {
+            Some((_, stored)) => Some(TopicName::parse(&stored.entry.topic)?),
             None => None,
         };
         targets.push((spawn, target));
@@ -86,9 +96,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     for spawn in &round.spawns {
         // A retry of its task can bring a spawn a second time.
         let is_repeat = prepared.last().is_some_and(|last| last.spawn.id == spawn.id);
-        if let Some(found) = pending(family, spawn).filter(|_| !is_repeat) {
+        if !is_repeat && let Some((found, stored)) = read_entry(family, spawn).await? {
             let lineage = family.lineage(found.task).await?;
-            let stored = read_entry(family, found).await?;
             let (one, bytes) =
                 prepare(family, *spawn, stored, lineage, prepared.len(), &mut requests)?;
             // Spawns that are dropped end in a round of their own, which needs no target. Otherwise
@@ -111,6 +120,7 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     if requests.keys().any(|partition| !family.is_neighbour(partition)) {
         family.handle().await?.wait_until_shipped().await?;
     }
+    fault_points::reach("spawn.before_publish").await;
     let producer = SpawnId::producer_name(family.id, round.lane.producer);
     let calls = requests.iter().map(|(name, children)| send(family, name, &producer, children));
     for ((partition, children), results) in requests.iter().zip(join_all(calls).await) {
@@ -128,6 +138,7 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
         }
     }
     drop((requests, memory));
+    fault_points::reach("spawn.after_publish").await;
     pass_on_cancellations(family, &prepared).await?;
     for one in &prepared {
         if let Some(error) = one.spawned.error.as_ref().filter(|error| error.r#type != CANCELLED) {

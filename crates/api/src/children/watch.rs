@@ -1,6 +1,7 @@
 //! Reads the open children of a parent, waits for them to end, and appends their outcomes.
 
 use super::family::Family;
+use super::lost_steps;
 use super::outcome::{self, Finding};
 use super::watches::{Append, ChildId, Load, Loaded, OpenChild, Stamp};
 use danube_broker_access::shares::{Permit, Resource};
@@ -27,7 +28,7 @@ pub(super) struct Found {
     pub memory: Option<Arc<Permit>>,
 }
 
-/// Returns `None` if the parent has ended or has no open children.
+/// Returns `None` if the parent has ended, has no open children, or has lost its steps.
 pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, Fault> {
     let Load { parent, mut after } = load;
     // Any other read follows a confirmation, which is durable.
@@ -43,9 +44,13 @@ pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, 
     let mut children = BTreeMap::new();
     while after < head.len {
         let page = family.deps.topics.read_steps(family.id, head, after, &budget).await?;
-        let Some(last) = page.entries.last() else {
-            let task = family.task_id(parent.task);
-            return Err(Fault::internal(format!("steps of task `{task}` are missing")));
+        let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
+            let current =
+                family.find(parent.subscription, |logs| logs.get(parent.task)?.heads().steps);
+            if current != Some(head) {
+                return Err(Fault::retry("the step log of a parent has just changed"));
+            }
+            return lost_steps::wake(family, parent).await.map(|()| None);
         };
         after = last.position;
         page.entries.into_iter().for_each(|paged| apply(&mut children, paged.entry));

@@ -5,7 +5,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::task_logs::{LogQuery, PagedEntry};
+use danube_broker_topics::task_logs::{LogQuery, PagedEntry, steps_lost};
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::records::EndReason;
 use danube_core::task::TaskId;
@@ -104,8 +104,8 @@ pub(super) async fn read(
         budget = budget.for_large_response();
     }
     deps.topics.inherit_steps(&topic, task.offset, &budget).await?;
-    let query = LogQuery { task: task.offset, subscription, follow: None };
-    let logs = deps.topics.task_logs(&topic, query, &budget).await?;
+    let query = || LogQuery { task: task.offset, subscription: subscription.clone(), follow: None };
+    let logs = deps.topics.task_logs(&topic, query(), &budget).await?;
     // A former owner lacks later entries, and a worker would run their steps again.
     deps.topics.confirm_ownership(&task.topic).await?;
     let Some(head) = logs.heads.steps else {
@@ -121,6 +121,10 @@ pub(super) async fn read(
             return Ok(ReadStepsResponse { is_expired: true, ..empty });
         }
         // The log may have been copied, and its old records removed, since its head was read.
+        let again = deps.topics.task_logs(&topic, query(), &budget).await?;
+        if again.log.is_some_and(|log| log.heads().steps == Some(head)) {
+            return Err(steps_lost(&task));
+        }
         return Err(Fault::retry(format!("the steps of task `{task}` cannot be read; try again")));
     }
     let entries = page.entries.into_iter().map(|entry| shown(entry, request.value_bytes_max));

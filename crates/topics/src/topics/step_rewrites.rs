@@ -4,7 +4,7 @@ use super::Topics;
 use crate::open_children::OpenChildren;
 use crate::scan;
 use crate::step_retry::{DeadLog, inherited_log, keep_for_retry, retry_wait};
-use crate::task_logs::LogReader;
+use crate::task_logs::{LogReader, steps_lost};
 use crate::topic::{TaskSelector, TopicHandle, TopicIdentity};
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
@@ -12,6 +12,7 @@ use danube_catalog::{Companion, Subscription};
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::task_log::{LogHead, LogRewrite, LogTable, TaskLog};
 use danube_core::intent::PoisonPolicy;
+use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::peer::Copies;
@@ -157,8 +158,8 @@ impl Topics {
     /// Does nothing where the task is not blocked.
     ///
     /// # Errors
-    /// `Precondition` if the task waits to become a dead letter, `Retry` if the log changes
-    /// meanwhile, or the error of a read or a write.
+    /// `Precondition` if the task waits to become a dead letter or its steps are lost, `Retry` if
+    /// the log changes meanwhile, or the error of a read or a write.
     pub async fn cut_blocked_steps(
         &self,
         queue: &TopicHandle,
@@ -191,14 +192,19 @@ impl Topics {
                 ));
             }
             let cut = |log: &mut Vec<StoredStep>| {
-                if from_start {
-                    log.clear()
-                } else {
-                    keep_for_retry(log, retry_wait(topic, Clock::wall()))
-                }
+                keep_for_retry(log, retry_wait(topic, Clock::wall()));
                 log.len() < head.len as usize
             };
-            if !self.rewrite_steps(queue, subscription.id, task, head, cut).await? {
+            let is_cut = if from_start {
+                queue.replace_steps(subscription.id, task, Some(head), Vec::new()).await?
+            } else {
+                self.rewrite_steps(queue, subscription.id, task, head, cut).await?
+            };
+            if !is_cut {
+                if self.read_whole_log(id, head).await?.is_none() {
+                    let topic = queue.identity().name.clone();
+                    return Err(steps_lost(&TaskId { topic, offset: task }));
+                }
                 return Err(Fault::retry("the task's step log has just changed; try again"));
             }
         }

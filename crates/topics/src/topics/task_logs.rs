@@ -117,6 +117,8 @@ impl Topics {
         after: u32,
         budget: &ReadBudget,
     ) -> Result<LogPage<T>, Fault> {
+        let epoch = || self.deps.catalog.view().companion(queue, kind).map(|topic| topic.epoch);
+        let epoch_before = epoch();
         let Some(log) = self.companion_log(queue, kind).await? else {
             return Ok(LogPage::expired(head, after));
         };
@@ -128,6 +130,11 @@ impl Topics {
         {
             reader.kept_from = WallMs(Clock::wall().0.saturating_sub(keep_ms));
         }
-        reader.page(head, after).await
+        let page = reader.page(head, after).await?;
+        // A topic that moves away is deleted here, which must not look like a loss.
+        if page.has_gap && epoch() != epoch_before {
+            return Err(Fault::retry(format!("the queue's {kind} has just moved; try again")));
+        }
+        Ok(page)
     }
 }

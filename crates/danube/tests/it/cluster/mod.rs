@@ -22,10 +22,12 @@ mod health;
 mod history;
 #[cfg(target_os = "linux")]
 mod lab;
+mod late_commits;
 #[cfg(target_os = "linux")]
 mod links;
 #[cfg(target_os = "linux")]
 mod lossy;
+mod lost_steps;
 #[cfg(target_os = "linux")]
 mod member_changes;
 mod membership;

@@ -1,0 +1,64 @@
+//! A `wal` queue has left a broker, and its steps are then lost with that broker.
+
+use super::{Cluster, TIMEOUT, pause_between_polls};
+use crate::tasks::JOBS;
+use crate::wire::within;
+use danube_sdk::{Error, NewMessage, Outcome, Park, Step, Task};
+
+const CHILDREN: &str = "/default/children";
+
+/// Spawns a child, and waits for it.
+async fn parent(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
+    let log = task.steps().await?;
+    if log.named("outcome", "ask").next().is_some() {
+        return Ok(Outcome::Done);
+    }
+    task.record(0, Step::spawn("ask", CHILDREN, [NewMessage::new("child")])).await?;
+    Ok(Outcome::Park(Park::for_children("waiting for a child", log.seen(), 1)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_whose_steps_are_lost_fail_and_can_be_retried() {
+    let mut cluster = Cluster::start_without_replication();
+    for queue in [JOBS, CHILDREN] {
+        cluster.ok(&format!("topics create {queue} --intent task_queue --persistence wal"));
+    }
+    let former = cluster.owner(JOBS);
+    cluster.avoid(former);
+    let client = cluster.client(cluster.ctl_target);
+    let _parents = client.worker(JOBS, "workers").retries(0).start(parent).await.expect("starts");
+    let mut tasks = Vec::new();
+    // The first parent has an open child, and the second a pending spawn.
+    for (actions, entries) in [("off", 2), ("pause", 1)] {
+        let spawns = format!("spawn.before_publish={actions}");
+        cluster.nodes[former].set_fault_points(&[&spawns, "move.before_companion=pause"]);
+        let task = client.submit(JOBS, NewMessage::new("parent")).await.expect("stored");
+        cluster.until("the parent waits", |cluster| {
+            cluster.json(&format!("tasks get {task}"))["tasks"][0]["state"] == "parked"
+        });
+        within("the entries of the spawn", async {
+            while client.steps(&task).await.expect("read").seen() < entries {
+                pause_between_polls();
+            }
+        })
+        .await;
+        tasks.push(task);
+    }
+
+    cluster.ctl(&format!("topics unload {JOBS}"));
+    cluster.until("the queue has left", |cluster| cluster.owner(JOBS) != former);
+    cluster.nodes[former].kill();
+    cluster.until_declared_dead(former);
+    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[former]));
+    for task in &tasks {
+        match client.result(task, TIMEOUT).await {
+            Err(Error::TaskFailed { error, .. }) if error.message().contains("were lost") => {}
+            other => panic!("{task}: {other:?}"),
+        }
+    }
+
+    let children = client.worker(CHILDREN, "workers").start(|_| async { Ok(Outcome::Done) });
+    let _children = children.await.expect("starts");
+    cluster.ok(&format!("tasks retry {} --from-start", tasks[0]));
+    assert_eq!(client.result(&tasks[0], TIMEOUT).await, Ok(None));
+}
