@@ -2,7 +2,14 @@
 //! truncated files, lost disks, and membership changes during a partition. Long runs add bad
 //! networks and slow disks. Nothing acknowledged may be lost.
 //!
+//! Each round enables some fault points, and most begin a move or a backup just before they strike.
+//!
 //! `DANUBE_TEST_ROUNDS` sets the number of rounds. `DANUBE_TEST_SEED` repeats the faults.
+
+mod handlers;
+mod operator;
+mod points;
+mod workload;
 
 use super::Cluster;
 use super::faults::{Fault, Faults};
@@ -11,15 +18,23 @@ use super::replication::{damage_file, files_below};
 use super::traffic::Traffic;
 use crate::crash::Random;
 use crate::disk_full::SmallDisk;
+use handlers::{CHILDREN, EXPORTED, PARENTS};
+use operator::Operations;
+use points::Coverage;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use workload::Workload;
 
 const TOPICS: [(&str, &str, &str); 3] = [
     ("/default/lab/jobs", "task_queue", "tier"),
     ("/default/lab/ledger", "audit_log", "tier"),
     ("/default/lab/mails", "task_queue", "tier"),
 ];
+/// The topics whose owners are struck, and which are moved.
+const TARGETS: [&str; 6] = [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED];
+/// A run of this many rounds must reach every fault point.
+const COVERING_ROUNDS: usize = 32;
 /// Rounds after which a new cluster is started, so that the history stays small.
 const ROUNDS_PER_CLUSTER: usize = 40;
 const DISK_MIB: usize = 256;
@@ -64,6 +79,7 @@ const SHORT_ROUNDS: usize = 8;
 
 struct Scene<'a> {
     traffic: Traffic,
+    workload: Workload,
     cluster: Cluster,
     faults: Faults,
     power: Power,
@@ -77,6 +93,7 @@ fn no_disaster_loses_an_acknowledged_message() {
     println!("faults from DANUBE_TEST_SEED={seed}");
     let count = std::env::var("DANUBE_TEST_ROUNDS")
         .map_or(SHORT_ROUNDS, |text| text.parse().expect("a number"));
+    let mut coverage = Coverage::default();
     let mut remaining = Vec::new();
     for rounds in Vec::from_iter(1..=count).chunks(ROUNDS_PER_CLUSTER) {
         let disks = [DISK_MIB; 3].map(SmallDisk::empty);
@@ -89,6 +106,7 @@ fn no_disaster_loses_an_acknowledged_message() {
         .unwrap();
         let mut scene = Scene {
             traffic: Traffic::start(&cluster, &TOPICS),
+            workload: Workload::start(&cluster),
             cluster,
             faults,
             power,
@@ -101,15 +119,18 @@ fn no_disaster_loses_an_acknowledged_message() {
             }
             let disaster = remaining.swap_remove(scene.pick(remaining.len()));
             let begun = Instant::now();
-            let topic = TOPICS[scene.pick(TOPICS.len())].0;
-            let victim = scene.cluster.owner(topic);
-            println!("round {round}: {disaster:?} at broker {victim}");
-            scene.cluster.avoid(victim);
-            scene.strike(disaster, victim);
-            scene.recover();
+            scene.run_round(*round, disaster);
             println!("recovered after {:?}", begun.elapsed());
         }
+        points::enable_some(&scene.cluster, scene.random);
+        operator::back_up(&scene.cluster);
+        scene.cluster.set_fault_points(&[]);
         scene.traffic.check(&scene.cluster);
+        scene.workload.check(&scene.cluster);
+        coverage.add(&scene.cluster);
+    }
+    if count >= COVERING_ROUNDS {
+        coverage.assert_complete();
     }
 }
 
@@ -146,6 +167,33 @@ pub(super) fn last_for(ms: u64) {
 impl Scene<'_> {
     fn pick(&mut self, count: usize) -> usize {
         self.random.below(count as u64) as usize
+    }
+
+    fn run_round(&mut self, round: usize, disaster: Disaster) {
+        let topic = TARGETS[self.pick(TARGETS.len())];
+        let victim = self.cluster.owner(topic);
+        println!("round {round}: {disaster:?} at broker {victim}");
+        self.cluster.avoid(victim);
+        points::enable_some(&self.cluster, self.random);
+        self.workload.use_idle_queue(round, Duration::from_millis(self.random.below(20_000)));
+        let mut operations = Operations::default();
+        // No move can finish while the disks are full, and that disaster waits for all of them.
+        if !matches!(disaster, Disaster::DisksFilled) && self.pick(4) > 0 {
+            let moved = if self.pick(2) == 0 { topic } else { TARGETS[self.pick(TARGETS.len())] };
+            operations.begin_move(&self.cluster, moved);
+        }
+        if self.pick(4) == 0 {
+            operations.begin_backup(&self.cluster);
+        }
+        last_for(self.random.below(1_500));
+        self.strike(disaster, victim);
+
+        self.traffic.await_progress(&self.cluster, TOPICS.len());
+        self.cluster.set_fault_points(&[]);
+        self.workload.await_progress(&self.cluster, round);
+        operations.finish(&self.cluster);
+        self.cluster.until_moves_finish();
+        self.cluster.until_healthy();
     }
 
     fn strike(&mut self, disaster: Disaster, victim: usize) {
@@ -290,10 +338,5 @@ impl Scene<'_> {
             });
         }
         self.disks.iter().for_each(SmallDisk::free);
-    }
-
-    fn recover(&mut self) {
-        self.traffic.await_progress(&self.cluster, TOPICS.len());
-        self.cluster.until_healthy();
     }
 }

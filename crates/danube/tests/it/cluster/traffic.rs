@@ -16,8 +16,12 @@ use tokio_util::sync::CancellationToken;
 /// Returns the interval between two publishes to a topic, and the length of the payload's prefix.
 ///
 /// A short run shares the machine with other tests, so it sends fewer and larger messages. They
-/// fill the journal files as fast as those of a long run.
+/// fill the journal files as fast as those of a long run. `DANUBE_TEST_LIGHT` selects still
+/// fewer, for long runs side by side.
 fn pace() -> (Duration, usize) {
+    if std::env::var_os("DANUBE_TEST_LIGHT").is_some() {
+        return (Duration::from_millis(400), 1_500);
+    }
     match std::env::var_os("DANUBE_TEST_ROUNDS") {
         Some(_) => (Duration::from_millis(25), 1),
         None => (Duration::from_millis(100), 1_500),
