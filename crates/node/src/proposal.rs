@@ -2,7 +2,7 @@
 
 use crate::fault_points;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{Command, Outcome, StartIncarnation, UnusedTopic};
+use danube_catalog::change::{Change, Command, Outcome, StartIncarnation, UnusedTopic};
 use danube_core::{Fault, FaultKind, Incarnation};
 use danube_meta::Meta;
 use std::time::Duration;
@@ -30,9 +30,8 @@ impl Hold {
 }
 
 pub(crate) async fn propose(meta: &Meta, command: Command) -> Result<Outcome, Fault> {
-    // The argument selects one kind of change, or all if it is empty.
     let selected = fault_points::injected("commit.unknown_outcome").await;
-    if !selected.is_some_and(|tag| tag.is_empty() || tag == command.change.tag()) {
+    if !selected.is_some_and(|selector| selects(&selector, &command.change)) {
         return meta.propose_command(command).await;
     }
     let meta = meta.clone();
@@ -42,6 +41,12 @@ pub(crate) async fn propose(meta: &Meta, command: Command) -> Result<Outcome, Fa
         fault_points::reach("commit.after_late_proposal").await;
     });
     Err(Fault::retry("the catalog did not respond; the change may still happen"))
+}
+
+/// Returns whether the argument of a fault point is empty, or the tag or the object of `change`.
+fn selects(selector: &str, change: &Change) -> bool {
+    let object = change.object().map(String::from);
+    selector.is_empty() || selector == change.tag() || object.as_deref() == Some(selector)
 }
 
 /// Returns whether a proposal that has failed in this way may be applied all the same.

@@ -23,9 +23,9 @@ impl Cluster {
         self.ok(&format!("apply -f {}", manifest.display()));
     }
 
-    /// Makes the changes with this tag fail, and holds their proposals back.
-    fn delay_commits(&self, tag: &str) {
-        let unknown = format!("commit.unknown_outcome=return({tag})");
+    /// Makes the changes that `actions` select fail, and holds their proposals back.
+    fn delay_commits(&self, actions: &str) {
+        let unknown = format!("commit.unknown_outcome={actions}");
         self.set_fault_points(&[&unknown, &format!("{BEFORE}=pause"), &format!("{AFTER}=off")]);
     }
 
@@ -46,18 +46,26 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_expiry_or_deletion_takes_no_acknowledged_message() {
     const QUEUE: &str = "/default/idle/jobs";
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
     cluster.let_idle_queues_expire();
-    cluster.delay_commits("expire_topics");
+    cluster.delay_commits("return(expire_topics)");
     drop(cluster.client(0).producer(QUEUE).open().await.expect("opens"));
     cluster.assert_survives_late_commit(QUEUE);
 
     // The operator repeats a deletion that has failed, and then uses the name again.
     let delete = format!("topics delete {QUEUE} --yes");
-    cluster.delay_commits("delete_topic");
+    cluster.delay_commits("return(delete_topic)");
     cluster.refused(&delete, "may still happen");
     cluster.set_fault_points(&[&format!("{BEFORE}=pause")]);
     cluster.until(&delete, |cluster| cluster.ctl(&delete).code == 0);
     cluster.ok(&format!("topics create {QUEUE} --intent task_queue"));
     cluster.assert_survives_late_commit(QUEUE);
+
+    // The queue is deleted, and the deletion of its empty dead-letter topic is late.
+    let dead_letters = "/default/mails-dlq";
+    cluster.ok("topics create /default/mails --intent task_queue");
+    cluster.ctl_target = cluster.owner(dead_letters);
+    cluster.delay_commits(&format!("return(topic:{dead_letters})"));
+    cluster.ctl("topics delete /default/mails --yes");
+    cluster.assert_survives_late_commit(dead_letters);
 }
