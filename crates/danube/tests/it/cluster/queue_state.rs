@@ -5,8 +5,8 @@ use crate::harness::{Node, get};
 use crate::pull::{Puller, submit};
 use crate::tasks::JOBS;
 use danube_sdk::Client;
-use danube_wire::proto::queue::Nack;
 use danube_wire::proto::queue::settlement::Action;
+use danube_wire::proto::queue::{Extend, Nack};
 use danube_wire::proto::stream::TaskError;
 use serde_json::{Value, json};
 
@@ -21,7 +21,8 @@ impl Cluster {
 
     fn move_jobs(&self) {
         let owner = self.owner(JOBS);
-        self.ok(&format!("topics unload {JOBS}"));
+        // The command stops waiting after some seconds, but the move goes on.
+        self.ctl(&format!("topics unload {JOBS}"));
         self.until("the queue has moved", |cluster| cluster.owner(JOBS) != owner);
     }
 
@@ -90,7 +91,15 @@ async fn a_queue_whose_state_exceeds_a_frame_fails_over_moves_and_is_restored() 
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     let owner = cluster.owner(JOBS);
     let client = cluster.client(owner);
-    for _ in 0..32 {
+    // These checkpoints take nearly 16 MiB, and the reasons of the failures over 17 MiB.
+    submit(&client, JOBS, 250).await;
+    let puller = Puller::connect(&cluster.nodes[owner]).await;
+    let checkpoint = Some(vec![1; 64 << 10]);
+    let save = Action::Extend(Extend { checkpoint, ..Extend::default() });
+    for leased in puller.take(JOBS, 250).await.chunks(50) {
+        puller.settle(leased, save.clone()).await.expect("stored");
+    }
+    for _ in 0..17 {
         fail_tasks(&client, &cluster.nodes[owner], 1_000).await;
     }
     let backups = cluster.home.path().join("backups");
@@ -99,12 +108,12 @@ async fn a_queue_whose_state_exceeds_a_frame_fails_over_moves_and_is_restored() 
     cluster.ok(&format!("cluster backup --to {url}"));
 
     cluster.fail_over_jobs();
-    assert_eq!(cluster.jobs_in("delayed"), 32_000);
+    assert_eq!(cluster.jobs_in("delayed"), 17_000);
     cluster.move_jobs();
-    assert_eq!(cluster.jobs_in("delayed"), 32_000);
+    assert_eq!(cluster.jobs_in("delayed"), 17_000);
 
     cluster.nodes.clear();
     cluster.nodes.push(Node::start_with(&["--restore-from", &url]));
     cluster.ctl_target = 0;
-    assert_eq!(cluster.jobs_in("delayed"), 32_000);
+    assert_eq!(cluster.jobs_in("delayed"), 17_000);
 }
