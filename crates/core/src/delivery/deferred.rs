@@ -139,7 +139,7 @@ impl DeliveryEngine {
         // them.
         let is_full =
             matches!(self.dispatcher, Dispatcher::InOrder(_)) && self.bodies.is_full(&self.config);
-        while self.members.any_open()
+        while (self.members.any_open() || self.recalls_unattended())
             && !is_full
             && self.lookahead_capacity() > 0
             && (self.new_message_capacity() > 0 || self.next_deferred_has_state())

@@ -27,9 +27,15 @@ impl DeliveryEngine {
 
     /// Returns whether the subscription reads further even if it has no consumer.
     pub fn reads_unattended(&self) -> bool {
+        self.recalls_unattended()
+            && self.tracked_len() + self.deferred.len() < UNATTENDED_MESSAGES_MAX
+    }
+
+    /// Returns whether a deferred task is read when it is due, even if there is no consumer.
+    pub(super) fn recalls_unattended(&self) -> bool {
         self.allows_unattended_reads
             && self.has_had_workers()
-            && self.tracked_len() + self.deferred.len() < UNATTENDED_MESSAGES_MAX
+            && self.tracked_len() < UNATTENDED_MESSAGES_MAX
     }
 
     /// Returns the unfinished tasks that have failed, or have saved state or logs.

@@ -17,6 +17,11 @@ impl ReliableSubscription {
     pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
         if !effects.is_empty() {
             let mut wall = None;
+            // A purge or a seek releases a body before it reports the end of its task.
+            let is_release = |effect: &EngineEffect| matches!(effect, EngineEffect::Release { .. });
+            for effect in effects.extract_if(.., |effect| !is_release(effect)) {
+                self.perform(turn, effect, &mut wall);
+            }
             for effect in effects.drain(..) {
                 self.perform(turn, effect, &mut wall);
             }
