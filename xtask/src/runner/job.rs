@@ -33,10 +33,6 @@ impl Job {
         format!("{}{}", self.step.name, if self.is_setup { "-setup" } else { "" })
     }
 
-    pub fn is_background(self) -> bool {
-        self.step.builds_in_background && (self.is_setup || self.step.phase == Phase::Build)
-    }
-
     /// Returns whether `other` must end before this job starts.
     pub fn waits_for(self, other: Job) -> bool {
         let is_own_setup = other.is_setup && other.step.name == self.step.name;
@@ -48,9 +44,6 @@ impl Job {
     }
 
     pub fn resource(self) -> Option<Resource> {
-        if self.is_background() {
-            return Some(Resource::Background);
-        }
         if self.is_setup { Some(Resource::Installer) } else { self.step.resource }
     }
 }
@@ -77,10 +70,8 @@ impl Launcher<'_> {
     pub fn run(&self, job: Job) -> Result<Outcome> {
         let result_file = self.log_path(job).with_extension("result");
         std::fs::write(&result_file, "").context("failed to create the step's result file")?;
-        let mut command = Command::new("nice");
+        let mut command = Command::new(&self.program);
         command
-            .args(["-n", if job.is_background() { "19" } else { "0" }])
-            .arg(&self.program)
             .args(["job", self.suite.name, job.step.name])
             .args([&result_file, &self.workspace.root, &self.workspace.target])
             .args(job.is_setup.then_some("--setup"))

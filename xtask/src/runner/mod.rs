@@ -103,16 +103,13 @@ fn plan(steps: &[&'static Step]) -> Vec<Job> {
 
 /// Returns the index of the first pending job that may start next to the running jobs.
 fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
-    // A background job does not keep the next phase from starting.
-    let foreground = running.iter().chain(pending).find(|job| !job.is_background());
-    let phase = foreground.map_or(Phase::Test, |job| job.phase());
+    if running.len() >= limit {
+        return None;
+    }
+    let phase = running.first().or(pending.first())?.phase();
     let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
-    // A background job takes no slot, unless jobs run one at a time and share the terminal.
-    let takes_slot = |job: &Job| limit == 1 || !job.is_background();
-    let has_free_slot = running.iter().copied().filter(takes_slot).count() < limit;
     pending.iter().position(|job| {
-        (has_free_slot || !takes_slot(job))
-            && job.phase() <= phase
+        job.phase() == phase
             && job.resource().is_none_or(is_free)
             && !running.iter().chain(pending).any(|other| job.waits_for(*other))
     })
@@ -267,24 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn a_background_build_runs_beside_builds_and_tests_and_delays_only_its_dependants() {
-        let [repository, binary, _, _, release, setup, storage, newcomer, _] =
-            jobs(&["repository", "storage", "newcomer", "package"])[..]
-        else {
-            panic!("expected nine jobs")
-        };
-        assert_eq!(next_job(&[release, storage], &[repository], 2), None);
-        assert_eq!(next_job(&[release, storage], &[binary], 2), Some(0));
-        assert_eq!(next_job(&[release, storage], &[binary], 1), None);
-        assert_eq!(next_job(&[setup, storage], &[release, binary], 2), None);
-        assert_eq!(next_job(&[setup, newcomer, storage], &[release], 2), Some(2));
-        assert_eq!(next_job(&[release], &[], 2), Some(0));
-        assert_eq!(next_job(&[setup], &[storage, newcomer], 2), Some(0), "it takes no slot");
-    }
-
-    #[test]
     fn a_failure_skips_its_dependants_or_all_later_steps() {
-        let [fuzz, _release, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
+        let [_binary, fuzz, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
             panic!("expected three jobs")
         };
         let mut options =
@@ -292,7 +273,7 @@ mod tests {
         let mut report = Report::default();
         assert!(skip_reason(fuzz, &report, &options).is_some(), "fuzz is opt-in");
         options.steps.push("fuzz".to_owned());
-        report.add("release", "release".into(), Outcome::Failed(String::new()), Duration::ZERO);
+        report.add("binary", "binary".into(), Outcome::Failed(String::new()), Duration::ZERO);
         assert!(skip_reason(newcomer, &report, &options).is_some());
         assert_eq!(skip_reason(fuzz, &report, &options), None);
         options.keep_going = false;

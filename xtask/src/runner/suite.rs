@@ -30,12 +30,8 @@ pub enum Phase {
 pub enum Resource {
     /// Cargo's lock on `target/debug`.
     DebugBuild,
-    /// The clean clone of the repository and its release build.
-    CleanClone,
     /// The system's package manager and the Python virtual environments.
     Installer,
-    /// The CPU time that the other steps leave idle.
-    Background,
 }
 
 /// A named check, build or test run.
@@ -48,9 +44,6 @@ pub struct Step {
     pub run: StepFn,
     /// Installs or compiles the step's tools during the build phase.
     pub setup: Option<StepFn>,
-    /// Whether the step's build or setup runs at the lowest priority, and may continue during the
-    /// test phase. It then uses the CPU time that the other steps leave idle.
-    pub builds_in_background: bool,
     /// Steps that must pass first. Each is listed earlier, and not in a later phase.
     pub needs: &'static [&'static str],
     pub resource: Option<Resource>,
@@ -67,7 +60,6 @@ impl Step {
             phase,
             run,
             setup: None,
-            builds_in_background: false,
             needs: &[],
             resource: None,
             opt_in: None,
@@ -80,10 +72,6 @@ impl Step {
 
     pub const fn setup(self, setup: StepFn) -> Step {
         Step { setup: Some(setup), ..self }
-    }
-
-    pub const fn in_background(self) -> Step {
-        Step { builds_in_background: true, ..self }
     }
 
     pub const fn needs(self, needs: &'static [&'static str]) -> Step {

@@ -13,6 +13,7 @@ mod lakehouse;
 mod newcomer;
 mod outbox;
 mod package;
+mod release;
 mod released;
 mod soak;
 mod tools;
@@ -20,7 +21,7 @@ mod typescript;
 mod workers;
 
 use crate::runner::Phase::{Build, Check, Test};
-use crate::runner::Resource::{CleanClone, DebugBuild};
+use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
 use released::Packages;
 
@@ -129,16 +130,7 @@ pub const VERIFY: Suite = Suite {
             .needs(BOTH_BINARIES),
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
             .setup(compare::check::setup),
-        Step::new(Build, "release", "release build in a clean clone", newcomer::build_release)
-            .in_background(),
-        Step::new(Test, "newcomer", "the README's tour in a clean clone", newcomer::run)
-            .needs(&["release"])
-            .uses(CleanClone),
-        Step::new(Test, "package", "the archive and the Debian package", package::run)
-            .setup(package::setup)
-            .in_background()
-            .needs(&["release", "lakehouse-binary"])
-            .uses(CleanClone),
+        Step::new(Test, "newcomer", "the README's tour", newcomer::run).needs(BINARY),
     ],
 };
 
@@ -197,7 +189,7 @@ pub const SOAK: Suite = Suite {
             soak::cluster_simulation,
         ),
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
-        Step::new(Test, "release", "the packages with an optimised exporter", soak::release)
+        Step::new(Test, "release", "the optimised build, its tour and the packages", release::run)
             .setup(package::setup),
     ],
 };

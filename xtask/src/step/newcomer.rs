@@ -1,117 +1,42 @@
-//! Steps `release` and `newcomer`: build a clean clone of HEAD and run the README's tour in it.
+//! Step `newcomer`: runs the README's tour.
 //!
-//! The commands run exactly as written. Environment variables move the broker to free ports, in
-//! case a developer's own broker has the default ones.
+//! Environment variables move the broker to free ports, in case a developer's own broker has the
+//! default ones.
 
+use super::build;
 use crate::ports::PagePorts;
 use crate::terminal::PageRunner;
-use crate::tour;
+use crate::tour::{self, Block};
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
-use std::path::PathBuf;
-use xshell::{Shell, cmd};
+use std::path::Path;
 
-/// Builds the release binary in the clean clone, so that the tour does not compile during tests.
-pub fn build_release(workspace: &Workspace) -> Result<()> {
+const README: &str = "README.md";
+/// The words with which the tour runs `danube`.
+const CARGO_RUN: &str = "cargo run --release -- ";
+
+/// Runs the tour in an empty directory, with the debug binary in place of `cargo run`.
+pub fn run(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    if !cmd!(shell, "git status --porcelain").quiet().read()?.is_empty() {
-        eprintln!("warning: the release build uses HEAD and ignores your uncommitted changes");
-    }
-    let clone = CleanClone::update(workspace)?;
-    shell.change_dir(&clone.root);
-    cmd!(shell, "cargo build --release --locked").env("CARGO_TARGET_DIR", &clone.target).run()?;
-    Ok(())
+    let folder = workspace.target.join("tour");
+    shell.remove_path(&folder)?;
+    shell.create_dir(&folder)?;
+    std::os::unix::fs::symlink(build::debug_binary(workspace), folder.join("danube"))?;
+    run_tour(workspace, &shell.read_file(README)?.replace(CARGO_RUN, "./danube "), &folder)?;
+    Ok(shell.remove_path(&folder)?)
 }
 
-/// Runs the README's tour with the binary that [`build_release`] has built.
-pub fn run(workspace: &Workspace) -> Result<()> {
-    let clone = CleanClone::update(workspace)?;
-    let blocks = tour::parse_readme(&workspace.shell()?.read_file(clone.root.join("README.md"))?)?;
+/// Runs the tour exactly as written, in the root of `checkout`.
+pub fn run_as_written(checkout: &Workspace) -> Result<()> {
+    run_tour(checkout, &checkout.shell()?.read_file(README)?, &checkout.root)
+}
+
+fn run_tour(workspace: &Workspace, readme: &str, folder: &Path) -> Result<()> {
+    let blocks = tour::parse_readme(readme)?;
     if blocks.is_empty() {
-        bail!("README.md has no code blocks marked `tour`");
+        bail!("{README} has no code blocks marked `tour`");
     }
     let ports = PagePorts::reserve()?;
-    let blocks: Vec<_> = blocks.into_iter().map(|block| ports.replace_in(block)).collect();
-    PageRunner::new("README.md", &clone.root, &clone.target, ports.environment()).run(&blocks)
-}
-
-/// A clone of the repository that contains exactly the files of HEAD.
-pub struct CleanClone {
-    pub root: PathBuf,
-    /// The clone's own target directory. In a shared one, Cargo would mistake the clone's
-    /// artifacts for an up-to-date release build of the main checkout.
-    pub target: PathBuf,
-}
-
-impl CleanClone {
-    /// Creates the clone, or resets the existing one to HEAD. Resetting keeps the modification
-    /// times of unchanged files, so Cargo rebuilds only the crates that are affected.
-    pub fn update(workspace: &Workspace) -> Result<CleanClone> {
-        let shell = workspace.shell()?;
-        let home = workspace.target.join("newcomer");
-        let clone = CleanClone { root: home.join("checkout"), target: home.join("target") };
-        let source = &workspace.root;
-        let root = &clone.root;
-        if clone.reset(&shell, workspace).is_err() {
-            shell.remove_path(root)?;
-            cmd!(shell, "git clone --quiet --local {source} {root}").run()?;
-        }
-        Ok(clone)
-    }
-
-    fn reset(&self, shell: &Shell, workspace: &Workspace) -> Result<()> {
-        // Without explicit paths, git could act on the enclosing checkout if the clone is damaged.
-        let git = || {
-            let root = &self.root;
-            cmd!(shell, "git -C {root} --git-dir=.git --work-tree=.").quiet().ignore_stderr()
-        };
-        let head = cmd!(shell, "git rev-parse HEAD").quiet().read()?;
-        if git().args(["rev-parse", "HEAD"]).read()? != head {
-            git().args(["fetch", "--quiet"]).arg(&workspace.root).arg("HEAD").run()?;
-            git().args(["checkout", "--quiet", "--force", "--detach", &head]).run()?;
-        }
-        git().args(["restore", "--source=HEAD", "--staged", "--worktree", "."]).run()?;
-        git().args(["clean", "--quiet", "-ffdx"]).run()?;
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clone_follows_head_and_keeps_unchanged_files() -> Result<()> {
-        let source = tempfile::tempdir()?;
-        let target = tempfile::tempdir()?;
-        let workspace = Workspace { root: source.path().into(), target: target.path().into() };
-        let shell = workspace.shell()?;
-        let commit = |file: &str, text: &str| -> Result<()> {
-            shell.write_file(file, text)?;
-            cmd!(shell, "git add .").run()?;
-            cmd!(
-                shell,
-                "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
-            )
-            .args(["commit", "--quiet", "-m", "test"])
-            .run()?;
-            Ok(())
-        };
-        cmd!(shell, "git init --quiet").run()?;
-        commit("unchanged", "1")?;
-        commit("changed", "1")?;
-        let clone = CleanClone::update(&workspace)?.root;
-        let unchanged = std::fs::File::options().write(true).open(clone.join("unchanged"))?;
-        unchanged.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1))?;
-        cmd!(shell, "git -C {clone} update-index --refresh").run()?;
-        let modified = unchanged.metadata()?.modified()?;
-        shell.write_file(clone.join("leftover"), "")?;
-
-        commit("changed", "2")?;
-        CleanClone::update(&workspace)?;
-        assert_eq!(shell.read_file(clone.join("changed"))?, "2");
-        assert!(!clone.join("leftover").exists());
-        assert_eq!(clone.join("unchanged").metadata()?.modified()?, modified);
-        Ok(())
-    }
+    let blocks: Vec<Block> = blocks.into_iter().map(|block| ports.replace_in(block)).collect();
+    PageRunner::new(README, folder, &workspace.target, ports.environment()).run(&blocks)
 }

@@ -1,13 +1,11 @@
-//! Step `package`: packs the release binary as `cargo xtask dist` does. Checks its size, that the
-//! archive unpacks, and that the Debian package can be installed, run and removed.
+//! Packs the optimised programs as `cargo xtask dist` does. Checks their size, that the archive
+//! unpacks, and that the Debian package can be installed, run and removed.
 //!
 //! `deploy/debian/try.sh` installs the package in an in-memory overlay of the root file system, so
 //! the machine is not changed. That requires Debian and root.
 
-use super::dist::programs::{self, Programs, StrippedPrograms};
+use super::dist::programs::{Programs, StrippedPrograms};
 use super::dist::{Compression, archive, checksums, debian};
-use super::lakehouse;
-use super::newcomer::CleanClone;
 use crate::checks::versions;
 use crate::runner::skip;
 use crate::workspace::Workspace;
@@ -17,36 +15,14 @@ use xshell::{Shell, cmd};
 
 /// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
 const BROKER_MB_MAX: u64 = 66;
-/// The size limit of the stripped exporter, in megabytes. Its debug build must fit too.
+/// The size limit of the stripped exporter, in megabytes.
 const EXPORTER_MB_MAX: u64 = 122;
 
 pub fn setup(workspace: &Workspace) -> Result<()> {
     debian::install_cargo_deb(workspace)
 }
 
-/// Tests the packages with the exporter's debug build, which `verify` has already.
-pub fn run(workspace: &Workspace) -> Result<()> {
-    let clone = CleanClone::update(workspace)?;
-    let broker = clone.target.join("release/danube");
-    let exporter = lakehouse::debug_binary(workspace);
-    test_packages(&sources(workspace, clone), &Programs { broker, exporter })
-}
-
-/// Tests the packages with an optimised build of the exporter.
-pub fn run_with_optimised_exporter(workspace: &Workspace) -> Result<()> {
-    let clone = CleanClone::update(workspace)?;
-    let broker = clone.target.join("release/danube");
-    let in_clone = Workspace { root: clone.root.clone(), target: clone.target.clone() };
-    let exporter = programs::build_exporter(&in_clone)?;
-    test_packages(&sources(workspace, clone), &Programs { broker, exporter })
-}
-
-/// The packaged files come from the clone, and the tools from the main target directory.
-fn sources(workspace: &Workspace, clone: CleanClone) -> Workspace {
-    Workspace { root: clone.root, target: workspace.target.clone() }
-}
-
-fn test_packages(workspace: &Workspace, programs: &Programs) -> Result<()> {
+pub fn test(workspace: &Workspace, programs: &Programs) -> Result<()> {
     let shell = workspace.shell()?;
     let version = versions::agreed(workspace)?;
     programs.check(&shell, &version)?;

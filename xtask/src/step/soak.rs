@@ -1,6 +1,6 @@
-//! The steps of `cargo xtask soak`: long randomised tests, and the optimised exporter.
+//! The long randomised tests of `cargo xtask soak`.
 
-use super::{build, interop, newcomer, outbox, package, workers};
+use super::{build, interop, outbox, workers};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
 use anyhow::Result;
@@ -93,12 +93,6 @@ pub fn properties(workspace: &Workspace) -> Result<()> {
     }
     shell.set_var("PROPTEST_CASES", HOSTILE_STRINGS);
     build::matching_tests(&shell, "untrusted::")
-}
-
-/// Repeats the step `package` of `verify` with the exporter optimised too.
-pub fn release(workspace: &Workspace) -> Result<()> {
-    newcomer::build_release(workspace)?;
-    package::run_with_optimised_exporter(workspace)
 }
 
 pub fn power_loss(workspace: &Workspace) -> Result<()> {

@@ -10,6 +10,8 @@ use xshell::{Shell, cmd};
 const GLIBC_MAX: Glibc = Glibc { major: 2, minor: 36 };
 /// Shared libraries that every Debian installation has.
 const BASE_LIBRARIES: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
+/// Text of a log line that a broker has only with the feature `fault-points`.
+const FAULT_POINT_TEXT: &str = "reached fault point";
 
 /// The paths of `danube` and `danube-lakehouse`.
 pub struct Programs {
@@ -31,11 +33,13 @@ impl Programs {
         [&self.broker, &self.exporter]
     }
 
-    /// Checks that both programs can run on a minimal Debian 12, and that they report `version`.
+    /// Checks that both programs can run on a minimal Debian 12, report `version`, and have no
+    /// fault points.
     pub fn check(&self, shell: &Shell, version: &str) -> Result<()> {
         for program in self.paths() {
             check_libraries(shell, program)
                 .and_then(|()| check_version(shell, program, version))
+                .and_then(|()| check_no_fault_points(&shell.read_binary_file(program)?))
                 .with_context(|| format!("cannot package `{}`", program.display()))?;
         }
         Ok(())
@@ -98,6 +102,13 @@ fn check_version(shell: &Shell, binary: &Path, version: &str) -> Result<()> {
     Ok(())
 }
 
+fn check_no_fault_points(binary: &[u8]) -> Result<()> {
+    if String::from_utf8_lossy(binary).contains(FAULT_POINT_TEXT) {
+        bail!("the binary has fault points; only tests may enable the feature `fault-points`");
+    }
+    Ok(())
+}
+
 /// Checks the binary's shared libraries and the glibc version that it requires.
 fn check_libraries(shell: &Shell, binary: &Path) -> Result<()> {
     let dynamic = cmd!(shell, "readelf --dynamic --wide {binary}").read()?;
@@ -142,6 +153,14 @@ fn newest_glibc(symbols: &str) -> Option<Glibc> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_text_that_fault_points_log_is_refused() -> Result<()> {
+        let shell = Workspace::find()?.shell()?;
+        let source = shell.read_binary_file("crates/node/src/fault_points.rs")?;
+        assert!(check_no_fault_points(&source).is_err());
+        check_no_fault_points(b"\x7fELF\xff danube ready")
+    }
 
     #[test]
     fn the_newest_glibc_version_is_found() {
