@@ -4,6 +4,7 @@
 mod release_5f07a24;
 mod release_7d52b48;
 mod release_829d86ec;
+mod release_e7afb8c6;
 
 use crate::harness::Node;
 use crate::within;
@@ -33,4 +34,10 @@ async fn programs_of_5f07a24_run() {
 async fn programs_of_829d86ec_run() {
     let node = Node::start();
     within(release_829d86ec::results(&node.addresses().broker)).await.expect("it works");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_of_e7afb8c6_run() {
+    let node = Node::start();
+    within(release_e7afb8c6::steps(&node.addresses().broker)).await.expect("it works");
 }

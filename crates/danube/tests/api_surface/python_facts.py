@@ -1,6 +1,7 @@
 """Prints the public API of the package in the given directory, one fact a line, without importing it.
 
-Public are the names in `__all__` of `__init__.py` and of each module whose name has no leading underscore.
+Public are the names in `__all__` of `__init__.py` and of each module whose name has no leading underscore, those of each
+subpackage's `__init__.py`, and the subcommands and flags of the package's commands.
 """
 
 import ast
@@ -65,12 +66,19 @@ def function_facts(file: Path, name: str, node: Function) -> Iterator[str]:
 
 def class_facts(file: Path, name: str, node: ast.ClassDef) -> Iterator[str]:
     yield f"{name} class"
-    yield from (f"{name} base {ast.unparse(base)}" for base in node.bases)
+    for base in map(ast.unparse, node.bases):
+        private = None if is_public(base) else find(file, base)
+        if private and isinstance(private[1], ast.ClassDef):
+            yield from class_facts(private[0], name, private[1])
+        else:
+            yield f"{name} base {base}"
     is_dataclass = any("dataclass" in ast.unparse(one) for one in node.decorator_list)
     is_total = not any(ast.unparse(keyword) == "total=False" for keyword in node.keywords)
     fields = [member for member in node.body if isinstance(member, ast.AnnAssign)]
     for index, field in enumerate(fields):
         target = ast.unparse(field.target)
+        if not is_public(target):
+            continue
         yield f"{name}.{target} attribute"
         if is_dataclass:
             yield f"{name} position {index} is {target}"
@@ -88,8 +96,8 @@ def class_facts(file: Path, name: str, node: ast.ClassDef) -> Iterator[str]:
             yield f"{name}.{inner.attr} attribute"
 
 
-def module_facts(file: Path) -> Iterator[str]:
-    module = file.parent.name if file.stem == "__init__" else f"{file.parent.name}.{file.stem}"
+def module_facts(package: Path, file: Path) -> Iterator[str]:
+    module = ".".join(file.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__")
     exported = find(file, "__all__")
     if not exported or not isinstance(exported[1], ast.Assign):
         sys.exit(f"{file} is public and has no __all__")
@@ -103,7 +111,23 @@ def module_facts(file: Path) -> Iterator[str]:
             yield f"{module}.{name} attribute"
 
 
+def command_facts(file: Path) -> Iterator[str]:
+    """Yields the subcommands and flags that a module declares with `argparse`, without the command that has them."""
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("add", ".add_argument", ".add_parser")):
+            for name in (str(argument.value) for argument in node.args if isinstance(argument, ast.Constant)):
+                if name.startswith("-") or ast.unparse(node.func).endswith(".add_parser"):
+                    yield f"commands accept {name}"
+
+
+def package_facts(package: Path) -> Iterator[str]:
+    for file in [*package.glob("*.py"), *package.glob("[!_]*/__init__.py")]:
+        if is_public(file.stem):
+            yield from module_facts(package, file)
+    for file in package.rglob("*.py"):
+        yield from command_facts(file)
+
+
 if __name__ == "__main__":
-    for path in Path(sys.argv[1]).glob("*.py"):
-        if is_public(path.stem):
-            print("\n".join(module_facts(path)))
+    for fact in package_facts(Path(sys.argv[1])):
+        print(fact)

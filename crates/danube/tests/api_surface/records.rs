@@ -17,7 +17,7 @@ const REQUIRES: &str = " requires ";
 
 /// Accepted differences between the current API and that of a release, as (release, kind of API,
 /// recorded text, text to expect instead).
-const REPLACED: [(&str, &str, &str, &str); 6] = [
+const REPLACED: [(&str, &str, &str, &str); 7] = [
     // Release 5f07a24 reused these two names for messages with other field numbers. Message names
     // are not sent on the wire, so renaming the older messages is compatible.
     ("7d52b48", "protobuf", "danube.stream.v1.Credit", "danube.stream.v1.ConsumeCredit"),
@@ -29,6 +29,8 @@ const REPLACED: [(&str, &str, &str, &str); 6] = [
     ("5f07a24", "rust", "Service<HttpRequest<Body>>", "Service<Request<B>>"),
     // The type is unchanged; only its alias was removed.
     ("5f07a24", "rust", "Future = Served", "Future = BoxFuture<Self::Response, Self::Error>"),
+    // A private attribute was recorded by mistake.
+    ("829d86ec", "python", "danube_tasks.Context._schema attribute\n", ""),
 ];
 
 fn repository() -> PathBuf {
@@ -212,4 +214,9 @@ fn python_removals_and_changes_are_breaks_and_additions_are_not() {
         ("(a, b", "(a=0, b", false),
     ];
     assert_detects("python/src/danube_tasks/__init__.py", source, python_facts, &edits);
+    assert_detects("python/src/danube_tasks/outbox/__init__.py", source, python_facts, &edits[..1]);
+
+    let command = "commands.add_parser('relay', help='a').add_argument('--force', help='b')";
+    let edits = [("relay", "send", true), ("--force", "--now", true), ("'b'", "'c'", false)];
+    assert_detects("python/src/danube_tasks/_cli.py", command, python_facts, &edits);
 }

@@ -10,7 +10,7 @@ use std::net::TcpStream;
 
 /// URL paths to request, with the names of objects that `scenario.txt` creates. Those that the
 /// broker serves are recorded.
-const PAGES: [&str; 38] = [
+const PAGES: [&str; 39] = [
     "/healthz",
     "/readyz",
     "/metrics",
@@ -49,6 +49,7 @@ const PAGES: [&str; 38] = [
     "/tasks?id=/default/results@0",
     "/topics/default/results-dlq/dead-letters",
     "/v1/openapi.json",
+    "/workers",
 ];
 
 pub fn observe(program: &Program, broker: &Broker) -> Facts {

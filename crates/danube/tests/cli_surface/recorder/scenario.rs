@@ -28,7 +28,9 @@ const AVRO: &str = r#"{"type":"record","name":"Item","fields":[{"name":"id","typ
 pub fn while_running(program: &Program, broker: &Broker) -> Facts {
     program.write("manifest.yml", MANIFEST);
     program.write("item.avsc", AVRO);
-    std::fs::create_dir(program.home().join("store")).expect("the directory is writable");
+    for name in ["store", "backups"] {
+        std::fs::create_dir(program.home().join(name)).expect("the directory is writable");
+    }
     let mut facts = Facts::default();
     let fields = broker.ready_line.split_whitespace().filter_map(|word| word.split('=').next());
     // Scripts parse the broker's ready line by field position.
