@@ -3,15 +3,18 @@
 #
 #   compat/data/record.sh PATH/TO/danube COMMIT SCENARIO...
 #
-# The scenarios are standalone, secured, tasks, histories, sqs, webhooks, edge, cluster and replicated.
-# They need curl, jq, mosquitto_pub and python3.
+# The scenarios are standalone, secured, tasks, histories, sqs, webhooks, edge, cluster, replicated,
+# steps, backup and outbox. They need curl, jq, mosquitto_pub and python3. For the last three, python3 must
+# import the release's `danube_tasks`. `outbox` also needs psycopg, and PostgreSQL's programs in POSTGRES_BIN.
 #
 # Each scenario becomes compat/data/COMMIT/SCENARIO.tar.gz. The archive has the directories as the release
 # left them, and `observed/`: `danube ctl` commands (N.args) with what the release printed for them (N.json).
 # Recorded archives never change. Nothing in them may expire, because they are opened years later.
+# The step log of a dead task cannot be kept that long, so its tests set the clock by the file `recorded-at`.
 set -euo pipefail
 danube=$(realpath "$1")
-archives=$(realpath "$(dirname "$0")")/$2
+scripts=$(realpath "$(dirname "$0")")
+archives=$scripts/$2
 shift 2
 
 # Clusters and webhooks store addresses, so their tests use the same ones.
@@ -248,10 +251,11 @@ webhooks() {
   echo "http: {push_hosts: ['$net.1:21900']}" >>danube.yml
   # The endpoint accepts only the message `delivered`.
   python3 -c '
-import http.server, sys
+import http.server, pathlib, sys
 class Endpoint(http.server.BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
+        pathlib.Path("webhook-id").write_text(self.headers.get("webhook-id", ""))
         self.send_response(204 if body == b"delivered" else 503)
         self.send_header("Retry-After", "10")
         self.end_headers()
@@ -308,6 +312,7 @@ edge() {
 }
 
 launch_seed() { launch "$1" "data-$1" --raft-addr "$net.$1:21750" --seed-nodes "$net.1:21750,$net.2:21750,$net.3:21750"; }
+until_healthy() { until_json '.health == "healthy"' cluster status; until_json '.total == 0' brokers moves; }
 
 cluster() {
   for n in 1 2 3; do launch_seed $n; done
@@ -334,7 +339,6 @@ cluster() {
 replicated() {
   net=127.251.42
   id_of() { "$danube" ctl --endpoint "http://$net.$1:21650" cluster status --output json | jq .consensus.self_node_id; }
-  until_healthy() { until_json '.health == "healthy"' cluster status; until_json '.total == 0' brokers moves; }
   # One publish at a time, so that each is an entry of the replicas' Raft logs.
   publish() { for n in $(seq "$2" "$3"); do post "/v1/topics/default/$1:publish" "$1 $n" >/dev/null; done; }
   for n in 1 2 3; do launch_seed $n; done
@@ -384,6 +388,60 @@ replicated() {
   for offset in 0 1 2; do observe tasks get "/default/jobs@$offset"; done
   observe metadata get /topics/default/a/policy
   until_healthy
+  stop KILL
+}
+
+# Records the tasks of steps_app.py, a paused queue, and two backups, which share the files that are sealed.
+steps_and_backups() {
+  ctl topics create /default/blobs --intent audit_log
+  for name in agents searches orders paused; do ctl topics create "/default/$name" --intent task_queue; done
+  for name in agents searches; do
+    ctl topics configure "/default/$name" --queue keep_finished=36500d --queue keep_output=36500d
+  done
+  # The tests begin a day later, when only the copy for its retry is left of the dead task's log.
+  ctl topics configure /default/orders --queue keep_finished=1h
+  ctl topics configure /default/orders-dlq --retention-time forever
+  cp "$scripts/steps_app.py" .
+  python3 steps_app.py "http://$net.1:21650"
+  fill_journal /default/blobs 12
+  mkdir backups
+  ctl cluster backup --to file:///proc/self/cwd/backups
+
+  # These stay in the journal, and are only in the second backup.
+  ctl tasks signal /default/agents@4 note yes
+  ctl topics create-subscription /default/paused -s workers
+  ctl topics pause /default/paused
+  ctl topics publish /default/paused -m expired -a "x-danube-expires-at-ms=$(date -d '1 hour' +%s)000"
+  ctl topics publish /default/paused -m held -a x-danube-expires-at-ms=4102444800000
+  ctl cluster backup --to file:///proc/self/cwd/backups --every 30d
+  for offset in 0 1 2 3 4; do observe tasks get "/default/agents@$offset"; done
+  for offset in 0 1 2; do observe tasks output "/default/agents@$offset"; done
+  for offset in 4 5; do observe tasks get "/default/searches@$offset"; done
+  observe tasks result /default/agents@0
+  observe topics peek /default/orders-dlq
+  observe topics peek /default/blobs -n 100
+  date +%s >recorded-at
+  sleep 2
+  stop KILL
+}
+
+steps() {
+  launch 1 data && await 1
+  steps_and_backups
+}
+
+backup() {
+  net=127.251.44
+  for n in 1 2 3; do launch_seed $n; done
+  for n in 1 2 3; do await $n; done
+  until_healthy
+  steps_and_backups
+}
+
+outbox() {
+  launch 1 data && await 1
+  DANUBE_BIN=$danube PYTHONPATH=$scripts/../../interop/common:${PYTHONPATH:-} \
+    python3 -B "$scripts/outbox_app.py" "http://$net.1:21650"
   stop KILL
 }
 

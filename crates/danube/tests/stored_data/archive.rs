@@ -8,12 +8,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tempfile::TempDir;
 
 /// JSON fields that are excluded from the comparison because they depend on the current time.
-/// `next` is the next run time of a schedule.
-const CHANGING_FIELDS: [&str; 1] = ["next"];
+/// `next` is the next run time of a schedule. A task's `spans` and `waited_ms` are not stored: they
+/// reach from an estimate of its arrival to the present, along its `events` and `history`.
+const CHANGING_FIELDS: [&str; 3] = ["next", "spans", "waited_ms"];
 
 /// Values that an earlier release printed incorrectly, as (command and JSON path, value that the
 /// release printed, correct value).
@@ -29,7 +30,11 @@ const IN_DIRECTORY: &str = r#"cd "$0" && exec "$@""#;
 /// Timeout for anything that a test waits for. It expires only if something hangs.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub struct Archive(TempDir);
+pub struct Archive {
+    dir: TempDir,
+    /// The command under which its brokers run.
+    wrapper: Vec<String>,
+}
 
 impl Archive {
     pub fn unpack(commit: &str, scenario: &str) -> Archive {
@@ -38,12 +43,31 @@ impl Archive {
             format!("{}/../../compat/data/{commit}/{scenario}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let tar = Command::new("tar").args(["-xzpf", &archive, "-C"]).arg(dir.path()).status();
         assert!(tar.expect("tar is installed").success());
-        Archive(dir)
+        let wrapper = ["sh", "-c", IN_DIRECTORY, &dir.path().to_string_lossy()].map(str::to_owned);
+        Archive { dir, wrapper: wrapper.into() }
+    }
+
+    /// Sets the wall clock of the archive's brokers, for data that cannot be kept for ever.
+    pub fn a_day_after_recording(mut self) -> Archive {
+        const DAY_S: i64 = 24 * 60 * 60;
+        let recorded_at = self.read_json("recorded-at").as_i64().expect("Unix seconds");
+        let now = UNIX_EPOCH.elapsed().expect("the clock is set").as_secs().cast_signed();
+        let shift = format!("-DSHIFT_S={}", recorded_at + DAY_S - now);
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored_data/clock.c");
+        let library = self.path("clock.so");
+        let arguments = ["-shared", "-fPIC", &shift, source, "-ldl", "-o", &library];
+        assert!(Command::new("cc").args(arguments).status().expect("cc is installed").success());
+        self.wrapper.extend(["env".to_owned(), format!("LD_PRELOAD={library}")]);
+        self
+    }
+
+    fn wrapper(&self) -> Vec<&str> {
+        self.wrapper.iter().map(String::as_str).collect()
     }
 
     /// Returns the absolute path of a file in the archive.
     pub fn path(&self, name: &str) -> String {
-        self.0.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     /// Starts a broker on a data directory of the archive, with the archive as its working
@@ -54,16 +78,14 @@ impl Archive {
 
     /// Like [`Archive::start`], with another configuration file of the archive.
     pub fn start_with_config(&self, data_dir: &str, config: &str, flags: &[&str]) -> Node {
-        let in_archive = ["sh", "-c", IN_DIRECTORY, &self.path("")];
         let flags = [&["--config-file", config], flags].concat();
-        Node::start_in(Path::new(&self.path(data_dir)), &in_archive, &flags)
+        Node::start_in(Path::new(&self.path(data_dir)), &self.wrapper(), &flags)
     }
 
     /// Like [`Archive::start`], with the address for clients that the archive has stored.
     pub fn start_on(&self, broker_addr: &str, data_dir: &str, flags: &[&str]) -> Node {
-        let in_archive = ["sh", "-c", IN_DIRECTORY, &self.path("")];
         let flags = [&["--config-file", "danube.yml"], flags].concat();
-        Node::start_on(broker_addr, Path::new(&self.path(data_dir)), &in_archive, &flags)
+        Node::start_on(broker_addr, Path::new(&self.path(data_dir)), &self.wrapper(), &flags)
     }
 
     /// Parses a JSON file of the archive.
@@ -84,7 +106,11 @@ impl Archive {
         for path in commands {
             let command = fs::read_to_string(&path).expect("a command");
             let recorded = fs::read(path.with_extension("json")).expect("its output");
-            let recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
+            let mut recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
+            if command.starts_with("tasks get ") {
+                // It names every broker that is down, also one that has no part in the task.
+                recorded.as_object_mut().expect("an object").remove("gaps");
+            }
             let printed = json(&ctl(node, access, &format!("{command} -o json")));
             assert_contains(&printed, &recorded, command.trim());
         }

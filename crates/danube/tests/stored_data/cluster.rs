@@ -14,7 +14,7 @@ pub struct Network {
 }
 
 const OF_5F07A24: Network = Network { net: "127.251.41", client_port: 6650, raft_port: 7650 };
-const OF_829D86EC: Network = Network { net: "127.251.41", client_port: 21650, raft_port: 21750 };
+const SINCE_829D86EC: Network = Network { net: "127.251.41", client_port: 21650, raft_port: 21750 };
 
 impl Network {
     /// Starts the brokers with these numbers at once. The caller has reserved the addresses.
@@ -68,7 +68,12 @@ fn the_brokers_of_5f07a24_form_their_cluster_again() {
 
 #[test]
 fn the_brokers_of_829d86ec_form_their_cluster_again() {
-    forms_again("829d86ec", &OF_829D86EC);
+    forms_again("829d86ec", &SINCE_829D86EC);
+}
+
+#[test]
+fn the_brokers_of_e7afb8c6_form_their_cluster_again() {
+    forms_again("e7afb8c6", &SINCE_829D86EC);
 }
 
 fn forms_again(commit: &str, network: &Network) {
@@ -112,7 +117,12 @@ fn a_new_broker_restores_the_store_of_5f07a24() {
 
 #[test]
 fn a_new_broker_restores_the_store_of_829d86ec() {
-    restores("829d86ec", &OF_829D86EC);
+    restores("829d86ec", &SINCE_829D86EC);
+}
+
+#[test]
+fn a_new_broker_restores_the_store_of_e7afb8c6() {
+    restores("e7afb8c6", &SINCE_829D86EC);
 }
 
 fn restores(commit: &str, network: &Network) {

@@ -22,7 +22,16 @@ fn publish(edge: &Node, payload: &str) {
 
 #[test]
 fn the_data_of_829d86ec_opens() {
-    let archive = Archive::unpack("829d86ec", "edge");
+    opens("829d86ec");
+}
+
+#[test]
+fn the_data_of_e7afb8c6_opens() {
+    opens("e7afb8c6");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "edge");
     let mut cluster = archive.start("data", &[]);
     archive.assert_unchanged(&cluster, &[]);
     cluster.kill();

@@ -6,7 +6,16 @@ use serde_json::json;
 
 #[test]
 fn the_data_of_829d86ec_opens() {
-    let archive = Archive::unpack("829d86ec", "histories");
+    opens("829d86ec");
+}
+
+#[test]
+fn the_data_of_e7afb8c6_opens() {
+    opens("e7afb8c6");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "histories");
     let node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
 

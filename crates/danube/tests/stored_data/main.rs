@@ -5,6 +5,7 @@
 //! see what each archive contains.
 
 mod archive;
+mod backup;
 mod cluster;
 mod edge;
 #[path = "../it/harness.rs"]
@@ -15,5 +16,6 @@ mod replicated;
 mod secured;
 mod sqs;
 mod standalone;
+mod steps;
 mod tasks;
 mod webhooks;

@@ -40,8 +40,17 @@ fn publish_to_all(node: &Node, payload: &str) {
 
 #[test]
 fn the_cluster_of_829d86ec_goes_on_and_survives_a_restart_and_a_lost_disk() {
+    goes_on("829d86ec");
+}
+
+#[test]
+fn the_cluster_of_e7afb8c6_goes_on_and_survives_a_restart_and_a_lost_disk() {
+    goes_on("e7afb8c6");
+}
+
+fn goes_on(commit: &str) {
     let _reserved = reserve(NETWORK.net);
-    let archive = Archive::unpack("829d86ec", "replicated");
+    let archive = Archive::unpack(commit, "replicated");
     let nodes = NETWORK.start(&archive, [1, 2, 3]);
     until_healthy(&nodes[1]);
     archive.assert_unchanged(&nodes[1], &[]);
@@ -58,11 +67,20 @@ fn the_cluster_of_829d86ec_goes_on_and_survives_a_restart_and_a_lost_disk() {
     assert_eq!(consume(&nodes[1], "/default/jobs", "workers", 1), ["open"]);
 }
 
-/// Broker 3 never starts, so its topics come only from the replicas that the release has written.
 #[test]
 fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_829d86ec() {
+    fails_over("829d86ec");
+}
+
+#[test]
+fn the_topics_of_a_lost_broker_fail_over_from_the_replicas_of_e7afb8c6() {
+    fails_over("e7afb8c6");
+}
+
+/// Broker 3 never starts, so its topics come only from the replicas that the release has written.
+fn fails_over(commit: &str) {
     let _reserved = reserve(NETWORK.net);
-    let archive = Archive::unpack("829d86ec", "replicated");
+    let archive = Archive::unpack(commit, "replicated");
     let [first, second] = NETWORK.start(&archive, [1, 2]);
     let survivors = [&first, &second]
         .map(|node| succeeds(node, "cluster status")["consensus"]["self_node_id"].to_string());

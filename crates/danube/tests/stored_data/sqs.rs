@@ -24,7 +24,16 @@ fn take(node: &Node, queue: &str) -> Value {
 
 #[test]
 fn the_data_of_829d86ec_opens() {
-    let archive = Archive::unpack("829d86ec", "sqs");
+    opens("829d86ec");
+}
+
+#[test]
+fn the_data_of_e7afb8c6_opens() {
+    opens("e7afb8c6");
+}
+
+fn opens(commit: &str) {
+    let archive = Archive::unpack(commit, "sqs");
     let node = archive.start("data", &[]);
     archive.assert_unchanged(&node, &[]);
     for queue in ["orders", "steps.fifo"] {

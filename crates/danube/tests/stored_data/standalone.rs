@@ -21,6 +21,11 @@ fn the_data_of_829d86ec_opens() {
     opens("829d86ec");
 }
 
+#[test]
+fn the_data_of_e7afb8c6_opens() {
+    opens("e7afb8c6");
+}
+
 fn opens(commit: &str) {
     let archive = Archive::unpack(commit, "standalone");
     let mut node = archive.start("data", &[]);

@@ -42,15 +42,26 @@ async fn accept(endpoint: &TcpListener) -> Request {
 
 #[tokio::test]
 async fn the_data_of_829d86ec_opens() {
+    opens(&Archive::unpack("829d86ec", "webhooks"), "/default/jobs@1").await;
+}
+
+#[tokio::test]
+async fn the_data_of_e7afb8c6_opens() {
+    let archive = Archive::unpack("e7afb8c6", "webhooks");
+    let id = std::fs::read_to_string(archive.path("webhook-id")).expect("the archive has the file");
+    opens(&archive, &id).await;
+}
+
+/// `refused_id` is the `webhook-id` with which the release has sent the message that is retried.
+async fn opens(archive: &Archive, refused_id: &str) {
     let _reserved = reserve(NET);
     // The broker calls this address, so the test must have it first.
     let endpoint = TcpListener::bind(format!("{NET}.1:21900")).await.expect("the port is free");
-    let archive = Archive::unpack("829d86ec", "webhooks");
     let node = archive.start("data", &[]);
 
     let retried = accept(&endpoint).await;
     assert_eq!(retried.body, "refused");
-    assert_eq!(retried.headers["webhook-id"], "/default/jobs@1");
+    assert_eq!(retried.headers["webhook-id"], refused_id);
     assert_eq!(retried.headers["danube-attempt"], "2");
     assert_eq!(retried.headers["danube-key"], "order-7");
     assert_eq!(retried.headers["danube-attr-colour"], "red");
