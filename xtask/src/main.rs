@@ -31,7 +31,13 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Task {
     /// Run all checks and tests, as CI does. Changes nothing in the checkout.
-    Verify(runner::Options),
+    Verify {
+        #[command(flatten)]
+        options: runner::Options,
+        /// Run only the steps' tests whose names contain this text. Fails if there are none.
+        #[arg(long, value_name = "TEXT", requires = "steps")]
+        test: Option<String>,
+    },
     /// Run the long randomised tests and the fuzzers with a new seed.
     Soak(runner::Options),
     /// Count the broker's instructions, allocations and heap, and compare them with the baseline.
@@ -51,8 +57,10 @@ enum Task {
 
 fn run(task: Task) -> Result<()> {
     match task {
-        Task::Verify(options) => runner::run(&Workspace::find()?, &step::VERIFY, &options),
-        Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
+        Task::Verify { options, test } => {
+            runner::run(&Workspace::find()?, &step::VERIFY, &options, test)
+        }
+        Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options, None),
         Task::Bench(options) => bench::run(&Workspace::find()?, &options),
         Task::Compare(options) => step::compare::run(&Workspace::find()?, &options),
         Task::Fix => fix::run(&Workspace::find()?),

@@ -3,6 +3,7 @@
 //! A separate process lets the output of concurrent steps go to separate log files. The child
 //! reports its outcome in a result file next to the log.
 
+use super::filter::TestFilter;
 use super::suite::{Phase, Resource, Skipped, Step, Suite};
 use crate::report::Outcome;
 use crate::workspace::{Workspace, cargo_run_variables};
@@ -57,6 +58,7 @@ pub struct Launcher<'a> {
     /// The directory for log files and result files.
     pub logs: PathBuf,
     pub seed: u32,
+    pub filter: Option<TestFilter>,
     /// Whether output goes to log files instead of the terminal.
     pub captures_output: bool,
 }
@@ -79,6 +81,9 @@ impl Launcher<'_> {
             .stdin(Stdio::null());
         for name in cargo_run_variables() {
             command.env_remove(name);
+        }
+        if let Some(filter) = &self.filter {
+            filter.pass_to(&mut command);
         }
         if cfg!(target_os = "linux") && job.phase() == Phase::Build {
             // With huge pages in its allocator, jemalloc, rustc needs about 5 % less time.

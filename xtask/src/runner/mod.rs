@@ -1,8 +1,10 @@
 //! Schedules the steps of `verify` and `soak`, several at a time, and reports their outcomes.
 
+mod filter;
 mod job;
 mod suite;
 
+pub use filter::TestFilter;
 pub use job::{JobOptions, SEED_VARIABLES, run_job, seed};
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
@@ -41,7 +43,13 @@ pub struct Options {
 }
 
 /// Runs the selected steps and prints a summary. Fails if a step fails or changes the checkout.
-pub fn run(workspace: &Workspace, suite: &Suite, options: &Options) -> Result<()> {
+/// With `test`, the steps run only the tests whose names contain it, and one must.
+pub fn run(
+    workspace: &Workspace,
+    suite: &Suite,
+    options: &Options,
+    test: Option<String>,
+) -> Result<()> {
     if options.list {
         for step in suite.steps {
             println!("{:<17} {}", step.name, step.about);
@@ -52,12 +60,15 @@ pub fn run(workspace: &Workspace, suite: &Suite, options: &Options) -> Result<()
     let default_limit = if options.steps.len() == 1 { 1 } else { suite.jobs };
     let limit = options.jobs.map_or(default_limit, NonZeroUsize::get);
     let seed = options.seed.or(suite.seed).unwrap_or_else(random_seed);
+    let logs = workspace.shell()?.create_dir(workspace.target.join("logs").join(suite.name))?;
+    let filter = test.map(|text| TestFilter::new(text, logs.join("matched"))).transpose()?;
     let launcher = Launcher {
         workspace,
         suite,
         program: std::env::current_exe().context("failed to locate the xtask executable")?,
-        logs: workspace.shell()?.create_dir(workspace.target.join("logs").join(suite.name))?,
+        logs,
         seed,
+        filter,
         captures_output: limit > 1,
     };
     eprintln!("== {} with seed {seed}", suite.name);
@@ -81,6 +92,9 @@ pub fn run(workspace: &Workspace, suite: &Suite, options: &Options) -> Result<()
     }
     if report.has_failure() {
         bail!("{} failed", suite.name);
+    }
+    if let Some(filter) = launcher.filter.filter(|filter| !filter.has_matched()) {
+        bail!("no test of {} has `{}` in its name", options.steps.join(" or "), filter.text);
     }
     Ok(())
 }
@@ -225,6 +239,13 @@ mod tests {
             labels(&["browser", "repository"]),
             ["repository", "binary", "browser-setup", "browser"]
         );
+    }
+
+    #[test]
+    fn the_step_of_a_library_builds_only_the_broker() {
+        for step in ["python-tasks", "typescript", "workers", "outbox", "released-tests"] {
+            assert_eq!(labels(&[step]), ["binary", &format!("{step}-setup"), step]);
+        }
     }
 
     #[test]

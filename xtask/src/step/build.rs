@@ -3,7 +3,7 @@
 //! Every command selects the whole workspace. With another selection, Cargo would unify features
 //! differently and compile most dependencies a second time.
 
-use super::clippy;
+use super::{clippy, test_command};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use cargo_metadata::Message;
@@ -22,10 +22,12 @@ pub fn shell(workspace: &Workspace) -> Result<Shell> {
     Ok(shell)
 }
 
-/// Builds the `danube` binary and all tests. Clippy checks the examples and benchmarks.
-pub fn debug(workspace: &Workspace) -> Result<()> {
+/// Builds the `danube` binary that the Rust tests run, but not those tests.
+pub fn broker(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
+    // An example makes Cargo apply the features of dev-dependencies, such as `fault-points`.
+    // Without one, the tests would compile most crates again. It is only type-checked.
+    cmd!(shell, "cargo build --locked --workspace --bin danube --example record_surface").run()?;
     let binary = debug_binary(workspace);
     if !binary.is_file() {
         bail!("the build succeeded, but `{}` does not exist", binary.display());
@@ -33,10 +35,16 @@ pub fn debug(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
+/// Builds all Rust tests. Clippy checks the examples and benchmarks.
+pub fn tests(workspace: &Workspace) -> Result<()> {
+    let shell = shell(workspace)?;
+    Ok(cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?)
+}
+
 /// Runs the doc tests. They belong to the build phase, because compiling them is most of the work.
 pub fn doc_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --doc").run()?)
+    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --doc"))
 }
 
 /// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
@@ -47,13 +55,15 @@ pub fn previous_release(workspace: &Workspace) -> Result<()> {
 /// Runs the tests in each crate's `src/`.
 pub fn unit_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --lib --bins --no-fail-fast").run()?)
+    test_command::rust(|| {
+        cmd!(shell, "cargo test --locked --workspace --lib --bins --no-fail-fast")
+    })
 }
 
 /// Runs the tests in each crate's `tests/`.
 pub fn integration_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast").run()?)
+    test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast"))
 }
 
 /// Runs the tests of every package but `danube`. Cargo cannot leave out a package's tests without
@@ -83,10 +93,9 @@ pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
 /// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that
 /// renaming a test cannot silently disable a step.
 pub fn matching_tests(shell: &Shell, filter: &str) -> Result<()> {
-    let cargo_test =
-        || cmd!(shell, "cargo test --quiet --locked --workspace --test it -- {filter}");
-    if !cargo_test().arg("--list").read()?.lines().any(|line| line.ends_with(": test")) {
+    let cargo_test = || cmd!(shell, "cargo test --locked --workspace --test it");
+    if !test_command::rust_matching(cargo_test, filter)? {
         bail!("no integration test matches `{filter}`; update the filter in xtask/src/step");
     }
-    Ok(cargo_test().run()?)
+    Ok(())
 }

@@ -8,6 +8,7 @@
 use super::outbox::Database;
 use super::{build, interop, tools};
 use crate::ports::PagePorts;
+use crate::runner::TestFilter;
 use crate::terminal::PageRunner;
 use crate::tour::{self, Action, Block};
 use crate::workspace::Workspace;
@@ -26,7 +27,6 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let python = interop::tasks_python(workspace)?;
     let python = python.parent().context("the Python interpreter has no parent directory")?;
     let postgres = tools::postgres(workspace)?;
-    let mut commands = 0;
     let readme = tour::parse_readme_example(&shell.read_file("README.md")?).context("README.md")?;
     let mut parsed = vec![("README.md".to_owned(), readme)];
     for page in pages(&workspace.root.join("docs"))? {
@@ -34,21 +34,23 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         let blocks = tour::parse_page(&shell.read_file(&page)?).with_context(|| name.clone())?;
         parsed.push((name, blocks));
     }
+    parsed.retain(|(_, blocks)| !blocks.is_empty());
+    if parsed.is_empty() {
+        bail!("docs/ has no command to run");
+    }
     for (name, blocks) in parsed {
-        if blocks.is_empty() {
-            continue;
+        match TestFilter::current() {
+            Some(filter) if name.contains(&filter.text) => filter.record_match()?,
+            Some(_) => continue,
+            None => {}
         }
         eprintln!("-- {name}");
-        commands += blocks.len();
         let folder = workspace.target.join("docs").join(name.replace('/', "-"));
         shell.remove_path(&folder)?;
         shell.create_dir(&folder)?;
         run_page(workspace, &name, &folder, &[binaries, python, &postgres], blocks)?;
         // Each broker preallocates about 130 MB of log, so keep the directory only on failure.
         shell.remove_path(&folder)?;
-    }
-    if commands == 0 {
-        bail!("docs/ has no command to run");
     }
     Ok(())
 }

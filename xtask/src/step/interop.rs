@@ -4,7 +4,8 @@
 //! The tests are under `interop/` and `python/`, and find the binary through `DANUBE_BIN`. Each
 //! `setup_` function installs the tools of a step ahead of the test phase.
 
-use super::{build, clippy, lakehouse, tools};
+use super::{build, clippy, lakehouse, test_command, tools};
+use crate::runner::TestFilter;
 use crate::workspace::Workspace;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ fn test_shell(workspace: &Workspace, dir: &str) -> Result<Shell> {
 }
 
 fn unittest(shell: &Shell, python: &Path) -> Result<()> {
-    Ok(cmd!(shell, "{python} -m unittest discover -v").run()?)
+    test_command::python(shell, python, &["discover"])
 }
 
 /// Sets the length of the randomised tests, unless the user has set `DANUBE_TEST_ROUNDS`.
@@ -56,7 +57,7 @@ pub fn setup_rust_client(workspace: &Workspace) -> Result<()> {
 
 pub fn rust_client(workspace: &Workspace) -> Result<()> {
     let shell = rust_client_shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked").run()?)
+    test_command::rust(|| cmd!(shell, "cargo test --locked"))
 }
 
 fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
@@ -75,11 +76,11 @@ pub fn connectors(workspace: &Workspace) -> Result<()> {
     let shell = connectors_shell(workspace)?;
     // The framework briefly binds a port on all interfaces, so run it in a network namespace
     // with only loopback where possible.
-    let isolated = |script: &str| cmd!(shell, "unshare --map-root-user --net sh -c {script}");
+    let isolated = |script: &str| cmd!(shell, "unshare --map-root-user --net sh -c {script} sh");
     if isolated("ip link set lo up").quiet().ignore_stderr().run().is_ok() {
-        return Ok(isolated("ip link set lo up && cargo test --frozen").run()?);
+        return test_command::rust(|| isolated(r#"ip link set lo up && cargo test --frozen "$@""#));
     }
-    Ok(cmd!(shell, "cargo test --locked").run()?)
+    test_command::rust(|| cmd!(shell, "cargo test --locked"))
 }
 
 pub fn setup_python_client(workspace: &Workspace) -> Result<()> {
@@ -112,9 +113,11 @@ pub fn setup_python_tasks(workspace: &Workspace) -> Result<()> {
 pub fn python_tasks(workspace: &Workspace) -> Result<()> {
     let shell = test_shell(workspace, "python")?;
     let python = tasks_python(workspace)?;
-    let cache = workspace.target.join("python-tasks/mypy");
-    cmd!(shell, "{python} -m mypy --cache-dir {cache} src tests/typed_calls.py").run()?;
-    Ok(cmd!(shell, "{python} -m unittest discover -v -s tests").run()?)
+    if TestFilter::current().is_none() {
+        let cache = workspace.target.join("python-tasks/mypy");
+        cmd!(shell, "{python} -m mypy --cache-dir {cache} src tests/typed_calls.py").run()?;
+    }
+    test_command::python(&shell, &python, &["discover", "-s", "tests"])
 }
 
 /// A Python test suite whose tools are installed and whose environment variables are set.
@@ -209,7 +212,7 @@ pub fn sqs(workspace: &Workspace) -> Result<()> {
     let suite = sqs_suite(workspace)?;
     suite.run()?;
     let python = sqs_query_python(workspace)?;
-    Ok(cmd!(suite.shell, "{python} -m unittest -v query.test_query").run()?)
+    test_command::python(&suite.shell, &python, &["query.test_query"])
 }
 
 fn edge_suite(workspace: &Workspace) -> Result<PythonSuite> {

@@ -1,6 +1,6 @@
 //! Builds, lints and unit-tests `danube-lakehouse`, which is a Cargo workspace of its own.
 
-use super::{build, clippy};
+use super::{build, clippy, test_command};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use std::path::PathBuf;
@@ -28,5 +28,5 @@ pub fn build(workspace: &Workspace) -> Result<()> {
 
 pub fn unit_tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --tests").run()?)
+    test_command::rust(|| cmd!(shell, "cargo test --locked --tests"))
 }

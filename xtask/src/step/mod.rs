@@ -16,6 +16,7 @@ mod package;
 mod release;
 mod released;
 mod soak;
+mod test_command;
 mod tools;
 mod typescript;
 mod workers;
@@ -23,9 +24,9 @@ mod workers;
 use crate::runner::Phase::{Build, Check, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
-use released::Packages;
 
 const BINARY: &[&str] = &["binary"];
+const TEST_BINARIES: &[&str] = &["test-binaries"];
 const BOTH_BINARIES: &[&str] = &["binary", "lakehouse-binary"];
 
 /// The steps of `cargo xtask verify`. The longest tests come first, so that the short ones fill
@@ -42,12 +43,14 @@ pub const VERIFY: Suite = Suite {
         Step::new(Check, "purity", "clippy rejects clocks and I/O in the core", clippy::purity)
             .alias("fence"),
         Step::new(Check, "ruff", "Python lints", interop::ruff),
-        Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
+        Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
+        Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
+            .uses(DebugBuild),
         Step::new(Build, "doc-test", "examples in doc comments", build::doc_tests)
-            .needs(BINARY)
+            .needs(TEST_BINARIES)
             .uses(DebugBuild),
         Step::new(Build, "previous-release", "build for the upgrade test", build::previous_release)
-            .needs(BINARY)
+            .needs(TEST_BINARIES)
             .uses(DebugBuild),
         Step::new(
             Build,
@@ -59,7 +62,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
         Step::new(Test, "integration", "integration and process tests", build::integration_tests)
-            .needs(&["binary", "doc-test", "previous-release"]),
+            .needs(&["test-binaries", "previous-release"]),
         Step::new(
             Test,
             "storage",
@@ -81,9 +84,10 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
             .needs(BINARY),
-        Step::new(Test, "unit-test", "unit and property tests", build::unit_tests).needs(BINARY),
-        Step::new(Test, "test", "selects `integration` and `unit-test`", |_| Ok(()))
-            .needs(&["integration", "unit-test"]),
+        Step::new(Test, "unit-test", "unit and property tests", build::unit_tests)
+            .needs(TEST_BINARIES),
+        Step::new(Test, "test", "selects `doc-test`, `integration` and `unit-test`", |_| Ok(()))
+            .needs(&["doc-test", "integration", "unit-test"]),
         Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
@@ -109,9 +113,9 @@ pub const VERIFY: Suite = Suite {
             Test,
             "released-tests",
             "the last release's tests of both packages",
-            |workspace| released::run(workspace, Packages::Current),
+            released::latest_tests,
         )
-        .setup(|workspace| released::setup(workspace, Packages::Current))
+        .setup(released::setup_latest_tests)
         .needs(BINARY),
         Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
             .setup(interop::setup_http)
@@ -140,7 +144,7 @@ pub const SOAK: Suite = Suite {
     seed: None,
     jobs: 1,
     steps: &[
-        Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
+        Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(
             Build,
             "lakehouse-binary",
@@ -172,11 +176,24 @@ pub const SOAK: Suite = Suite {
             .needs(BOTH_BINARIES),
         Step::new(
             Test,
-            "released-packages",
-            "the last release's packages and tests",
-            |workspace| released::run(workspace, Packages::Released),
+            "released-tests",
+            "older releases' tests of both packages",
+            released::older_tests,
         )
-        .setup(|workspace| released::setup(workspace, Packages::Released))
+        .needs(BINARY),
+        Step::new(
+            Test,
+            "released-packages",
+            "the releases' packages and tests",
+            released::packages,
+        )
+        .needs(BINARY),
+        Step::new(
+            Test,
+            "upgrades",
+            "rolling upgrades from older releases",
+            released::older_upgrades,
+        )
         .needs(BINARY),
         Step::new(Test, "properties", "property tests with new seeds", soak::properties)
             .needs(BINARY),

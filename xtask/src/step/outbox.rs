@@ -2,7 +2,7 @@
 //! Django 6. Also provides a database for the pages under `docs/`.
 
 use super::dist::npm::{self, package_shell};
-use super::{build, interop, tools};
+use super::{build, interop, test_command, tools};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader};
@@ -54,13 +54,13 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     shell.set_var("TYPESCRIPT_PACKAGE", package);
     shell.set_var("NODE", node.program);
     let python = interop::tasks_python(workspace)?;
-    cmd!(shell, "{python} -m unittest discover -v").run()?;
+    test_command::python(&shell, &python, &["discover"])?;
 
     // The wheel is installed only beside Django 5.2.
     let paths = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
     shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
     let python = django6_python(workspace)?;
-    Ok(cmd!(shell, "{python} -m unittest discover -v --pattern {DJANGO_TESTS}").run()?)
+    test_command::python(&shell, &python, &["discover", "--pattern", DJANGO_TESTS])
 }
 
 /// Kills applications, relays and brokers this many times in all.

@@ -1,8 +1,10 @@
 //! Step `typescript`: lints the package in `typescript/`, and tests the file that `dist` publishes.
 
 use super::dist::npm::{self, package_shell};
+use super::test_command::{self, TYPESCRIPT_SUFFIX};
 use super::{build, interop, tools};
 use crate::node::Node;
+use crate::runner::TestFilter;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
 use std::path::PathBuf;
@@ -26,6 +28,9 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     shell.remove_path(packed_dir(workspace))?;
     npm::build(workspace, &shell.create_dir(packed_dir(workspace))?)?;
     npm::copy_files(workspace, &[GUIDE, RECORDS])?;
+    if TestFilter::current().is_some() {
+        return Ok(());
+    }
     let Node { program, npm } = &node;
     Ok(cmd!(shell, "{program} {npm} run lint").run()?)
 }
@@ -38,6 +43,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
     shell.set_var("PYTHON", interop::tasks_python(workspace)?);
     shell.set_var("PYTHONPATH", workspace.root.join("python/src"));
-    let Node { program, npm } = &node;
-    Ok(cmd!(shell, "{program} {npm} test").run()?)
+    let paths = shell.read_dir("test")?;
+    let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+    let files: Vec<&str> = names.filter(|name| name.ends_with(TYPESCRIPT_SUFFIX)).collect();
+    test_command::typescript(&shell, &node, &files, &[])
 }

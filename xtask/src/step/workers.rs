@@ -1,7 +1,7 @@
 //! Step `workers`: runs the scenarios in `interop/workers` on the Python and TypeScript packages.
 
 use super::dist::npm::{self, package_shell};
-use super::{build, interop, tools};
+use super::{build, interop, test_command, tools};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::{Shell, cmd};
@@ -48,5 +48,5 @@ fn suite_shell(workspace: &Workspace) -> Result<Shell> {
 
 fn run_scenarios(workspace: &Workspace, shell: &Shell) -> Result<()> {
     let python = interop::tasks_python(workspace)?;
-    Ok(cmd!(shell, "{python} -m unittest discover -v").run()?)
+    test_command::python(shell, &python, &["discover"])
 }

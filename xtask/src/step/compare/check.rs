@@ -1,7 +1,7 @@
 //! Step `compare` of `verify`: keeps the comparisons compiling. It installs and measures no peer.
 
 use super::LOAD_MANIFEST;
-use crate::step::interop;
+use crate::step::{interop, test_command};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::cmd;
@@ -23,5 +23,5 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let cache = workspace.target.join("compare/mypy");
     cmd!(shell, "{python} -m mypy --cache-dir {cache}").run()?;
     shell.set_var("PYTHONPATH", workspace.root.join("interop/common"));
-    Ok(cmd!(shell, "{python} -m unittest discover -v").run()?)
+    test_command::python(&shell, &python, &["discover"])
 }

@@ -15,8 +15,10 @@ const TOPICS: [(&str, &str, &str); 2] = [
     ("/default/lab/jobs", "task_queue", "tier"),
     ("/default/lab/events", "event_stream", "wal_shipped"),
 ];
-/// Commit of the last release. Clusters of older ones are upgraded with all brokers stopped.
-const PREVIOUS: &str = "829d86ec4ce1076566c622c49f8622c9edfdc883";
+/// Commit of the last release. `DANUBE_TEST_UPGRADE_FROM` names another one, from 829d86ec on.
+const PREVIOUS: &str = "e7afb8c6f804d3513c091eb408e92b27bd5420e9";
+/// The format level from which every broker knows the expiry times of tasks.
+const EXPIRY_LEVEL: u64 = 20;
 
 /// Returns the path of the previous release's binary. The first call builds it from the git
 /// history, which takes several minutes; later runs reuse it.
@@ -33,7 +35,8 @@ fn previous_release_builds() {
 }
 
 fn build_previous_binary() -> String {
-    let binary = format!("{}/danube-{PREVIOUS}", env!("CARGO_TARGET_TMPDIR"));
+    let commit = std::env::var("DANUBE_TEST_UPGRADE_FROM").unwrap_or_else(|_| PREVIOUS.to_owned());
+    let binary = format!("{}/danube-{commit}", env!("CARGO_TARGET_TMPDIR"));
     let build = r#"set -e
         [ -x "$1" ] && exit
         echo "building the previous version, $0" >&2
@@ -66,7 +69,7 @@ fn build_previous_binary() -> String {
             command.env_remove(name);
         }
     }
-    let built = command.args(["-c", build, PREVIOUS, &binary]).status();
+    let built = command.args(["-c", build, &commit, &binary]).status();
     assert!(
         built.expect("sh is installed").success(),
         "failed to build the previous version; in a shallow clone, run git fetch --unshallow"
@@ -137,7 +140,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         cluster.nodes[at].restart();
         cluster.until_healthy();
         traffic.await_progress(&cluster, TOPICS.len());
-        if step == 0 && !is_secured {
+        if step == 0 && !is_secured && released_level.as_u64().expect("a level") < EXPIRY_LEVEL {
             assert_refuses_expiry(&cluster.nodes[at]);
         }
     }

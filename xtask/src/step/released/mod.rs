@@ -2,52 +2,58 @@
 //!
 //! The tests come from the git history, so a change cannot break a program and adapt its test too.
 
-use super::{build, interop, tools};
+mod releases;
+
+use super::{build, interop, test_command, tools};
 use crate::node::Node;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
+use releases::{LATEST, OLDER, Release};
 use std::path::{Path, PathBuf};
 use xshell::{Shell, cmd};
 
-const RELEASE: &str = "829d86ec";
-
-/// The release's Python tests that use only the public API, as `unittest` names them.
-const PYTHON_TESTS: &[&str] = &[
-    "test_cluster.Failover",
-    "test_contract.Examples",
-    "test_messages",
-    "test_official",
-    "test_partitions",
-    "test_processes",
-    "test_results.Failures",
-    "test_results.Results.test_a_cancelled_task_and_an_expired_result_are_errors",
-    "test_results.Results.test_a_run_after_a_seek_replaces_the_earlier_failure",
-    "test_results.Results.test_a_typed_result_outlasts_its_worker_and_a_crash",
-    "test_results.Results.test_results_that_are_too_large_or_cannot_be_encoded",
-    "test_tasks",
-    "test_values.Handlers",
-];
-
-/// The release's TypeScript test files, except the comparison of the two packages' names.
-const TYPESCRIPT_TESTS: &[&str] = &[
-    "cluster.test.js",
-    "connections.test.js",
-    "consumers.test.js",
-    "messages.test.js",
-    "outages.test.js",
-    "programs.test.js",
-    "python.test.js",
-    "retries.test.js",
-    "schemas.test.js",
-    "tasks.test.js",
-    "values.test.js",
-];
-
 /// The version of the packages that the tests import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Packages {
+enum Packages {
     Current,
     Released,
+}
+
+pub fn setup_latest_tests(workspace: &Workspace) -> Result<()> {
+    setup(workspace, &LATEST, Packages::Current)
+}
+
+/// Runs the last release's tests on the current packages.
+pub fn latest_tests(workspace: &Workspace) -> Result<()> {
+    run(workspace, &LATEST, Packages::Current)
+}
+
+/// Runs the tests of the releases before it on the current packages.
+pub fn older_tests(workspace: &Workspace) -> Result<()> {
+    for release in OLDER {
+        setup(workspace, release, Packages::Current)?;
+        run(workspace, release, Packages::Current)?;
+    }
+    Ok(())
+}
+
+/// Runs each release's tests on its own packages.
+pub fn packages(workspace: &Workspace) -> Result<()> {
+    for release in OLDER.iter().chain([&LATEST]) {
+        setup(workspace, release, Packages::Released)?;
+        run(workspace, release, Packages::Released)?;
+    }
+    Ok(())
+}
+
+/// Repeats the rolling upgrade tests from each release before the last. They build its binary.
+pub fn older_upgrades(workspace: &Workspace) -> Result<()> {
+    let shell = build::shell(workspace)?;
+    for release in OLDER {
+        shell.set_var("DANUBE_TEST_UPGRADE_FROM", release.commit);
+        build::matching_tests(&shell, "cluster::upgrade::")?;
+    }
+    Ok(())
 }
 
 /// Returns the directory that has the release's tests beside the packages' sources.
@@ -70,15 +76,16 @@ fn python(workspace: &Workspace, packages: Packages) -> Result<PathBuf> {
 }
 
 /// Unpacks the release's tests beside the selected packages, and builds the TypeScript package.
-pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
+fn setup(workspace: &Workspace, release: &Release, packages: Packages) -> Result<()> {
     let shell = workspace.shell()?;
     let test_dir = test_directory(workspace, packages);
     shell.remove_path(&test_dir)?;
     shell.create_dir(&test_dir)?;
     let archive = test_dir.join("release.tar");
     // The tests run the examples in the guide, and generate a client from the `.proto` files.
-    cmd!(shell, "git archive --output {archive} {RELEASE}")
-        .args(["python", "typescript", "docs/clients", "crates/wire/proto"])
+    cmd!(shell, "git archive --output {archive}")
+        .arg(release.commit)
+        .args(["python", "typescript", "interop", "README.md", "docs", "crates/wire/proto"])
         .run()
         .context("failed to read the release; in a shallow clone, run git fetch --unshallow")?;
     cmd!(shell, "tar -xf {archive} -C {test_dir}").run()?;
@@ -87,6 +94,7 @@ pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
         use_current_packages(&shell, &test_dir)?;
     }
     python(workspace, packages)?;
+    tools::postgres(workspace)?;
 
     let node = tools::node(workspace)?;
     node.add_to_path(&shell)?;
@@ -101,8 +109,8 @@ pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
 
 /// Moves the peer ports of the release's TypeScript clusters to a loopback address of their own.
 ///
-/// The test chooses them before the brokers start, so on 127.0.0.1 another listener could take one.
-/// Only Linux treats all of 127.0.0.0/8 as loopback.
+/// The test of 829d86ec chooses them before the brokers start, so on 127.0.0.1 another listener
+/// could take one. Only Linux treats all of 127.0.0.0/8 as loopback.
 fn use_own_peer_address(shell: &Shell, test_dir: &Path) -> Result<()> {
     if cfg!(target_os = "linux") {
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -124,29 +132,44 @@ fn use_current_packages(shell: &Shell, test_dir: &Path) -> Result<()> {
         shell.write_file(test_dir.join(file), shell.read_binary_file(file)?)?;
     }
     // The selected tests share files with tests of private modules, which may be gone by now.
-    for file in shell.read_dir(test_dir.join("python/tests"))? {
-        let text = shell.read_file(&file)?;
-        let lines = text.split_inclusive('\n');
-        let public: String =
-            lines.filter(|line| !line.starts_with("from danube_tasks._")).collect();
-        shell.write_file(&file, public)?;
+    remove_lines(shell, &test_dir.join("python/tests"), |line| {
+        line.starts_with("from danube_tasks._")
+    })?;
+    remove_lines(shell, &test_dir.join("typescript/test"), |line| {
+        line.starts_with("import ") && line.contains("/danube-tasks/dist/")
+    })
+}
+
+fn remove_lines(shell: &Shell, dir: &Path, is_removed: fn(&str) -> bool) -> Result<()> {
+    for file in shell.read_dir(dir)?.iter().filter(|path| path.is_file()) {
+        let text = shell.read_file(file)?;
+        let kept: String = text.split_inclusive('\n').filter(|line| !is_removed(line)).collect();
+        shell.write_file(file, kept)?;
     }
     Ok(())
 }
 
-pub fn run(workspace: &Workspace, packages: Packages) -> Result<()> {
+fn run(workspace: &Workspace, release: &Release, packages: Packages) -> Result<()> {
+    eprintln!("-- tests of {}", release.commit);
     let shell = workspace.shell()?;
     let test_dir = test_directory(workspace, packages);
     let python = python(workspace, packages)?;
+    let node = tools::node(workspace)?;
+    let package = test_dir.join("typescript");
+    let python_path = ["python/src", "interop/common"].map(|path| test_dir.join(path));
+    node.add_to_path(&shell)?;
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
     shell.set_var("PYTHON", &python);
-    shell.set_var("PYTHONPATH", test_dir.join("python/src"));
-    shell.change_dir(test_dir.join("python/tests"));
-    cmd!(shell, "{python} -m unittest -v {PYTHON_TESTS...}").run()?;
-
-    let node = tools::node(workspace)?;
-    node.add_to_path(&shell)?;
-    shell.change_dir(test_dir.join("typescript"));
-    let Node { program, npm } = &node;
-    Ok(cmd!(shell, "{program} {npm} test -- {TYPESCRIPT_TESTS...}").run()?)
+    shell.set_var("PYTHONPATH", std::env::join_paths(python_path)?);
+    shell.set_var("NODE", &node.program);
+    shell.set_var("NODE_PATH", package.join("node_modules"));
+    shell.set_var("TYPESCRIPT_PACKAGE", &package);
+    shell.set_var("POSTGRES_BIN", tools::postgres(workspace)?);
+    for tests in release.python {
+        shell.change_dir(test_dir.join(tests.directory));
+        shell.set_var("SCENARIOS", tests.scenarios.join(","));
+        test_command::python(&shell, &python, tests.arguments)?;
+    }
+    shell.change_dir(package);
+    test_command::typescript(&shell, &node, release.typescript_files, release.typescript_without)
 }

@@ -1,0 +1,127 @@
+//! The releases with both packages, and their tests that use only the public API.
+
+pub struct Release {
+    pub commit: &'static str,
+    pub python: &'static [PythonTests],
+    pub typescript_files: &'static [&'static str],
+    /// The tests in those files that use private modules.
+    pub typescript_without: &'static [&'static str],
+}
+
+/// One run of `unittest`. Those under `interop/` test both packages.
+pub struct PythonTests {
+    pub directory: &'static str,
+    /// The names of tests, and `--without=METHOD` for each of them that uses private names.
+    pub arguments: &'static [&'static str],
+    /// The selected scenarios, for tests that consist of such.
+    pub scenarios: &'static [&'static str],
+}
+
+/// The release whose tests `verify` runs.
+pub const LATEST: Release = Release {
+    commit: "e7afb8c6",
+    python: &[
+        PythonTests {
+            directory: "python/tests",
+            arguments: &[
+                "test_cluster",
+                "test_contract.Examples",
+                "test_control",
+                "--without=test_what_cannot_work_is_refused",
+                "test_deleted_queues",
+                "test_messages",
+                "test_official",
+                "test_partitions",
+                "test_processes",
+                "test_pydantic_ai.Agents",
+                "test_released",
+                "test_results",
+                "--without=test_callers_share_polls_and_a_new_one_does_not_wait_for_a_running_poll",
+                "test_retries",
+                "test_states.Subscriptions",
+                "test_step_order",
+                "--without=test_a_sleep_that_ends_during_a_step_wins_in_the_first_run_too",
+                "test_steps",
+                "--without=test_a_late_signal_does_not_count_for_a_late_worker",
+                "--without=test_an_interrupted_split_is_finished",
+                "--without=test_a_waiting_branch_continues_while_a_step_runs",
+                "--without=test_a_refusal_hits_only_the_step_that_has_caused_it",
+                "--without=test_dropped_output_fails_a_handler_unless_it_has_caught_the_error",
+                "--without=test_the_buffer_takes_no_record_beyond_the_limit",
+                "--without=test_a_busy_broker_delays_a_step_and_is_logged_once",
+                "--without=test_output_waits_in_its_buffer_while_the_disk_is_full",
+                "--without=test_an_old_broker_fails_the_task_before_the_step_runs",
+                "--without=test_output_is_combined_and_split_and_a_new_run_replaces_it",
+                "test_tasks",
+                "test_values.Handlers",
+            ],
+            scenarios: &[],
+        },
+        PythonTests {
+            directory: "interop/workers",
+            arguments: &["test_scenarios"],
+            scenarios: &[
+                "a_handler_continues_from_its_log",
+                "a_submit_through_a_worker_is_checked_and_a_subtask_inherits_only_what_fits",
+                "steps_continued",
+            ],
+        },
+        PythonTests { directory: "interop/outbox", arguments: &["test_submit"], scenarios: &[] },
+    ],
+    typescript_files: &[
+        "cluster.test.js",
+        "connections.test.js",
+        "consumers.test.js",
+        "integers.test.js",
+        "messages.test.js",
+        "middleware.test.js",
+        "outages.test.js",
+        "programs.test.js",
+        "python.test.js",
+        "replay.test.js",
+        "retries.test.js",
+        "schemas.test.js",
+        "steps.test.js",
+        "tasks.test.js",
+        "values.test.js",
+    ],
+    typescript_without: &["the buffer takes no record beyond the limit"],
+};
+
+/// The releases whose tests and rolling upgrades `soak` runs.
+pub const OLDER: &[Release] = &[Release {
+    commit: "829d86ec",
+    python: &[PythonTests {
+        directory: "python/tests",
+        arguments: &[
+            "test_cluster.Failover",
+            "test_contract.Examples",
+            "test_messages",
+            "test_official",
+            "test_partitions",
+            "test_processes",
+            "test_results.Failures",
+            "test_results.Results.test_a_cancelled_task_and_an_expired_result_are_errors",
+            "test_results.Results.test_a_run_after_a_seek_replaces_the_earlier_failure",
+            "test_results.Results.test_a_typed_result_outlasts_its_worker_and_a_crash",
+            "test_results.Results.test_results_that_are_too_large_or_cannot_be_encoded",
+            "test_tasks",
+            "test_values.Handlers",
+        ],
+        scenarios: &[],
+    }],
+    typescript_files: &[
+        "cluster.test.js",
+        "connections.test.js",
+        "consumers.test.js",
+        "messages.test.js",
+        "outages.test.js",
+        "programs.test.js",
+        "python.test.js",
+        "retries.test.js",
+        "schemas.test.js",
+        "tasks.test.js",
+        "values.test.js",
+    ],
+    typescript_without: &[],
+}];
