@@ -308,6 +308,8 @@ const ALLOWED: &[Allowed] = &[
             "danube-meta",
             "danube-keys",
             "danube-broker",
+            // Only for the tests, which enable its fault points.
+            "danube-broker-node",
             "danube-ops",
             "danube-console",
             "danube-sdk",
