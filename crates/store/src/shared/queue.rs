@@ -178,6 +178,18 @@ impl<T> Queue<T> {
         Ok(())
     }
 
+    /// Works like [`push_always`](Self::push_always) for several items, which the worker thread
+    /// finds together.
+    pub(crate) fn push_all_always(&self, items: Vec<T>) -> Result<(), Vec<T>> {
+        let mut state = self.state.lock();
+        if state.ended {
+            return Err(items);
+        }
+        items.into_iter().for_each(|item| state.add(item, 0));
+        self.ready.notify_one();
+        Ok(())
+    }
+
     /// Blocks until there are items, then takes items with a total size of up to `bytes_max`, but
     /// at least one. Returns `None` once the queue is closed and empty.
     pub(crate) fn drain(&self, bytes_max: usize) -> Option<Vec<T>> {

@@ -84,6 +84,7 @@ impl TopicLog {
         check_no_overlap(&decoded, self.topic.state.lock().written_end)?;
         // One slot per frame, so that the callbacks never block.
         let (tx, rx) = mpsc::sync_channel(decoded.len());
+        let mut writes = Vec::with_capacity(decoded.len());
         for frame in decoded {
             let tx = tx.clone();
             let work = match frame {
@@ -111,11 +112,12 @@ impl TopicLog {
                 is_staged: false,
                 work,
             });
-            // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
-            // gap.
-            if self.shared.commands.push_always(write).is_err() {
-                return Err(AppendError::Closed.into());
-            }
+            writes.push(write);
+        }
+        // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
+        // gap.
+        if self.shared.commands.push_all_always(writes).is_err() {
+            return Err(AppendError::Closed.into());
         }
         drop(tx);
         rx.iter().collect::<Result<(), AppendError>>()?;
