@@ -294,6 +294,8 @@ impl Recovery<'_> {
                 self.mark_file_missing(before.sequence.saturating_add(1));
             }
         }
+        // A power loss may have left this file without frames, so the last file's mark ends here.
+        self.at_close_marker = false;
         if header.is_none() {
             tracing::warn!(path = %path.display(), "a journal file's header is damaged");
         } else if self.expected.is_none() && self.hole.is_none() {
@@ -375,6 +377,10 @@ impl Recovery<'_> {
         for state in self.found.topics.values_mut() {
             state.written_end = state.committed_end;
             state.raise_offset_min();
+            if state.committed_end < state.lineage.end() {
+                // Damage has taken shared messages. Readers would skip own frames in their place.
+                state.offset_min = state.offset_min.max(state.lineage.end());
+            }
             if state.adopted_at() > self.found.tip.lsn {
                 state.mark_adopted(self.found.tip.lsn);
                 self.found.needs_checkpoint = true;

@@ -55,6 +55,11 @@ impl Lineage {
         self.0.is_empty()
     }
 
+    /// Returns the offset from which the frames are the topic's own.
+    pub(crate) fn end(&self) -> u64 {
+        self.0.last().map_or(0, |(end, _)| *end)
+    }
+
     /// Iterates over the shared ranges as (ancestor topic, first offset, end offset).
     pub(crate) fn shared_ranges(&self) -> impl Iterator<Item = (TopicId, u64, u64)> {
         let begins = std::iter::once(0).chain(self.0.iter().map(|(end, _)| *end));

@@ -112,7 +112,7 @@ pub(super) fn plan_commit(
             WriterCommand::Sync(done) | WriterCommand::SyncBelow { done, .. } => {
                 plan.syncs.push(done);
             }
-            WriterCommand::Write(write) => {
+            WriterCommand::Write(mut write) => {
                 if let Err(error) = check_write(&write) {
                     write.work.fail(error, completions);
                     continue;
@@ -121,7 +121,13 @@ pub(super) fn plan_commit(
                     frame_len(&write.work) as u64;
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
                 let needs_sync = write.sync == WalSyncMode::FsyncBatch;
-                let late = (needs_sync && !is_replicated_during_sync(&write))
+                let jumps = !needs_sync && skips_lost_offsets(&write);
+                if jumps {
+                    // In `async` mode it would be acknowledged before it is written.
+                    write.sync = WalSyncMode::OsCacheFlush;
+                }
+                let late = jumps
+                    || (needs_sync && !is_replicated_during_sync(&write))
                     || affected_topics(&write).any(waits);
                 if late {
                     waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
@@ -135,6 +141,12 @@ pub(super) fn plan_commit(
         }
     }
     plan
+}
+
+/// Returns whether `write` has its topic's first messages after a power loss. They must wait for an
+/// fsync: if another power loss took them, the topic would skip to the same offsets again.
+fn skips_lost_offsets(write: &WriteRequest) -> bool {
+    records(&write.work) > 0 && write.topic.state.lock().tail_lost
 }
 
 /// Prefetches the memory needed to encode the command's frame.
