@@ -175,7 +175,12 @@ impl TopicState {
         self.extents.reserve_exact((self.extents.is_empty() && extent.is_some()).into());
         self.extents.extend(extent);
         // With an empty index, also cover offsets after the last batch that were lost to damage.
-        self.sealed = if self.index.is_empty() { self.committed_end } else { end.max(self.sealed) };
+        self.sealed = match self.index.front() {
+            None => self.committed_end,
+            // A state or branch frame in this file may have skipped the offsets before that batch.
+            Some(next) if self.damage.is_none() => next.first.max(self.sealed),
+            Some(_) => end.max(self.sealed),
+        };
     }
 
     /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted, or has no

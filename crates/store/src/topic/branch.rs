@@ -4,15 +4,18 @@
 //! happens to the source.
 
 use super::TopicState;
+use crate::format::directory::RecordedProgress;
 use crate::format::extent::{BatchLocation, Extent};
 use crate::format::lineage::TopicAncestry;
-use danube_core::{SubscriptionId, TopicId};
+use danube_core::delivery::Progress;
+use danube_core::{Offset, SubscriptionId, TopicId};
 
 impl TopicState {
     /// Returns the initial state of a new branch (zero-copy fork) that shares this topic's messages
     /// below offset `end`. `id` is this topic's id.
     pub(crate) fn branch(&self, id: TopicId, end: u64) -> TopicState {
         let end = end.min(self.committed_end);
+        let shares_journal = self.index.front().is_some_and(|batch| batch.first < end);
         let ancestry = TopicAncestry { topic: id, lineage: self.lineage.clone() };
         let extents = self.extents.iter().filter(|extent| extent.base < end);
         let index = self.index.iter().filter(|batch| batch.first < end);
@@ -21,12 +24,20 @@ impl TopicState {
             bytes: self.bytes_within(extent, 0, end),
             ..Extent::below(extent, end)
         };
-        // Messages purged from the source stay purged in the branch.
-        let purged = self.progress.get(&SubscriptionId::PURGED).cloned();
+        // Messages purged from the source stay purged in the branch, whose own begin at `end`.
+        let purged =
+            self.progress.contains_key(&SubscriptionId::PURGED).then(|| RecordedProgress {
+                progress: Progress::at(Offset(self.purged().min(end))),
+                anchored: true,
+            });
         TopicState {
             committed_end: end,
             written_end: end,
-            sealed: self.sealed.min(end),
+            sealed: if shares_journal || self.damage.is_some() {
+                self.sealed.min(end)
+            } else {
+                end
+            },
             time: self.time,
             synced_mode: true,
             extents: extents.map(shared_part).collect(),
