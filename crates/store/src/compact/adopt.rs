@@ -26,6 +26,10 @@ impl Compactor {
         topics: &[(&Topic, &Topic)],
         transfer: impl FnOnce(&[(SnapshotSegment, SnapshotSegment)]) -> io::Result<()>,
     ) -> Result<(), MaintenanceError> {
+        if self.shared.counters.checkpoint.load(Acquire) == 0 {
+            // After a crash, segments without any checkpoint would look like a lost checkpoint.
+            self.checkpoint()?;
+        }
         let mut needed = BTreeSet::new();
         for (from, _) in topics {
             needed.extend(from.state.lock().extents.iter().map(|extent| extent.file));
