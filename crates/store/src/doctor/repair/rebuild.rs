@@ -10,18 +10,26 @@ use super::Repairer;
 use crate::compact::checkpoint::{self, Checkpoint, CheckpointCopies};
 use crate::disk::DiskFile;
 use crate::error::OpenError;
-use crate::format::directory::{TopicDirectory, TopicSnapshot};
-use crate::format::extent::{BatchLocation, Extent, ExtentBuilder};
+use crate::format::directory::TopicDirectory;
+use crate::format::extent::{BatchLocation, ExtentBuilder};
 use crate::format::frame::{FrameHeader, FrameKind};
-use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, file_path, is_journal};
-use crate::recover::listing::list_log_files;
-use crate::segment::read_directory;
-use crate::segment::scan::FrameScanner;
-use danube_core::TopicId;
+use crate::format::header::{
+    FILE_HEADER_LEN, FORMAT_VERSION, compacted_number, file_path, is_adopted, is_journal,
+    level_and_count, original_number,
+};
+use crate::recover::listing::{ListedJournalFile, list_log_files};
+use crate::segment::scan::{FrameScanner, ScanResult};
+use crate::segment::{SegmentWriter, read_directory};
+use danube_core::{Incarnation, TopicId};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+mod extents;
+mod topics;
+
+use topics::{FoundTopics, PlannedTopic};
 
 impl Repairer<'_> {
     /// Restores both checkpoint copies if either is corrupt. Returns whether anything was changed.
@@ -107,10 +115,18 @@ impl Repairer<'_> {
             }
         }
         let headers = listing.journal.iter().filter_map(|file| file.header);
-        let topics = merge(sealed);
+        let incarnation = headers.map(|header| header.incarnation).max().unwrap_or(0);
+        let mut found = find_topics(sealed);
+        let replayed = listing.journal.partition_point(|file| file.sequence < from);
+        self.scan_journal(&listing.journal[replayed..], &mut found)?;
+        let count = numbers.iter().map(|number| level_and_count(*number).1).max().unwrap_or(0);
+        let merged = MergedFile { number: compacted_number(1, count + 1), incarnation, lsn };
+        let topics = self.choose_extents(&found, merged);
+        let topics = topics
+            .map_err(|error| self.fail("write", &file_path(self.dir, merged.number), &error))?;
         let mut checkpoint = Checkpoint {
             id: needed.max(1),
-            incarnation: headers.map(|header| header.incarnation).max().unwrap_or(0),
+            incarnation,
             journal_from: from,
             journal_lsn: lsn,
             files: BTreeMap::new(),
@@ -122,7 +138,8 @@ impl Repairer<'_> {
         self.store(&checkpoint)?;
         self.done.push(format!(
             "rebuilt the checkpoint from {} files with {} topics; messages acknowledged \
-             after these files were sealed will be redelivered",
+             after these files were sealed will be redelivered, deleted messages may return, and a \
+             branch without sealed messages of its own may lack those of its source",
             checkpoint.files.len(),
             checkpoint.topics.len()
         ));
@@ -136,6 +153,94 @@ impl Repairer<'_> {
         }
         Ok(())
     }
+
+    /// Passes the frames that recovery will replay to `found`.
+    fn scan_journal(
+        &self,
+        files: &[ListedJournalFile],
+        found: &mut FoundTopics,
+    ) -> Result<(), OpenError> {
+        for (at, file) in files.iter().enumerate() {
+            if at > 0 && files[at - 1].sequence + 1 != file.sequence {
+                found.skip_missing_files();
+            }
+            let fail = |error| self.fail("read", &file.path, &error);
+            let opened = self.disk.open(&file.path).map_err(fail)?;
+            let mut scan = FrameScanner::new(opened, file.sequence).map_err(fail)?;
+            let later = files[at + 1..].iter().filter_map(|file| file.header);
+            let end_lsn = later.map(|header| header.start_lsn).min().unwrap_or(u64::MAX);
+            scan.accept(0..end_lsn);
+            let mut position = FILE_HEADER_LEN as u64;
+            while let Some(begin) = scan.next_frame(position).map_err(fail)? {
+                let (header, payload) = match scan.read_frame(begin).map_err(fail)? {
+                    ScanResult::Frame(header, payload) => (header, payload),
+                    ScanResult::BadPayload(header) => (header, &[][..]),
+                    ScanResult::Unreadable | ScanResult::End => break,
+                };
+                found.add_frame(&header, payload);
+                position = begin + header.frame_len();
+                scan.accept(header.lsn..end_lsn);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the topics of the new checkpoint. Writes the file `merged` if any needs it.
+    fn choose_extents(
+        &mut self,
+        found: &FoundTopics,
+        merged: MergedFile,
+    ) -> io::Result<TopicDirectory> {
+        let mut topics = TopicDirectory::new();
+        let mut to_merge = Vec::new();
+        for PlannedTopic { ancestry, mut snapshot, candidates } in found.plan() {
+            for group in extents::overlapping_groups(candidates) {
+                match &group[..] {
+                    [only] if only.fits(&ancestry) => {
+                        snapshot.extents.push(only.extent.below(only.end));
+                    }
+                    _ => to_merge.push((ancestry.clone(), group)),
+                }
+            }
+            topics.insert(ancestry.topic, snapshot);
+        }
+        if to_merge.is_empty() {
+            return Ok(topics);
+        }
+        let incarnation = Incarnation(merged.incarnation);
+        let mut writer = SegmentWriter::begin(self.disk, self.dir, merged.number, incarnation, 0)?;
+        for (ancestry, group) in to_merge {
+            let snapshot = topics.entry(ancestry.topic).or_default();
+            writer.begin_extent(ancestry.clone(), snapshot.epoch);
+            match extents::merge(self.disk, self.dir, &group, &ancestry, &mut writer) {
+                Ok(damage) => snapshot.damage = snapshot.damage.take().or(damage),
+                Err(error) => {
+                    writer.discard(self.disk);
+                    return Err(error);
+                }
+            }
+            writer.end_extent();
+        }
+        let owners: Vec<TopicId> = writer.topics().collect();
+        let directory = owners.iter().map(|id| (*id, topics[id].clone())).collect();
+        let written = writer.finish(self.disk, merged.lsn, directory)?;
+        self.disk.sync_dir(self.dir)?;
+        for (id, extent) in owners.into_iter().zip(written) {
+            let extents = &mut topics.entry(id).or_default().extents;
+            extents.insert(extents.partition_point(|other| other.base < extent.base), extent);
+        }
+        let path = file_path(self.dir, merged.number);
+        self.done.push(format!("merged several copies of topics into {}", path.display()));
+        Ok(topics)
+    }
+}
+
+/// The header and footer fields of the compacted file that a rebuild may write.
+#[derive(Clone, Copy)]
+struct MergedFile {
+    number: u64,
+    incarnation: u32,
+    lsn: u64,
 }
 
 /// The per-topic metadata of one segment file.
@@ -147,60 +252,25 @@ struct FileDirectory {
     topics: TopicDirectory,
 }
 
-/// Merges the per-topic metadata of several segment files. The newest file takes precedence where
-/// they conflict.
-fn merge(mut directories: Vec<FileDirectory>) -> TopicDirectory {
+/// Collects the topics of the sealed files, each with the metadata of its newest file.
+fn find_topics(mut directories: Vec<FileDirectory>) -> FoundTopics {
     directories.sort_by_key(|directory| std::cmp::Reverse((directory.lsn, directory.number)));
-    let mut topics = TopicDirectory::new();
-    for (id, snapshot) in directories.into_iter().flat_map(|directory| directory.topics) {
-        let merged = topics.entry(id).or_insert_with(|| {
-            let mut first = snapshot.clone();
-            first.extents.clear();
-            first.damage = None;
-            first
-        });
-        for extent in snapshot.extents {
-            let disjoint = |other: &Extent| other.end <= extent.base || extent.end <= other.base;
-            if merged.extents.iter().all(disjoint) {
-                merged.sealed = merged.sealed.max(extent.end);
-                merged.extents.push(extent);
-            }
+    let mut found = FoundTopics::default();
+    for FileDirectory { number, mut topics, .. } in directories {
+        if is_adopted(number) {
+            // The epoch of a move that another log has abandoned would fence the owner.
+            topics.values_mut().for_each(|snapshot| snapshot.epoch = 0);
         }
-        merged.extents.sort_by_key(|extent| extent.base);
+        found.add_directory(topics);
     }
-    let shared: Vec<(TopicId, Extent)> = topics.iter().flat_map(shared_extents(&topics)).collect();
-    for (id, extent) in shared {
-        let snapshot = topics.entry(id).or_default();
-        snapshot.extents.push(extent);
-        snapshot.extents.sort_by_key(|extent| extent.base);
-    }
-    topics
-}
-
-/// Returns a function that finds, for a branch (a zero-copy fork of a topic), the extents that it
-/// inherits from its source topics but that its own metadata does not list.
-fn shared_extents(
-    topics: &TopicDirectory,
-) -> impl Fn((&TopicId, &TopicSnapshot)) -> Vec<(TopicId, Extent)> + '_ {
-    |(id, snapshot)| {
-        let own = &snapshot.extents;
-        let disjoint = |extent: &Extent| {
-            own.iter().all(|own| own.end <= extent.base || extent.end <= own.base)
-        };
-        let each = snapshot.lineage.shared_ranges().flat_map(|(source, begin, end)| {
-            let source = topics.get(&source).into_iter().flat_map(|source| &source.extents);
-            let within = source.filter(move |extent| begin <= extent.base && extent.base < end);
-            within.map(move |extent| extent.below(end))
-        });
-        each.filter(disjoint).map(|extent| (*id, extent)).collect()
-    }
+    found
 }
 
 /// Reconstructs the per-topic metadata of file `number` by scanning its frames, for a file whose
 /// stored metadata is missing or corrupt.
 fn scan_directory(file: Arc<dyn DiskFile>, number: u64) -> io::Result<TopicDirectory> {
-    let mut scan = FrameScanner::new(file, number)?;
-    let mut parts: BTreeMap<TopicId, ExtentBuilder> = BTreeMap::new();
+    let mut scan = FrameScanner::new(file, original_number(number))?;
+    let mut parts: BTreeMap<TopicId, Vec<ExtentBuilder>> = BTreeMap::new();
     let mut position = FILE_HEADER_LEN as u64;
     while let Some(at) = scan.next_frame(position)? {
         let Some(header) = scan.header(at)? else { break };
@@ -212,15 +282,19 @@ fn scan_directory(file: Arc<dyn DiskFile>, number: u64) -> io::Result<TopicDirec
             continue;
         }
         let batch = BatchLocation { first, file: number, position: at, time, count, payload_len };
-        match parts.get_mut(&TopicId(header.topic)) {
+        let copies = parts.entry(TopicId(header.topic)).or_default();
+        match copies.last_mut() {
             Some(part) if part.extent.end <= first => part.add(&batch),
-            Some(_) => {}
-            None => drop(parts.insert(TopicId(header.topic), ExtentBuilder::begin(&batch))),
+            _ => copies.push(ExtentBuilder::begin(&batch)),
         }
     }
     let mut topics = TopicDirectory::new();
-    for (id, part) in parts {
-        topics.entry(id).or_default().extents.push(part.without_index());
+    for (id, copies) in parts {
+        topics
+            .entry(id)
+            .or_default()
+            .extents
+            .extend(copies.iter().rev().map(ExtentBuilder::without_index));
     }
     Ok(topics)
 }
