@@ -153,7 +153,8 @@ impl RestoredLog {
         let incomplete_branches = assignment
             .topics()
             .filter_map(|pending| {
-                let fault = branches::complete(&log, &view, &pending.topic).err()?;
+                let accepts_loss = pending.failover.accepts_loss;
+                let fault = branches::complete(&log, &view, &pending.topic, accepts_loss).err()?;
                 Some((pending.topic.id, fault))
             })
             .collect();

@@ -432,6 +432,8 @@ impl Topics {
             let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
                 return Ok(());
             };
+            // After a restore, the source can be a branch that the log does not have either.
+            self.branch(from).await?;
             if view.topic_by_id(from).is_none() {
                 tracing::warn!(
                     topic = %name,

@@ -9,8 +9,15 @@ use std::sync::mpsc::sync_channel;
 /// disk I/O.
 ///
 /// # Errors
-/// The source is damaged, or the log refuses the write.
-pub(crate) fn complete(log: &Store, view: &Catalog, topic: &Topic) -> Result<(), Fault> {
+/// The source is damaged, or the log refuses the write. Without `accepts_loss`, also if neither the
+/// log nor the catalog has the source, which may have been a branch of any topic.
+pub(crate) fn complete(
+    log: &Store,
+    view: &Catalog,
+    topic: &Topic,
+    accepts_loss: bool,
+) -> Result<(), Fault> {
+    let id = topic.id;
     // The source may be such a branch too.
     let mut missing = Vec::new();
     let mut next = Some(topic);
@@ -19,6 +26,15 @@ pub(crate) fn complete(log: &Store, view: &Catalog, topic: &Topic) -> Result<(),
     {
         missing.push((topic, branch));
         next = view.topic_by_id(branch.id).map(|(_, source)| source);
+        if next.is_none() && !log.has_topic(branch.id) && !accepts_loss {
+            let name = view.topic_by_id(id).map(|(name, _)| name.to_string());
+            return Err(Fault::precondition(format!(
+                "branch `{}` would lack the messages of `{}`, which was deleted before the branch \
+                 was uploaded",
+                name.unwrap_or_else(|| id.to_string()),
+                branch.source
+            )));
+        }
     }
     for (topic, branch) in missing.into_iter().rev() {
         let source = log.topic(branch.id, Epoch(0));

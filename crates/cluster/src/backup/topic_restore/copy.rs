@@ -63,7 +63,7 @@ impl Restore {
             let source = opened.map_err(|error| Fault::precondition(error.to_string()))?;
             source.register_topics(topics.iter().map(|topic| topic.id));
             for topic in &topics {
-                branches::complete(&source, &catalog, topic)?;
+                branches::complete(&source, &catalog, topic, false)?;
             }
             Ok(source)
         })

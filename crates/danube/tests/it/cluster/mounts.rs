@@ -158,6 +158,41 @@ fn the_topics_of_a_broker_that_starts_without_its_mount_fail_over() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_branch_of_a_deleted_branch_that_was_never_uploaded_does_not_fail_over_empty() {
+    let mounts = Mounts::new();
+    let mut cluster = mounts.start_cluster();
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream --persistence tier"));
+    cluster.ok(&format!("topics publish {JOBS} -m shared"));
+    cluster.ok(&format!("topics configure {JOBS} --persistence wal_shipped"));
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    // With no mount anywhere, the topics cannot leave the owner before it is killed.
+    (0..3).for_each(|at| mounts.unmount(at));
+    for middle in ["/default/kept", "/default/deleted"] {
+        cluster.ok(&format!("topics branch {JOBS} {middle}"));
+        cluster.ok(&format!("topics branch {middle} {middle}-again"));
+    }
+    cluster.ok("topics delete /default/deleted");
+    cluster.nodes[owner].kill();
+    for at in 0..3 {
+        std::fs::remove_dir(mounts.point(at)).expect("nothing was written below the mount point");
+        mounts.mount(at);
+    }
+
+    cluster.until_declared_dead(owner);
+    cluster.until("the intact chain has failed over", |cluster| {
+        cluster.owner("/default/kept-again") != owner
+    });
+    assert_eq!(cluster.payloads("/default/kept-again"), ["shared"]);
+    cluster.until_status_says("would lack the messages of `/default/deleted`");
+    assert_eq!(cluster.owner("/default/deleted-again"), owner);
+    cluster.ok("topics force-move /default/deleted-again --accept-loss");
+    cluster
+        .until("the loss is accepted", |cluster| cluster.owner("/default/deleted-again") != owner);
+}
+
+#[test]
 fn a_restore_refuses_while_a_lost_object_may_hold_the_latest_catalog() {
     let mut cluster = Cluster::with_jobs();
     let mut acknowledged = Vec::new();

@@ -25,6 +25,31 @@ fn state(node: &Node, topic: &str) -> (u64, u64, String) {
 }
 
 #[test]
+fn a_branch_of_a_branch_gets_its_messages_from_a_log_that_has_neither() {
+    const NESTED: &str = "/default/jobs-nested";
+    let mut node = Node::start();
+    topics_ok(&node, &["create", TOPIC, "--intent", "event_stream"]);
+    produce(&node, TOPIC, 3);
+    assert!(node.terminate().success());
+    let log = node.data_dir().join("wal");
+    let earlier = node.data_dir().join("earlier");
+    let copied = std::process::Command::new("cp").arg("-a").args([&log, &earlier]).status();
+    assert!(copied.expect("cp runs").success());
+    node.restart();
+    topics_ok(&node, &["branch", TOPIC, BRANCH]);
+    topics_ok(&node, &["branch", BRANCH, NESTED]);
+    assert!(node.terminate().success());
+
+    std::fs::remove_dir_all(&log).expect("removed");
+    std::fs::rename(&earlier, &log).expect("put back");
+    danube_ok(&["doctor", "--accept-lost-log", log.to_str().expect("a UTF-8 path")]);
+    node.restart();
+    produce(&node, NESTED, 1);
+    let messages = topics_json(&node, &["peek", NESTED, "-n", "10"]);
+    assert_eq!(messages.as_array().map(Vec::len), Some(4), "{messages}");
+}
+
+#[test]
 fn a_branch_starts_with_the_messages_of_its_source_and_is_then_independent() {
     let mut node = Node::start();
     topics_ok(&node, &["create", TOPIC, "--intent", "task_queue"]);
