@@ -198,6 +198,7 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "properties", "property tests with new seeds", soak::properties)
             .needs(BINARY),
         Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),
+        Step::new(Test, "stores", "three logs that pass topics among them", soak::stores),
         Step::new(Test, "engine", "simulation of the subscription engine", soak::engine),
         Step::new(
             Test,

@@ -25,6 +25,7 @@ const INTERLEAVINGS: &str = "5000";
 /// The number of generated hostile strings that are sent through every admin operation.
 const HOSTILE_STRINGS: &str = "20";
 const POWER_LOSS_HISTORIES: &str = "20000";
+const STORE_HISTORIES: &str = "20000";
 const ENGINE_HISTORIES: &str = "10000";
 const CLUSTER_HISTORIES: &str = "100000";
 
@@ -102,6 +103,13 @@ pub fn power_loss(workspace: &Workspace) -> Result<()> {
         .args(["--histories", POWER_LOSS_HISTORIES, "--seed", &seed])
         .run()?;
     Ok(())
+}
+
+pub fn stores(workspace: &Workspace) -> Result<()> {
+    let shell = build::shell(workspace)?;
+    shell.set_var("DANUBE_TEST_SEED", seed()?.to_string());
+    shell.set_var("DANUBE_TEST_HISTORIES", STORE_HISTORIES);
+    Ok(cmd!(shell, "cargo test --quiet --locked -p danube-store --test it stores::").run()?)
 }
 
 pub fn engine(workspace: &Workspace) -> Result<()> {

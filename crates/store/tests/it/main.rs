@@ -8,3 +8,4 @@ mod modules;
 mod overlap;
 mod power_loss;
 mod sim;
+mod stores;

@@ -159,6 +159,18 @@ impl SimDisk {
         state.plan = plan;
     }
 
+    /// Adds the faults and the crash of `plan` to the current process. Its operation numbers count
+    /// from now.
+    #[allow(dead_code, reason = "the example that shares this module plans whole processes")]
+    pub fn schedule(&self, plan: Plan) {
+        let mut state = self.state();
+        let now = state.number;
+        state.plan.crash = state.plan.crash.or(plan.crash.map(|(at, kind)| (now + at, kind)));
+        for (range, fault) in plan.faults {
+            state.plan.faults.push((now + range.start..now + range.end, fault));
+        }
+    }
+
     /// Cancels the faults of the current process. Its planned crash still happens.
     pub fn clear_faults(&self) {
         let mut state = self.state();
