@@ -15,7 +15,7 @@ use super::Cluster;
 use super::faults::{Fault, Faults};
 use super::power::Power;
 use super::replication::{damage_file, files_below};
-use super::traffic::Traffic;
+use super::traffic::{Traffic, is_light};
 use crate::crash::Random;
 use crate::disk_full::SmallDisk;
 use handlers::{CHILDREN, EXPORTED, PARENTS};
@@ -93,9 +93,11 @@ fn no_disaster_loses_an_acknowledged_message() {
     println!("faults from DANUBE_TEST_SEED={seed}");
     let count = std::env::var("DANUBE_TEST_ROUNDS")
         .map_or(SHORT_ROUNDS, |text| text.parse().expect("a number"));
+    // A round costs more as the logs grow.
+    let rounds_per_cluster = if is_light() { DISASTERS.len() } else { ROUNDS_PER_CLUSTER };
     let mut coverage = Coverage::default();
     let mut remaining = Vec::new();
-    for rounds in Vec::from_iter(1..=count).chunks(ROUNDS_PER_CLUSTER) {
+    for rounds in Vec::from_iter(1..=count).chunks(rounds_per_cluster) {
         let disks = [DISK_MIB; 3].map(SmallDisk::empty);
         let (cluster, faults, power) = Power::start(&disks);
         // Small files, so that segments and snapshots appear within a few rounds.
@@ -175,6 +177,7 @@ impl Scene<'_> {
         println!("round {round}: {disaster:?} at broker {victim}");
         self.cluster.avoid(victim);
         points::enable_some(&self.cluster, self.random);
+        self.workload.begin_parents(round);
         self.workload.use_idle_queue(round, Duration::from_millis(self.random.below(20_000)));
         let mut operations = Operations::default();
         // No move can finish while the disks are full, and that disaster waits for all of them.

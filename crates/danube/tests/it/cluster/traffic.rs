@@ -13,14 +13,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+/// Returns whether a long run is to use little CPU, so that several can share a machine.
+pub(super) fn is_light() -> bool {
+    std::env::var_os("DANUBE_TEST_LIGHT").is_some()
+}
+
 /// Returns the interval between two publishes to a topic, and the length of the payload's prefix.
 ///
 /// A short run shares the machine with other tests, so it sends fewer and larger messages. They
-/// fill the journal files as fast as those of a long run. `DANUBE_TEST_LIGHT` selects still
-/// fewer, for long runs side by side.
+/// fill the journal files as fast as those of a long run.
 fn pace() -> (Duration, usize) {
-    if std::env::var_os("DANUBE_TEST_LIGHT").is_some() {
-        return (Duration::from_millis(400), 1_500);
+    if is_light() {
+        return (Duration::from_millis(500), 500);
     }
     match std::env::var_os("DANUBE_TEST_ROUNDS") {
         Some(_) => (Duration::from_millis(25), 1),

@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-const SUBMIT_INTERVAL: Duration = Duration::from_millis(1_500);
+const PARENTS_PER_ROUND: usize = 4;
+const SUBMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Workload {
     ledger: SharedLedger,
@@ -45,12 +46,16 @@ impl Workload {
         });
         runtime.spawn(export(client.clone(), ledger.clone()));
         let stop = CancellationToken::new();
-        let mut submitters = JoinSet::new();
-        let parents = submit_parents(client.clone(), ledger.clone(), stop.clone());
-        submitters.spawn_on(parents, runtime.handle());
+        let submitters = JoinSet::new();
         let workload = Workload { ledger, client, workers, submitters, stop, runtime };
         workload.await_progress(cluster, 0);
         workload
+    }
+
+    /// Begins to submit parents, which are in different stages when the disaster strikes.
+    pub(super) fn begin_parents(&mut self, round: usize) {
+        let parents = submit_parents(self.client.clone(), self.ledger.clone(), round);
+        self.submitters.spawn_on(parents, self.runtime.handle());
     }
 
     /// Creates a queue that expires, and gives it a task after `delay`.
@@ -150,10 +155,10 @@ async fn submit(
     Some(id)
 }
 
-async fn submit_parents(client: Client, ledger: SharedLedger, stop: CancellationToken) {
-    for number in (0..u64::MAX).take_while(|_| !stop.is_cancelled()) {
-        let suffix = if number % 4 == 0 { POISON } else { "" };
-        submit(&client, PARENTS, format!("parent-{number}{suffix}"), &ledger).await;
+async fn submit_parents(client: Client, ledger: SharedLedger, round: usize) {
+    for number in 0..PARENTS_PER_ROUND {
+        let suffix = if number == round % PARENTS_PER_ROUND { POISON } else { "" };
+        submit(&client, PARENTS, format!("parent-{round}-{number}{suffix}"), &ledger).await;
         sleep(SUBMIT_INTERVAL).await;
     }
 }
