@@ -34,13 +34,39 @@ pub(super) async fn call(
         && deps.topics.remove_if_empty(&dlq, caller.attribution("")).await?
     {
         tracing::info!(topic = %dlq, "deleted the empty dead-letter topic");
-        let mut deleted = deps.state.deleted_with_source.lock();
-        if deleted.len() == REMEMBERED_MAX {
-            deleted.pop_front();
-        }
-        deleted.push_back(dlq);
+        remember(deps, dlq);
     }
     Ok(proto::TopicResponse { success: true })
+}
+
+/// Awaits the deletion of `name` at the broker that the client has called. The topic's owner
+/// handles that call, but a second one, for the dead-letter topic, finds no owner and stays here.
+pub(super) async fn remembering<E>(
+    deps: &AdminDeps,
+    name: &str,
+    routed: impl Future<Output = Result<proto::TopicResponse, E>>,
+) -> Result<proto::TopicResponse, E> {
+    let Some(name) = TopicName::parse(name).ok().filter(|_| deps.catalog.in_cluster()) else {
+        return routed.await;
+    };
+    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
+    let response = routed.await?;
+    if name.is_dead_letter() {
+        // It may have outlived its source, or be remembered twice because this is the owner.
+        deps.state.deleted_with_source.lock().retain(|entry| *entry != name);
+    }
+    if let Some(dlq) = dlq {
+        remember(deps, dlq);
+    }
+    Ok(response)
+}
+
+fn remember(deps: &AdminDeps, dlq: TopicName) {
+    let mut deleted = deps.state.deleted_with_source.lock();
+    if deleted.len() == REMEMBERED_MAX {
+        deleted.pop_front();
+    }
+    deleted.push_back(dlq);
 }
 
 /// Returns true, once, for a dead-letter topic that was deleted along with its source topic. The

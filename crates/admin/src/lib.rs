@@ -53,7 +53,9 @@ mod webhooks;
 mod workers;
 mod write_buffer;
 
-use danube_broker_api::{Dispatcher, adapter, scatter_gather, typed, unary, unary_with_caller};
+use danube_broker_api::{
+    Dispatcher, adapter, grpc_method, scatter_gather, typed, unary, unary_with_caller,
+};
 use danube_broker_registry as schema;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
@@ -307,7 +309,14 @@ impl TopicAdmin for Admin {
         create_topic::partitioned,
         proto::PartitionedTopicRequest => proto::TopicResponse
     );
-    adapter!(delete_topic, proto::TopicRequest => proto::TopicResponse);
+    grpc_method!(
+        delete_topic, proto::TopicRequest => proto::TopicResponse,
+        |this, context, request| {
+            let name = request.name.clone();
+            let routed = this.delete_topic(&context, request);
+            Ok(tonic::Response::new(delete_topic::remembering(&this.deps, &name, routed).await?))
+        }
+    );
     unary!(
         "TopicAdmin", unload_topic, unload_topic::call, proto::TopicRequest => proto::TopicResponse
     );

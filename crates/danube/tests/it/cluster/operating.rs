@@ -199,3 +199,13 @@ fn lakehouse_status_covers_the_topics_of_other_brokers() {
     cluster.nodes[owner].kill();
     status_when(&cluster.nodes[asked], "lakehouse", |it| it["unresponsive_brokers"][0].is_string());
 }
+
+#[test]
+fn a_queue_and_its_empty_dead_letter_topic_are_deleted_in_turn_at_any_broker() {
+    let mut cluster = Cluster::start();
+    cluster.ok("topics create /default/old --intent task_queue");
+    cluster.ctl_target = (cluster.owner("/default/old") + 1) % 3;
+    cluster.ok("topics delete /default/old");
+    cluster.ok("topics delete /default/old-dlq");
+    cluster.refused("topics delete /default/old-dlq", "does not exist");
+}
