@@ -1,0 +1,5 @@
+"""Runs the same stories on a standalone broker and on a disturbed cluster, and compares them. See docs/testing.md."""
+
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[3]

@@ -1,0 +1,92 @@
+"""Plays waves of stories until enough operations have run, and then checks the coverage."""
+
+import argparse
+import os
+import random
+import sys
+from functools import partial
+
+from . import coverage
+from .disturbances import DISTURBANCES
+from .shorten import shorten
+from .stories import KINDS
+from .wave import Failure, Script, Totals, new_scripts, run_wave
+
+#: Small waves that may follow the last one, for the operations that chance has left out.
+EXTRA_WAVES_MAX = 4
+#: Copies of a failed story that show whether it fails again.
+COPIES = 3
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="twins", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    seed = os.environ.get("DANUBE_TEST_SEED", random.getrandbits(32))
+    parser.add_argument("--seed", type=int, default=seed, help="the first wave's seed; each further wave adds 1")
+    parser.add_argument("--operations", type=int, default=1, help="begin waves until this many operations have run")
+    parser.add_argument("--stories", type=int, default=8 * len(KINDS), help="stories in a wave")
+    parser.add_argument("--length", type=int, default=10, help="a story's average operations between two disturbances")
+    parser.add_argument("--shorten", type=int, default=6, help="rounds in which the first failed story is shortened")
+    parser.add_argument("--keep-going", action="store_true", help="go on after a wave with failed stories")
+    parser.add_argument("--only-repeatable", action="store_true", help="print, but pass, a story that does not fail again")
+    return parser.parse_args()
+
+
+def print_failure(title: str, failure: Failure) -> None:
+    print(f"\n{title}: {failure.script.kind.__name__}, story {failure.script.seed}")
+    print(*failure.transcript, f"FAILED: {failure.details}", sep="\n", flush=True)
+
+
+def repeatable(failures: list[Failure], disturbances: list[str]) -> list[Failure]:
+    again = run_wave([failure.script for failure in failures] * COPIES, disturbances, Totals())
+    seeds = {failure.script.seed for failure in again}
+    return [failure for failure in failures if failure.script.seed in seeds]
+
+
+def play(scripts: list[Script], disturbances: list[str], options: argparse.Namespace, totals: Totals) -> list[Failure]:
+    failures = run_wave(scripts, disturbances, totals, options.length)
+    failures.sort(key=lambda failure: len(failure.transcript))
+    for symptom in dict.fromkeys(failure.symptom for failure in failures):
+        similar = [failure for failure in failures if failure.symptom == symptom]
+        print_failure(f"The shortest of {len(similar)} that failed at `{symptom}`", similar[0])
+    totals.counts["failed stories"] += len(failures)
+    return repeatable(failures, disturbances) if failures and options.only_repeatable else failures
+
+
+def scripts_for(missing: list[str], generator: random.Random) -> list[Script]:
+    duties = [(kind, [name for name in kind.operations() if kind.coverage_name(name) in missing]) for kind in KINDS]
+    return [Script(kind, generator.getrandbits(32), duties=names) for kind, names in duties * 2 if names]
+
+
+def main() -> int:
+    options = parse_options()
+    totals = Totals()
+    failures: list[Failure] = []
+    seed = options.seed
+    while totals.counts["operations"] < options.operations and (options.keep_going or not failures):
+        generator = random.Random(seed)
+        disturbances = generator.sample(list(DISTURBANCES), len(DISTURBANCES))
+        print(f"wave --seed {seed} --stories {options.stories} --length {options.length}:", *disturbances, flush=True)
+        scripts = new_scripts([KINDS[number % len(KINDS)] for number in range(options.stories)], generator)
+        failures += play(scripts, disturbances, options, totals)
+        print(totals, flush=True)
+        seed += 1
+    generator = random.Random(seed)
+    for _ in range(EXTRA_WAVES_MAX):
+        missing = coverage.missing(totals.succeeded)
+        if failures or not (scripts := scripts_for(missing, generator)):
+            break
+        print("a small wave for", ", ".join(missing), flush=True)
+        failures += play(scripts, ["failover", "compaction"], options, totals)
+    if failures:
+        print_failure("Shortened", shorten(failures[0], partial(run_wave, totals=Totals()), options.shorten))
+        print(f"\n{len(failures)} stories have failed with --seed {options.seed}")
+        return 1
+    if missing := coverage.missing(totals.succeeded):
+        print("These have never succeeded. Add them to a story, or excuse them in coverage.py:", *missing, sep="\n  ")
+        return 1
+    print(f"passed with --seed {options.seed}: {totals}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
