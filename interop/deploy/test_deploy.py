@@ -346,14 +346,15 @@ class Cluster(unittest.TestCase):
         self.danube(f"ctl topics delete /default/jobs --yes {self.endpoint}")
         self.danube(f"ctl cluster backup --to {backups} {self.endpoint}")
 
-        restore = {"from": backups, "args": ["--restore-backup=1"]}
+        runbook = (ROOT / "docs" / "backup-and-recovery.md").read_text().replace("s3://backups/danube", backups)
+        install, upgrade = map(helm_python.parse_set_string, re.findall(r"--set '?([^'\s]+)", runbook))
         with self.assertRaisesRegex(helm_python.HelmError, "A restore runs on one broker"):
-            render({"restore": restore})
-        one = render({"brokers": 1, "clusterMode": True, "restore": restore})
+            render({"restore": install["restore"]})
+        one = render(install)
         probe = one["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]["startupProbe"]
         self.assertEqual(probe["periodSeconds"] * probe["failureThreshold"], 7 * 86_400)
         self.replace(one, 0)
-        self.assert_grows_with_the_task(render({"brokers": 3, "clusterMode": True, "restore": restore | {"from": ""}}, installed=one))
+        self.assert_grows_with_the_task(render(install | upgrade, installed=one))
 
     def until(self, line, expected):
         deadline = time.monotonic() + 90
