@@ -59,7 +59,7 @@ fn transfer(source: &Node, target: &Node, id: u32, adopts: bool) -> Checked {
     let from = topic(source, id);
     let to = topic(target, id);
     if adopts {
-        target.adopt(source, &[(from.clone(), to.clone())])?;
+        target.adopt(source, &[(from.clone(), to.clone())], Plan::default())?;
     }
     let part = call(|done| from.export_messages(to.end(), usize::MAX, done))?;
     let frames = [part.frames, from.export_state(WalSyncMode::FsyncBatch)].concat();

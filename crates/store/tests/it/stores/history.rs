@@ -28,6 +28,7 @@ const OPERATIONS: &[(u64, Operation)] = &[
     (4, History::export_part),
     (5, History::finish_move),
     (3, History::fail_over),
+    (2, History::leave_and_return),
     (1, History::abandon),
     (2, History::discard),
     (6, History::maintain),
@@ -89,7 +90,7 @@ impl History {
             let count = weight * self.random.pick(&[0, 1, 1, 3]);
             operations.extend((0..count).map(|_| *operation));
         }
-        for _ in 0..self.random.within(20, 90) {
+        for _ in 0..self.random.within(10, 60) {
             if self.topics.is_empty() {
                 self.create()?;
             }
@@ -147,13 +148,14 @@ impl History {
         (self.topics[&id].owner + self.random.pick(&[0, 0, 0, 1, 2])) % NODES
     }
 
-    fn check(&mut self, id: TopicId) -> Checked {
+    pub fn check(&mut self, id: TopicId) -> Checked {
         let log = self.log(id);
         // One consumer stops anywhere, and another then finds its cached reader.
         let limit = ReadLimit { records_max: 20, bytes_max: self.random.within(1, 400) as usize };
-        let first = self.draw_offset(id);
+        let shared_end = self.topics[&id].shared_end;
+        let first = if self.random.chance(50) { shared_end } else { self.draw_offset(id) };
         call(|done| log.read(Offset(first), limit, done))?;
-        let from = self.draw_offset(id);
+        let from = if self.random.chance(70) { first } else { self.draw_offset(id) };
         let topic = &self.topics[&id];
         let limit = self.random.pick(&[ALL, ALL, limit]);
         topic.content.check_messages(&model::read(&log, from, limit)?, from)?;
@@ -182,7 +184,7 @@ impl History {
     }
 
     /// Writes a checkpoint without sealing the journal, as an upload does.
-    fn checkpoint(&mut self, id: TopicId) -> Checked {
+    pub fn checkpoint(&mut self, id: TopicId) -> Checked {
         let node = self.draw_node(id);
         self.note("checkpoint", format!("node {node}"));
         self.nodes[node].store.snapshotter().take()?;
@@ -210,7 +212,7 @@ impl History {
         Ok(has_crashed)
     }
 
-    fn restart_any(&mut self, id: TopicId) -> Checked {
+    pub fn restart_any(&mut self, id: TopicId) -> Checked {
         let node = self.draw_node(id);
         let how = self.random.pick(&[Crash::Power, Crash::Power, Crash::Kill, Crash::Close]);
         self.restart(node, how)

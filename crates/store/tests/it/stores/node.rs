@@ -81,11 +81,14 @@ impl Node {
     }
 
     /// Adopts the segments of `logs`, which are pairs of a topic in `former` and in this store.
-    pub fn adopt(&self, former: &Node, logs: &[(TopicLog, TopicLog)]) -> Checked {
+    /// `faults` begin once the files are copied.
+    pub fn adopt(&self, former: &Node, logs: &[(TopicLog, TopicLog)], faults: Plan) -> Checked {
         self.store.adopt_segments(&former.store, logs, |files| {
             files.iter().try_for_each(|(remote, local)| {
                 write_file(&self.disk, &local.path, &remote.read(0, remote.len as usize)?)
-            })
+            })?;
+            self.disk.schedule(faults);
+            Ok(())
         })?;
         Ok(())
     }

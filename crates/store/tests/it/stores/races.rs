@@ -12,6 +12,11 @@ use std::thread;
 /// The bytes with which the footer of a sealed or compacted file begins.
 const FOOTER_MAGIC: &[u8] = b"DANUBEFT";
 
+/// Returns a plan in which the writes among the next `operations` fail.
+fn failing_writes(operations: u64) -> Plan {
+    Plan { faults: vec![(0..operations, Fault::Write)], ..Plan::default() }
+}
+
 impl History {
     /// Runs `slow`, and `meanwhile` when that is about to write `mark` to the disk of `node`.
     fn overlap<T: Send + 'static>(
@@ -71,7 +76,9 @@ impl History {
             history.note("during an import", format!("discard topic {id} on node {target}"));
             history.nodes[target].store.delete_topic(id);
             Ok(())
-        })
+        })?;
+        self.nodes[target].store.wait_idle();
+        if self.random.chance(50) { self.send_back(id, target) } else { Ok(()) }
     }
 
     /// Discards a copy whose tombstone cannot be written. The topic may return at once.
@@ -79,9 +86,32 @@ impl History {
         let node = self.draw_target(id);
         self.note("while writes fail", format!("node {node}"));
         let disk = self.nodes[node].disk.clone();
-        disk.schedule(Plan { faults: vec![(0..1000, Fault::Write)], ..Plan::default() });
+        disk.schedule(failing_writes(1000));
         self.discard_at(id, node);
         disk.clear_faults();
-        if self.random.chance(30) { self.fail_over_to(id, node) } else { Ok(()) }
+        match self.random.below(3) {
+            0 => self.send_back(id, node),
+            1 => self.adopt_while_writes_fail(id, node),
+            _ => Ok(()),
+        }
+    }
+
+    fn adopt_while_writes_fail(&mut self, id: TopicId, node: usize) -> Checked {
+        let restored = self.nodes[self.topics[&id].owner].restored()?;
+        restored.store.seal()?;
+        let from = restored.store.topic(id, self.topics[&id].epoch);
+        let to = self.empty_log(id, node);
+        let faults = failing_writes(self.random.within(1, 5));
+        let adopted = self.nodes[node].adopt(&restored, &[(from.clone(), to.clone())], faults);
+        self.nodes[node].store.wait_idle();
+        self.nodes[node].disk.clear_faults();
+        self.note("adopt while writes fail", format!("topic {id} on node {node}: {adopted:?}"));
+        if adopted.is_err() {
+            return Ok(());
+        }
+        self.copy_rest(&restored, &from, &to)?;
+        self.topic_mut(id).may_skip = true;
+        self.change_owner(id, node)?;
+        self.restart_any(id)
     }
 }

@@ -1,8 +1,9 @@
 //! Moves and failovers, with the calls that `crates/cluster` makes.
 
 use super::history::{History, NODES};
-use super::model::SUBSCRIPTIONS;
+use super::model::{self, ALL, SUBSCRIPTIONS};
 use super::node::{Checked, Node, call};
+use crate::sim::faults::Plan;
 use danube_core::{Offset, TopicId, WalSyncMode};
 use danube_store::TopicLog;
 
@@ -25,7 +26,7 @@ impl History {
     }
 
     /// Discards what `target` has of the topic, and returns an empty log in its place.
-    fn empty_log(&mut self, id: TopicId, target: usize) -> TopicLog {
+    pub fn empty_log(&mut self, id: TopicId, target: usize) -> TopicLog {
         self.moves.remove(&id);
         let store = &self.nodes[target].store;
         store.delete_topic(id);
@@ -72,7 +73,7 @@ impl History {
             self.note("abandon", format!("topic {id} after its state"));
         } else {
             self.topic_mut(id).shared_end = 0;
-            self.change_owner(id, target);
+            self.change_owner(id, target)?;
         }
         Ok(())
     }
@@ -99,7 +100,7 @@ impl History {
         self.nodes[node].store.wait_idle();
     }
 
-    fn change_owner(&mut self, id: TopicId, target: usize) {
+    pub fn change_owner(&mut self, id: TopicId, target: usize) -> Checked {
         let topic = self.topic_mut(id);
         let former = std::mem::replace(&mut topic.owner, target);
         topic.epoch = topic.next_epoch();
@@ -108,10 +109,53 @@ impl History {
         if topic.former_owners.contains(&target) {
             self.note("return", format!("topic {id} to node {target}"));
         }
+        let found = model::read(&self.log(id), 0, ALL)?;
+        let content = &mut self.topic_mut(id).content;
+        content.check_messages(&found, 0)?;
+        // What this copy lacks must not come back from an earlier one.
+        content.messages = found;
         self.load(id);
         if self.random.chance(50) {
             self.discard_at(id, former);
         }
+        Ok(())
+    }
+
+    /// Sends the topic away and back, so that one journal file is likely to have both copies, among
+    /// the frames of its branches.
+    pub fn leave_and_return(&mut self, id: TopicId) -> Checked {
+        let home = self.topics[&id].owner;
+        self.append(id)?;
+        self.branch(id)?;
+        self.finish_move(id)?;
+        self.owned_by(home).into_iter().try_for_each(|other| self.append(other))?;
+        if self.topics[&id].owner == home {
+            return Ok(());
+        }
+        self.send_back(id, home)
+    }
+
+    /// Transfers the topic to a node that has had a copy, often with fewer messages than that.
+    pub fn send_back(&mut self, id: TopicId, node: usize) -> Checked {
+        match self.random.below(3) {
+            0 => self.purge(id)?,
+            1 => self.settle(id)?,
+            _ => {}
+        }
+        if self.random.chance(50) {
+            self.fail_over_to(id, node)?;
+        } else {
+            self.begin_move(id, node);
+            self.finish_move(id)?;
+        }
+        for owned in self.owned_by(node) {
+            self.append(owned)?;
+            self.check(owned)?;
+        }
+        if self.random.chance(50) {
+            self.checkpoint(id)?;
+        }
+        if self.random.chance(50) { self.restart_any(id) } else { Ok(()) }
     }
 
     pub fn fail_over(&mut self, id: TopicId) -> Checked {
@@ -143,7 +187,7 @@ impl History {
             self.copy_rest(&restored, from, to)?;
             let former = self.log(id);
             self.topic_mut(id).may_skip = true;
-            self.change_owner(id, target);
+            self.change_owner(id, target)?;
             if self.nodes[owner].store.has_topic(id) && self.random.chance(50) {
                 self.note("append at the former owner", format!("topic {id}"));
                 let payloads = vec![self.draw_payload()];
@@ -157,7 +201,7 @@ impl History {
         if self.random.chance(50) {
             restored.store.seal()?;
         }
-        self.nodes[target].adopt(restored, logs)?;
+        self.nodes[target].adopt(restored, logs, Plan::default())?;
         for (_, log) in logs.iter().filter(|(_, log)| log.is_recorded()) {
             self.note("adopt", format!("topic {} below {}", log.id(), log.end()));
         }
@@ -166,7 +210,7 @@ impl History {
 
     /// Copies the messages that are needed and were not adopted, and the state with their last
     /// part.
-    fn copy_rest(&self, restored: &Node, from: &TopicLog, to: &TopicLog) -> Checked {
+    pub fn copy_rest(&self, restored: &Node, from: &TopicLog, to: &TopicLog) -> Checked {
         let topic = &self.topics[&from.id()];
         let cursors = SUBSCRIPTIONS.map(|id| from.subscription(id, Offset(0)).cursor());
         let needed = cursors.into_iter().min().filter(|_| topic.drops_finished);
