@@ -32,6 +32,16 @@ fn the_backups_of_a_cluster_of_e7afb8c6_are_restored() {
     restores_both("backup");
 }
 
+#[test]
+fn single_queues_are_restored_from_the_backup_of_a_cluster_of_e7afb8c6() {
+    let archive = Archive::unpack("e7afb8c6", "backup").a_day_after_recording();
+    let node = archive.start("running", &[]);
+    for queue in ["searches", "agents", "orders", "paused"] {
+        succeeds(&node, &format!("topics restore /default/{queue} --from {LOCATION}"));
+    }
+    assert_tasks_continue(&node);
+}
+
 fn restores_both(scenario: &str) {
     let archive = Archive::unpack("e7afb8c6", scenario).a_day_after_recording();
     let first = restore(&archive, "1");

@@ -4,7 +4,7 @@ use super::{Restore, interrupted};
 use crate::background::{RETRY_DELAY, blocking};
 use crate::backup::failed_at;
 use crate::failover::branches;
-use crate::transfer::read_frames;
+use crate::transfer::{read_frames, read_state};
 use danube_broker_node::data_dir;
 use danube_catalog::{PlannedLog, Topic};
 use danube_core::{Fault, FaultKind, NodeId, Offset, WalSyncMode};
@@ -84,7 +84,7 @@ impl Restore {
             at = next;
         }
         source.set_min_offsets([(stored.id, restored.first_offset)]);
-        self.append(&to, from.export_state(WalSyncMode::FsyncBatch)).await
+        self.append(&to, read_state(&from, WalSyncMode::FsyncBatch).await?).await
     }
 
     async fn read_part(&self, from: &TopicLog, at: Offset) -> Result<ExportedFrames, Fault> {
