@@ -24,7 +24,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=seed, help="the first wave's seed; each further wave adds 1")
     parser.add_argument("--operations", type=int, default=1, help="begin waves until this many operations have run")
     parser.add_argument("--stories", type=int, default=8 * len(KINDS), help="stories in a wave")
-    parser.add_argument("--length", type=int, default=10, help="a story's average operations between two disturbances")
+    parser.add_argument("--length", type=int, default=15, help="a story's average operations between two disturbances")
     parser.add_argument("--shorten", type=int, default=6, help="rounds in which the first failed story is shortened")
     parser.add_argument("--keep-going", action="store_true", help="go on after a wave with failed stories")
     parser.add_argument("--only-repeatable", action="store_true", help="print, but pass, a story that does not fail again")

@@ -133,7 +133,8 @@ class Mcp:
         future = self.pending[request_id] = Future()
         self.send(id=request_id, method=method, params=params)
         response = future.result(4 * TIMEOUT_S)
-        assert "result" in response, response
+        if "error" in response:
+            raise Refused("protocol", response["error"]["message"])
         return response["result"]
 
     def close(self) -> None:

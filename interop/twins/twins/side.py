@@ -85,6 +85,8 @@ class Side:
         def applied() -> list[int]:
             return [int(client.rpc("ClusterAdmin/ClusterStatus")["last_applied"]) for client in self.deployment.clients.values()]
 
+        if len(self.deployment.brokers) == 1:
+            return
         latest = max(self.retry(applied))
         self.wait_until("all brokers have the catalog", lambda: min(applied()) >= latest)
 

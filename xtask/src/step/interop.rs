@@ -215,6 +215,27 @@ pub fn sqs(workspace: &Workspace) -> Result<()> {
     test_command::python(&suite.shell, &python, &["query.test_query"])
 }
 
+pub fn setup_twins(workspace: &Workspace) -> Result<()> {
+    PythonSuite::new(workspace, "twins").map(drop)
+}
+
+/// Runs the tests of the twins' checks, and one small wave of stories.
+pub fn twins(workspace: &Workspace) -> Result<()> {
+    let PythonSuite { shell, python } = PythonSuite::new(workspace, "twins")?;
+    unittest(&shell, &python)?;
+    if TestFilter::current().is_none() {
+        cmd!(shell, "{python} -m twins --stories 39 --length 6 --shorten 2 --only-repeatable")
+            .run()?;
+    }
+    Ok(())
+}
+
+pub fn twins_operations(workspace: &Workspace, binary: &Path, operations: &str) -> Result<()> {
+    let PythonSuite { shell, python } = PythonSuite::new(workspace, "twins")?;
+    shell.set_var("DANUBE_BIN", binary);
+    Ok(cmd!(shell, "{python} -m twins --operations {operations}").run()?)
+}
+
 fn edge_suite(workspace: &Workspace) -> Result<PythonSuite> {
     let suite = PythonSuite::with_node_modules(workspace, "edge")?;
     tools::mosquitto_clients(&suite.shell)?;

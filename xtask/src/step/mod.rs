@@ -81,6 +81,9 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
             .setup(outbox::setup)
             .needs(BINARY),
+        Step::new(Test, "twins", "a disturbed cluster against a standalone broker", interop::twins)
+            .setup(interop::setup_twins)
+            .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
             .needs(BINARY),
@@ -155,6 +158,8 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "disasters", "power loss and damage with replication", soak::disasters)
             .needs(BINARY),
         Step::new(Test, "replicas", "simulation of replica groups", soak::replica_simulation),
+        Step::new(Test, "twins", "a disturbed cluster against a standalone broker", soak::twins)
+            .setup(interop::setup_twins),
         Step::new(Test, "crashes", "killed brokers and lost disks", soak::crashes).needs(BINARY),
         Step::new(Test, "storage", "random S3, Valkey and broker failures", soak::storage)
             .setup(interop::setup_storage)

@@ -1,5 +1,6 @@
 //! The long randomised tests of `cargo xtask soak`.
 
+use super::dist::programs;
 use super::{build, interop, outbox, workers};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
@@ -12,6 +13,7 @@ const DISASTER_ROUNDS: u32 = 1_000;
 const DISASTER_SERVING_THREADS: &str = "4";
 const REPLICA_HISTORIES: &str = "1000";
 const LOST_MACHINE_ROUNDS: u32 = 100;
+const TWIN_OPERATIONS: &str = "200000";
 const STORAGE_ROUNDS: u32 = 80;
 const EDGE_ROUNDS: u32 = 200;
 const WORKER_ROUNDS: u32 = 200;
@@ -55,6 +57,12 @@ pub fn crashes(workspace: &Workspace) -> Result<()> {
     interop::set_default_rounds(&shell, LOST_MACHINE_ROUNDS);
     build::matching_tests(&shell, "lost_machine::")?;
     build::matching_tests(&shell, "crash")
+}
+
+/// Uses an optimised broker, because a debug cluster spends most of its time in openraft.
+pub fn twins(workspace: &Workspace) -> Result<()> {
+    programs::cargo_build(workspace, &["--release"])?;
+    interop::twins_operations(workspace, &workspace.target.join("release/danube"), TWIN_OPERATIONS)
 }
 
 pub fn storage(workspace: &Workspace) -> Result<()> {
