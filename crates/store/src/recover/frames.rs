@@ -101,6 +101,9 @@ impl Recovery<'_> {
             FrameKind::Messages | FrameKind::Progress | FrameKind::State => {}
         }
         self.suspect_if_new(topic);
+        if header.kind == FrameKind::Progress {
+            self.mark_tail_lost_if_new(topic);
+        }
         let state = self.found.topics.entry(topic).or_default();
         state.recorded = true;
         state.epoch = state.epoch.max(header.epoch);
@@ -162,9 +165,18 @@ impl Recovery<'_> {
         }
     }
 
+    /// Records that a topic whose first frame has only progress may have lost all its messages in
+    /// an earlier power loss.
+    fn mark_tail_lost_if_new(&mut self, topic: TopicId) {
+        if self.found.tail_lost && !self.found.topics.contains_key(&topic) {
+            self.found.topics.entry(topic).or_default().tail_lost = true;
+        }
+    }
+
     /// Applies subscription progress that was committed with another topic's messages.
     fn apply_attached_progress(&mut self, attached: AttachedProgress) {
         self.suspect_if_new(attached.topic);
+        self.mark_tail_lost_if_new(attached.topic);
         let state = self.found.topics.entry(attached.topic).or_default();
         state.recorded = true;
         state.epoch = state.epoch.max(attached.epoch);

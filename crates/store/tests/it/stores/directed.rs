@@ -96,6 +96,23 @@ fn a_power_loss_that_takes_all_writes_since_a_clean_stop_reuses_no_offset() -> C
     Ok(())
 }
 
+#[test]
+fn a_topic_that_lost_all_messages_and_then_stored_progress_reuses_no_offset() -> Checked {
+    for seed in 0..20 {
+        let mut node = node(seed)?;
+        append(&topic(&node, 1), 1, WalSyncMode::OsCacheFlush)?;
+        restart(&mut node, Crash::Power)?;
+        node.store.register_topics([TopicId(1)]);
+        let step = ProgressStep::Moved { cursor: Offset(0) };
+        let seek = vec![ProgressRecord { subscription: SubscriptionId(1), step }];
+        call(|done| topic(&node, 1).record(seek, WalSyncMode::FsyncBatch, done))?;
+        restart(&mut node, Crash::Close)?;
+        node.store.register_topics([TopicId(1)]);
+        assert!(append(&topic(&node, 1), 1, WalSyncMode::OsCacheFlush)? > 0, "seed {seed}");
+    }
+    Ok(())
+}
+
 /// Appends to a topic in a new journal file, seals the earlier files and restarts.
 fn put_after_sealed_files(node: &mut Node, id: u32) -> Checked {
     restart(node, Crash::Close)?;
