@@ -16,8 +16,8 @@ use std::time::Duration;
 /// How long the command waits. A large topic can take many hours.
 const RESTORE_TIMEOUT: Duration = Duration::from_hours(7 * 24);
 
-/// Restore a queue or reliable topic from a backup, with its settings, subscriptions, tasks, results
-/// and dead letters; work that was finished after the backup runs again
+/// Restore a queue or reliable topic from a backup, with its settings, subscriptions, tasks,
+/// results and dead letters; work that was finished after the backup runs again
 #[derive(Debug, clap::Args)]
 pub struct Restore {
     #[command(flatten)]
