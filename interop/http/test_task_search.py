@@ -25,6 +25,14 @@ class TaskSearch(BrokerCase):
         for first in range(0, count, 100):
             self.api.call(f"{self.path}:batch", messages=[{"text": "job", "key": key}] * min(100, count - first))
 
+    def test_the_tasks_of_a_deleted_subscription_are_no_gap_in_a_listing(self) -> None:
+        self.api.publish(self.topic)
+        self.api.pull(self.topic)
+        self.broker.ctl("topics", "unsubscribe", self.topic, "-s", "workers", "--yes")
+        waiting = self.api.publish(self.topic)
+        self.assertEqual(self.ids(), [waiting])
+        self.assertEqual(self.listed()["gaps"], [])
+
     def test_a_queue_without_a_subscription_lists_its_discarded_and_cancelled_tasks(self) -> None:
         purged = self.api.publish(self.topic)
         self.broker.ctl("topics", "purge", self.topic, "--yes")

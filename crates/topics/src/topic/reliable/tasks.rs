@@ -250,7 +250,8 @@ impl ReliableTopic {
             }));
         }
         if self.subscriptions.all().is_empty() {
-            inspection.backlog = self.log.count();
+            let first_waiting = missing.log_start.max(missing.unsubscribed_from);
+            inspection.backlog = self.log.count_in(first_waiting..self.tail);
             let offsets = match selector {
                 TaskSelector::Latest { states, len_max } if states.contains(&"cancelled") => {
                     let roots = self
@@ -277,7 +278,7 @@ impl ReliableTopic {
                             |at: Offset, gap| if gap.contains(&at) { gap.end } else { at },
                         )
                     };
-                    let first = skip_gaps(missing.log_start.max(missing.unsubscribed_from));
+                    let first = skip_gaps(first_waiting);
                     std::iter::successors(Some(first), |offset| Some(skip_gaps(offset.next())))
                         .take_while(|offset| *offset < self.tail)
                         .take(*len_max)
