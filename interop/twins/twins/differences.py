@@ -22,6 +22,7 @@ IGNORED = {
     "SequenceNumber": Allowed.OFFSETS,
     "worker": Allowed.CONNECTIONS,
     "consumers": Allowed.CONNECTIONS,
+    "blocked_since": Allowed.TIMERS,
     "oldest_ready_ms": Allowed.TIMERS,
 }
 

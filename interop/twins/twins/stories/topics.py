@@ -244,6 +244,9 @@ class TopicStory(Story):
                 # Allowed.CONNECTIONS: these describe the consumers, and what has been read ahead for them.
                 for field in ("waiting", "why", "why_code", "max_unacked_messages"):
                     del subscription[field]
+                for message in subscription["failing"]:
+                    message.pop("key", None)
+                    message.pop("due_at", None)
                 del subscription["dropped"]  # Allowed.COUNTERS
             for partition in description["partitions"]:
                 del partition["gaps"]  # Allowed.OFFSETS
