@@ -286,9 +286,14 @@ impl DeliveryEngine {
             self.update_schedule_key(id, item);
             return false;
         }
+        // Among the overdue tasks, a blocked one would not hold back the others.
+        let is_unpaced = is_recalled
+            || task
+                .and_then(|_| self.progress.attempts(offset))
+                .is_some_and(|failed| failed.blocked);
         if let Some(task) = task
             && (self.deduplicate(offset, task, out)
-                || task.deliver_at.is_some_and(|at| self.defer_if_not_due(at, offset, is_recalled)))
+                || task.deliver_at.is_some_and(|at| self.defer_if_not_due(at, offset, is_unpaced)))
         {
             return false;
         }
