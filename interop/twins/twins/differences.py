@@ -28,21 +28,11 @@ IGNORED = {
 
 # The rest differs between any two deployments, whether or not one is disturbed.
 
-#: Where a topic or a client is, and how long a call took.
+#: Where a topic or a client is, how many copies it has, and how long a call took.
 CIRCUMSTANCES = {
-    *(
-        "broker_id",
-        "broker_addr",
-        "QueueUrl",
-        "x-original-broker-addr",
-        "persistence",
-        "replication",
-        "replication_warning",
-        "summary",
-        "survives",
-        "principal",
-    ),
-    *("now", "waited_ms", "ran_ms", "new_deadline_ms"),
+    *("broker_id", "broker_addr", "x-original-broker-addr", "QueueUrl", "principal"),
+    *("persistence", "replication_warning", "summary", "survives"),
+    *("now", "waited_ms", "ran_ms"),
     "Message",  # The text of an SQS error, which quotes a receipt. Its code is compared.
     "is_incomplete",  # A cancellation has run out of time in the namespaces of the other stories.
 }
@@ -55,20 +45,7 @@ IDENTIFIERS = {
 }
 #: Each deployment has its own, but one that stays the same on the standalone broker must stay the same on the cluster.
 TIMES = {
-    *(
-        "published",
-        "publish_time",
-        "since",
-        "until",
-        "reported",
-        "at",
-        "started",
-        "ended",
-        "created_at",
-        "changed_at",
-        "due_at",
-        "blocked_since",
-    ),
+    *("published", "publish_time", "since", "until", "reported", "at", "started", "ended", "created_at", "changed_at"),
     *("x-danube-scheduled-for-ms", "SentTimestamp", "ApproximateFirstReceiveTimestamp", "StartedTimestamp"),
     *("CreatedTimestamp", "LastModifiedTimestamp"),
 }

@@ -34,6 +34,13 @@ class Families(QueueStory):
         if self.has_spawned:
             self.await_background_work()
 
+    def comparable(self, tasks: list[Any]) -> list[Any]:
+        for task in tasks:
+            if task["state"] == "parked":
+                # Allowed.CONNECTIONS: after its reason comes what the last check of its children has found.
+                task["detail"] = task["detail"].partition("; ")[0]
+        return tasks
+
     def background_work(self, side: Side, unfinished: list[Any]) -> Iterator[str]:
         yield from super().background_work(side, unfinished)
         unfinished_ids = {task["id"] for task in unfinished}

@@ -167,10 +167,11 @@ class TopicStory(Story):
         self.changed()
 
     def lease(self, subscription: Subscription, count: int | None = None) -> list[Lease]:
-        """Pulls `count` messages, or all that are ready (Allowed.ORDER). The worker then leaves (Allowed.CONNECTIONS)."""
+        """Pulls `count` messages, or all that are ready (Allowed.ORDER)."""
         request = {"subscription": subscription.name, "worker": "worker", "must_exist": True}
         # Allowed.TIMERS: on its last retry, a task is a suspect only for some minutes after a death.
         headers = {"X-Danube-Isolates-Suspects": "true"} if subscription.retries == self.retries_max else {}
+        may_stay = self.intent == "task_queue" and self.chance(0.5)
 
         def pull(side: Side, partition: str) -> list[Any]:
             path = f"/topics{partition}:pull"
@@ -179,7 +180,9 @@ class TopicStory(Story):
                 if not (more := side.client.http("POST", path, {**request, "max": 1 if count else 100}, headers)["messages"]):
                     break
                 messages += more
-            side.client.http("POST", path, {**request, "leave": True})
+            # A worker that stays counts as a consumer for 30 s, or until a disturbance. No task's state may show which.
+            if not (messages and may_stay):
+                side.client.http("POST", path, {**request, "leave": True})
             if not count and subscription.type in ("shared", "key_shared"):
                 messages.sort(key=lambda message: offset_in(message["id"]))
             for message in messages:
@@ -245,8 +248,9 @@ class TopicStory(Story):
                 for field in ("waiting", "why", "why_code", "max_unacked_messages"):
                     del subscription[field]
                 for message in subscription["failing"]:
-                    message.pop("key", None)
                     message.pop("due_at", None)
+                    if not message["blocked"]:
+                        message.pop("key", None)
                 del subscription["dropped"]  # Allowed.COUNTERS
             for partition in description["partitions"]:
                 del partition["gaps"]  # Allowed.OFFSETS
