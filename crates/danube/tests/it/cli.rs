@@ -372,6 +372,9 @@ fn help_of_ctl() {
                                      kept
               force-move             Move topics from a dead broker to other brokers, giving up the messages
                                      that exist only on its disk
+              restore                Restore a queue or reliable topic from a backup, with its settings,
+                                     subscriptions, tasks, results and dead letters; work that was finished
+                                     after the backup runs again
               why                    Explain why a subscription is not making progress, on one topic or on all
                                      topics that match a pattern
               unload                 Unload a topic from its broker's memory; in a cluster it moves to another
