@@ -111,6 +111,12 @@ fn push_items(queue: &Queue<(usize, usize)>, caller: usize) -> Vec<usize> {
         if at < 2 {
             return !together.iter().any(|(_, returned)| *returned == (caller, at));
         }
+        if at % 3 == 2 && caller == 0 {
+            return queue
+                .push_all_always(vec![(caller, at)])
+                .map_err(|returned| assert_eq!(returned, [(caller, at)]))
+                .is_ok();
+        }
         if at % 3 == 2 {
             return queue
                 .push_always((caller, at))
