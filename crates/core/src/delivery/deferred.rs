@@ -107,18 +107,24 @@ impl DeferredMessages {
 
     /// Removes and returns the offset of a deferred message whose delivery time has come. If there
     /// is none, returns `Err` with the time at which to check again, if any.
-    fn pop(&mut self, now: Tick, read_at: Tick, wall: WallMs) -> Result<Offset, Option<Tick>> {
+    fn pop(
+        &mut self,
+        now: Tick,
+        read_at: Tick,
+        wall: WallMs,
+        takes_overdue: bool,
+    ) -> Result<Offset, Option<Tick>> {
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
             self.by_time.pop();
             return Ok(offset);
         }
         let wait_ms = self.overdue_limit.wait_ms(now);
-        if let Some(offset) = self.overdue.pop_front_if(|_| wait_ms == 0) {
+        if let Some(offset) = self.overdue.pop_front_if(|_| takes_overdue && wait_ms == 0) {
             self.overdue_limit.take(1);
             return Ok(offset);
         }
-        let paced = self.overdue.front().map(|_| now.after_ms(wait_ms));
+        let paced = self.overdue.front().filter(|_| takes_overdue).map(|_| now.after_ms(wait_ms));
         let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(CLOCK_CHECK_MS)));
         Err(paced.into_iter().chain(due).min())
     }
@@ -146,7 +152,11 @@ impl DeliveryEngine {
             && self.deferred.recalled.len() < RECALLED_MAX
         {
             let (read_at, wall) = self.clock;
-            match self.deferred.pop(now, read_at, wall) {
+            // What becomes ready without a consumer reaches the first one at once.
+            let burst = self.tracked_len() + self.deferred.recalled.len();
+            let takes_overdue =
+                self.members.any_open() || burst < self.config.queue.overdue_per_second as usize;
+            match self.deferred.pop(now, read_at, wall, takes_overdue) {
                 Ok(offset) if self.is_deferred(offset) && self.deferred.recalled.insert(offset) => {
                     self.bodies.request(offset)
                 }

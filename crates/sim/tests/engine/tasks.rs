@@ -1,7 +1,7 @@
 //! Tests of each task queue feature in isolation, at its documented scale.
 
 use danube_core::delivery::{
-    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, ParkOptions, TaskHeartbeat,
+    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, OutcomeRecords, ParkOptions, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use danube_sim::engine::{Driver, LEASE_MS, RETRY_MS, Receipt, task_config};
@@ -221,6 +221,27 @@ fn overdue_tasks_are_paced_after_a_restart_and_do_not_block_others() {
     assert_eq!(queue.keys(200), "oooooooooo");
     queue.wait(1_000);
     assert_eq!(queue.keys(200), "oooootooooo");
+}
+
+#[test]
+fn overdue_tasks_do_not_pile_up_while_no_worker_is_connected() {
+    let mut queue = queue("overdue_per_second=10");
+    queue.engine.set_outcome_records(OutcomeRecords::Rare);
+    queue.join(1, 200);
+    queue.publish("t", "", 1);
+    assert_eq!(queue.keys(200), "t");
+    queue.publish("o", "in=1000", 100);
+    queue.restart(60_000);
+    queue.engine.allow_unattended_reads();
+    assert!(queue.engine.reads_unattended());
+    queue.publish("t", "in=600000", 1);
+    queue.wait(60_000);
+    queue.join(1, 200);
+    assert_eq!(
+        queue.work(200).len(),
+        20,
+        "one second's tasks were ready, and the limit was unused"
+    );
 }
 
 #[test]
