@@ -108,6 +108,10 @@ fn manifest_path(number: u64) -> Path {
     Path::from(format!("{MANIFESTS}/{number:010}"))
 }
 
+fn dispute_path(number: u64) -> Path {
+    Path::from(format!("{BACKUP_PREFIX}/disputed/{number:010}"))
+}
+
 fn index_path(number: u64) -> Path {
     Path::from(format!("{INDEXES}/{number:010}"))
 }
@@ -213,6 +217,26 @@ impl BackupStore {
             Some(found) if found == owner_id.as_bytes() => Ok(()),
             Some(_) => Err(BackupError::Foreign(self.location.to_string())),
             None => Err(BackupError::Unclaimed(self.location.to_string())),
+        }
+    }
+
+    /// Records that backup `number` was taken by another deployment with the same owner id.
+    ///
+    /// # Errors
+    /// Returns the object store's error.
+    pub async fn dispute(&self, number: u64) -> Result<(), BackupError> {
+        Ok(create(&self.store, &dispute_path(number), Bytes::from(number.to_string())).await?)
+    }
+
+    /// Returns whether a deployment has [disputed](Self::dispute) backup `number`.
+    ///
+    /// # Errors
+    /// Returns the object store's error.
+    pub async fn is_disputed(&self, number: u64) -> Result<bool, BackupError> {
+        match self.store.head(&dispute_path(number)).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
         }
     }
 

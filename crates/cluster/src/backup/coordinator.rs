@@ -161,9 +161,13 @@ impl Coordinator<'_> {
         let kept_before = previous.as_ref().map(|manifest| manifest.keep.max(1));
         let keep = target.keep.or(kept_before).unwrap_or(BACKUPS_KEPT_BY_DEFAULT);
         let mut previous_writer = previous.map(|manifest| manifest.writer).unwrap_or_default();
-        // A copy of a whole disk shows only by a backup that this catalog has not begun.
+        // A copy of a whole disk shows only by a backup that this catalog has not begun. That
+        // evidence ends when this attempt begins, so it is stored for the next one.
+        if newest > current_catalog(self.catalog).await?.backups().last_number {
+            check_location(&target.storage, store.dispute(newest)).await?;
+        }
         previous_writer.is_disputed |=
-            newest > current_catalog(self.catalog).await?.backups().last_number;
+            check_location(&target.storage, store.is_disputed(newest)).await?;
         Ok(Destination { store, owner_id, newest, keep, previous_writer, warnings })
     }
 

@@ -88,8 +88,16 @@ fn a_copy_of_a_data_directory_expires_no_backups_until_that_is_confirmed() {
 
     // A copy of a whole disk has the same directories, but misses the original's backups.
     original.start_from(&snapshot);
+    // That stays known although its first attempt does not complete.
+    original.node.set_fault_points(&["backup.before_snapshot=pause"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| ctl(&original.node, &format!("cluster backup --to {}", url(&original.dir))));
+        until("the backup has begun", || original.node.times_reached("backup.before_snapshot") > 0);
+        original.json("cluster backup --disable");
+        original.node.set_fault_points(&[]);
+    });
     original.back_up("");
-    assert_eq!(original.kept(), [7, 8]);
+    assert_eq!(original.kept(), [7, 9]);
 }
 
 #[test]
