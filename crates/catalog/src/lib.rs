@@ -106,8 +106,8 @@ pub use subject::{
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
-    Branch, CONSUMERS_MAX, Consumer, Failover, POLICIES_AHEAD_MAX, SchemaConfig, Subscription,
-    Topic, TopicSchema, TopicSchemaRecord,
+    Branch, CONSUMERS_MAX, Consumer, Failover, FormerIds, POLICIES_AHEAD_MAX, SchemaConfig,
+    Subscription, Topic, TopicSchema, TopicSchemaRecord,
 };
 pub use topic_restore::{RunningRestore, TOPIC_RESTORE_LEVEL, TopicRestores};
 pub use topic_role::TopicRole;

@@ -3,7 +3,7 @@
 
 use crate::change::{RestoreTopics, RestoredContent};
 use crate::dead_letter_sources::named_targets;
-use crate::{Catalog, Map, SYSTEM_NAMESPACE, Subject, Topic, offset_after_restore};
+use crate::{Catalog, FormerIds, Map, SYSTEM_NAMESPACE, Subject, Topic, offset_after_restore};
 use danube_core::{Epoch, Fault, NodeId, Offset, SubjectName, TopicId, TopicName, WallMs};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,9 +149,13 @@ impl RestorePlan {
                 };
                 let queue = next_id(&logs);
                 let mut restored = with_id(stored, queue);
-                restored.restored_from = Some(stored.original_id());
+                restored.restored_from = Some(Box::new(FormerIds {
+                    original: stored.original_id(),
+                    under_name: if target == source { stored.export_id() } else { queue },
+                }));
                 if target != source {
                     rename(&mut restored, source, target);
+                    restored.cancelled.repeat_under(&partition, &name);
                 }
                 logs.push(PlannedLog { stored: stored.clone(), name, restored });
                 for (kind, stored) in self.backup.companions(stored.id) {

@@ -6,7 +6,9 @@
 //! incrementally.
 
 use crate::Map;
+use danube_core::TopicName;
 use danube_core::ids::WallMs;
+use danube_core::task::TaskId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -125,6 +127,20 @@ impl Tombstones {
                 && let Some((&number, _)) = self.by_number.first()
             {
                 self.remove(number);
+            }
+        }
+    }
+
+    /// Cancels the cancelled tasks of the partition `former` under their ids in `renamed` too. The
+    /// former ids stay while there is room, because descendants name them.
+    pub(crate) fn repeat_under(&mut self, former: &TopicName, renamed: &TopicName) {
+        for tombstone in Vec::from(self.clone()) {
+            let Tombstone { root, reason, by, covers_namespace, at, .. } = tombstone;
+            if let Ok(mut id) = root.parse::<TaskId>()
+                && id.topic == *former
+            {
+                id.topic = renamed.clone();
+                self.add(&id.to_string(), &reason, &by, covers_namespace, at, WallMs(0));
             }
         }
     }

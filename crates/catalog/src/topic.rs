@@ -93,15 +93,25 @@ pub struct Topic {
     /// level 13.
     #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
     pub cancelled: Tombstones,
-    /// The topic's first ID, if it was restored from a backup. Needs format level 21.
+    /// The topic's former IDs, if it was restored from a backup. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored_from: Option<TopicId>,
+    pub restored_from: Option<Box<FormerIds>>,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
 
 // Every broker keeps one for each topic of the cluster, loaded or not.
 const _: () = assert!(size_of::<Topic>() <= 384);
+
+/// The IDs by which others know a topic that was restored from a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerIds {
+    /// Its ID before any restore.
+    pub original: TopicId,
+    /// Its first ID under its present name.
+    pub under_name: TopicId,
+}
 
 fn no_offset() -> Offset {
     Offset(0)

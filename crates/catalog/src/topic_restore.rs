@@ -54,7 +54,13 @@ impl Topic {
     /// Returns the id that the topic had before any restore. Identifiers that stay with a message,
     /// such as its idempotency key, are derived from it.
     pub fn original_id(&self) -> TopicId {
-        self.restored_from.unwrap_or(self.id)
+        self.restored_from.as_ref().map_or(self.id, |ids| ids.original)
+    }
+
+    /// Returns the id under which exporters record their progress. A restore keeps it, so that
+    /// nothing is exported twice. A copy under another name has its own, since both topics grow.
+    pub fn export_id(&self) -> TopicId {
+        self.restored_from.as_ref().map_or(self.id, |ids| ids.under_name)
     }
 }
 

@@ -107,7 +107,11 @@ pub(super) async fn call(
 }
 
 fn identify(name: &TopicName, topic: &Topic) -> Partition {
-    Partition { topic: name.to_string(), topic_id: topic.id.0, created_at: topic.created_at.0 }
+    Partition {
+        topic: name.to_string(),
+        topic_id: topic.export_id().0,
+        created_at: topic.created_at.0,
+    }
 }
 
 fn find<'a>(view: &'a Catalog, name: &TopicName, wanted: &Partition) -> Result<&'a Topic, Fault> {

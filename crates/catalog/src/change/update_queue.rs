@@ -119,6 +119,9 @@ impl UpdateQueue {
         let found = catalog
             .topic_by_id(id)
             .filter(|(name, queue)| !queue.is_stateless() && !is_companion_topic(name));
+        // Dead letters that are newer than the backup name offsets of the lost companions.
+        let restored = found.map(|(_, queue)| queue).filter(|queue| queue.restored_from.is_some());
+        let first_unused = restored.map(|queue| queue.first_offset);
         let (name, owner) = found
             .map(|(name, queue)| (name.clone(), queue.eventual_owner()))
             .ok_or_else(|| Fault::not_found(format!("there is no queue with the number {id}")))?;
@@ -135,6 +138,11 @@ impl UpdateQueue {
             }
             let blank = |id| Topic::new(id, stamp.at, Delivery::Reliable, None, None);
             created.push(catalog.insert_topic_with_owner(&companion, owner, blank)?);
+            if let Some(first_unused) = first_unused
+                && let Some(record) = catalog.topic_mut(&companion)
+            {
+                record.first_offset = record.first_offset.max(first_unused);
+            }
             Ok(())
         };
         match self {

@@ -12,7 +12,8 @@ fn begin(number: u64) -> Change {
 
 fn finish(number: u64) -> Change {
     let mut record = crate::Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
-    record.restored_from = Some(TopicId(7));
+    let former = crate::FormerIds { original: TopicId(7), under_name: TopicId(8) };
+    record.restored_from = Some(Box::new(former));
     let topics = [(topic(QUEUE), record)].into();
     let content = Box::new(RestoredContent { topics, ..RestoredContent::default() });
     RestoreTopics::Finish { number, topic: topic(QUEUE), content }.into()
@@ -123,4 +124,38 @@ fn under_another_name_a_queue_gets_its_own_dead_letter_topic() {
     let own = current.resolve_dead_letter_topic(&topic("/default/again"), Some(&subscription("s")));
     assert_eq!(own, topic("/default/again-dlq"));
     assert_eq!(current.topic(&own).unwrap().original_id(), TopicId(2));
+}
+
+#[test]
+fn a_companion_that_the_backup_lacks_repeats_no_offset() {
+    let backup = started(vec![queue(QUEUE).into()]);
+    let mut current = backup.clone();
+    restore(&backup, &mut current, QUEUE).unwrap();
+    let restored = current.topic(&topic(QUEUE)).unwrap().clone();
+    apply(&mut current, UpdateQueue::KeepDeadSteps { topic: restored.id }).unwrap();
+    let companion = current.topic(&crate::Companion::DeadSteps.topic(restored.id)).unwrap();
+    assert_eq!(companion.first_offset, restored.first_offset);
+}
+
+#[test]
+fn exporters_recognize_a_restored_topic_but_not_a_copy() {
+    let backup = started(vec![queue(QUEUE).into()]);
+    let mut current = backup.clone();
+    restore(&backup, &mut current, QUEUE).unwrap();
+    restore(&backup, &mut current, "/default/again").unwrap();
+    let exported = backup.topic(&topic(QUEUE)).unwrap().id;
+    assert_eq!(current.topic(&topic(QUEUE)).unwrap().export_id(), exported);
+    assert_ne!(current.topic(&topic("/default/again")).unwrap().export_id(), exported);
+}
+
+#[test]
+fn a_task_stays_cancelled_under_another_name() {
+    let mut backup = started(vec![queue(QUEUE).into()]);
+    let mut current = backup.clone();
+    let cancelled = &mut backup.topic_mut(&topic(QUEUE)).unwrap().cancelled;
+    cancelled.add("/default/t@5", "", "", true, WallMs(1), WallMs(0));
+    restore(&backup, &mut current, "/default/again").unwrap();
+    for id in ["/default/t@5", "/default/again@5"] {
+        assert!(current.cancellation(&topic("/default/again"), [id]).is_some(), "{id}");
+    }
 }
