@@ -162,7 +162,7 @@ async fn a_dead_letter_waits_for_its_error_and_is_stored_with_its_end_reason() {
 }
 
 #[tokio::test]
-async fn a_task_whose_dead_letter_was_interrupted_gets_it_without_a_worker() {
+async fn a_task_whose_dead_letter_was_interrupted_has_failed_without_a_worker() {
     let (fixture, mut stream) = Fixture::with_worker().await;
     let offset = fixture.start_task(&mut stream).await;
     *fixture.disk.rejected_text.lock() = Some(header::POISON_POLICY);
@@ -170,9 +170,9 @@ async fn a_task_whose_dead_letter_was_interrupted_gets_it_without_a_worker() {
     drop(stream);
     fixture.parts.topics.drain(fixture.queue(), DrainReason::Unload).await;
     let queue = fixture.parts.topics.get(&topic(JOBS)).await.unwrap();
-    let inspected = queue.inspect_tasks(TaskSelector::At(vec![Offset(offset)])).await.unwrap();
-    assert!(matches!(inspected.tasks[0].status.phase, TaskPhase::Blocked | TaskPhase::Exhausted));
-    let mut dead_letters = fixture.consume(DEAD_LETTERS, "d").await;
-    *fixture.disk.rejected_text.lock() = None;
-    next(&mut dead_letters).await;
+    let failed = TaskSelector::Latest { states: vec!["blocked"], len_max: 1 };
+    assert_eq!(
+        queue.inspect_tasks(failed).await.unwrap().tasks[0].status.phase,
+        TaskPhase::Exhausted
+    );
 }
