@@ -50,6 +50,10 @@ impl ReliableSubscription {
             note.detail = self.shown_answer(offset);
         }
         let timeout = self.timeout_note(offset).filter(|_| note.kind == NoteKind::Parked);
+        if let Some(timeout) = &timeout {
+            // The timeout counts from the start of the turn, and events are sorted by their times.
+            note.at = note.at.min(timeout.at);
+        }
         // A wait is over at once if what it waits for has happened.
         let is_over = note.kind == NoteKind::Parked
             && self.engine.progress().tasks().parked(offset).is_none();
