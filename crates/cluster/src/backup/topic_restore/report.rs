@@ -60,6 +60,13 @@ impl Restore {
                  the backup's dead letters, restore that topic too"
             ));
         }
+        let restored = after.partitions(target);
+        if before.partitions(target).iter().any(|replaced| !restored.contains(replaced)) {
+            notes.push(format!(
+                "the replaced `{target}` had other partitions; restart its workers, consumers and \
+                 producers"
+            ));
+        }
         if source != target {
             notes.push(format!(
                 "task ids now begin with `{target}`, and schedules were left out. Parents still \

@@ -98,7 +98,7 @@ fn a_deleted_queue_returns_with_every_task_and_survives_its_broker() {
     cluster.ok(&format!("topics delete {JOBS}-dlq --yes"));
 
     // This worker creates the queue again, without partitions.
-    let _worker = start_worker(JOBS);
+    let outdated = start_worker(JOBS);
     let stored = contents(&dir);
     let examples = [("/mnt/backups", dir.to_str().unwrap())];
     let script = block("Restoring one queue", MARK);
@@ -107,6 +107,8 @@ fn a_deleted_queue_returns_with_every_task_and_survives_its_broker() {
     assert!(contents(&dir) == stored, "the backups have changed");
     cluster.until_declared_dead(2);
     cluster.until_moves_finish();
+    runtime.block_on(crate::wire::within("the error of the outdated worker", outdated.ended()));
+    let _worker = start_worker(JOBS);
 
     assert_eq!(result(&done), "first run");
     let output = runtime.block_on(client.output(&done, None)).unwrap();
@@ -214,4 +216,8 @@ fn a_restore_is_all_or_nothing_and_replaces_messages_only_on_request() {
 
     broker.ok(&format!("{restore} --replace --yes"));
     messages.assert_drains(ORDERS, 5..250);
+
+    broker.create_queue("/shop/split", "--partitions 2");
+    let restored = broker.json(&format!("{restore} --as /shop/split"));
+    assert!(restored["notes"].to_string().contains("restart its workers"), "{restored}");
 }
