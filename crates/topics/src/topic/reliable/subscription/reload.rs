@@ -73,8 +73,8 @@ impl ReliableSubscription {
         reload.is_reading = false;
         let wanted = reload.current();
         match result {
-            // The next update of the gauges tries again.
-            Err(ReadError::Busy) => return cancelled,
+            // The next update of the gauges tries again. The segment may be in remote storage.
+            Err(ReadError::Busy | ReadError::Io { .. }) => return cancelled,
             // Delivery reports a log that cannot be read.
             Err(_) => wanted.clear(),
             Ok(ReadBatch { mut records, next, .. }) => {
