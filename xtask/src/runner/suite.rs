@@ -23,6 +23,8 @@ pub enum Phase {
     Check,
     Build,
     Test,
+    /// For a test that fails if other tests take most of the CPU.
+    Solo,
 }
 
 /// A shared resource. Steps that use the same one run one at a time, in list order.

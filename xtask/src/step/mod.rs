@@ -21,7 +21,7 @@ mod tools;
 mod typescript;
 mod workers;
 
-use crate::runner::Phase::{Build, Check, Test};
+use crate::runner::Phase::{Build, Check, Solo, Test};
 use crate::runner::Resource::DebugBuild;
 use crate::runner::{Step, Suite};
 
@@ -81,9 +81,6 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
             .setup(outbox::setup)
             .needs(BINARY),
-        Step::new(Test, "twins", "a disturbed cluster against a standalone broker", interop::twins)
-            .setup(interop::setup_twins)
-            .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
             .needs(BINARY),
@@ -138,6 +135,9 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
             .setup(compare::check::setup),
         Step::new(Test, "newcomer", "the README's tour", newcomer::run).needs(BINARY),
+        Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
+            .setup(interop::setup_twins)
+            .needs(BINARY),
     ],
 };
 
