@@ -156,15 +156,30 @@ impl History {
         let mut shared = model::read(&from, 0, ALL)?;
         content.check(&from, &shared)?;
         shared.retain(|offset, _| *offset < end);
+        let deletable = content.deletable.range(..end).copied().collect();
         let branch = Topic {
             shared_end: end,
-            content: Content { messages: shared, end, ..Content::default() },
+            content: Content { messages: shared, end, deletable, ..Content::default() },
             ..Topic::new(*owner, *sync, *drops_finished)
         };
         let store = &self.nodes[*owner].store;
         call(|done| store.branch(&from, &store.topic(id, branch.epoch), Offset(end), done))?;
         self.topics.insert(id, branch);
         self.load(id);
+        self.pin_shared_messages(id)
+    }
+
+    /// Requires a new branch to keep all that it has now. Its source's cache can still serve
+    /// finished messages that compaction has deleted, and the branch does not get those.
+    fn pin_shared_messages(&mut self, id: TopicId) -> Checked {
+        if self.topics[&id].content.deletable.is_empty() {
+            return Ok(());
+        }
+        let found = model::read(&self.log(id), 0, ALL)?;
+        let content = &mut self.topic_mut(id).content;
+        content.check_messages(&found, 0)?;
+        content.messages = found;
+        content.deletable.clear();
         Ok(())
     }
 }
