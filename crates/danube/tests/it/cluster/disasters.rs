@@ -6,6 +6,7 @@
 //!
 //! `DANUBE_TEST_ROUNDS` sets the number of rounds. `DANUBE_TEST_SEED` repeats the faults.
 
+mod checks;
 mod handlers;
 mod operator;
 mod points;
@@ -18,7 +19,7 @@ use super::replication::{damage_file, files_below};
 use super::traffic::{Traffic, is_light};
 use crate::crash::Random;
 use crate::disk_full::SmallDisk;
-use handlers::{CHILDREN, EXPORTED, PARENTS};
+use handlers::{CHILDREN, EXPORTED, EXPORTED_PLAIN, PARENTS};
 use operator::Operations;
 use points::Coverage;
 use rustix::process::Signal;
@@ -32,7 +33,8 @@ const TOPICS: [(&str, &str, &str); 3] = [
     ("/default/lab/mails", "task_queue", "tier"),
 ];
 /// The topics whose owners are struck, and which are moved.
-const TARGETS: [&str; 6] = [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED];
+const TARGETS: [&str; 7] =
+    [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN];
 /// A run of this many rounds must reach every fault point.
 const COVERING_ROUNDS: usize = 32;
 /// Rounds after which a new cluster is started, so that the history stays small.
@@ -125,8 +127,12 @@ fn no_disaster_loses_an_acknowledged_message() {
             println!("recovered after {:?}", begun.elapsed());
         }
         points::enable_some(&scene.cluster, scene.random);
-        operator::back_up(&scene.cluster);
-        scene.cluster.set_fault_points(&[]);
+        scene.workload.submit_delayed_parents("last");
+        scene.workload.check_restored(|| {
+            operator::back_up(&scene.cluster);
+            scene.cluster.set_fault_points(&[]);
+            operator::restore(&scene.cluster)
+        });
         scene.traffic.check(&scene.cluster);
         scene.workload.check(&scene.cluster);
         coverage.add(&scene.cluster);
@@ -177,7 +183,12 @@ impl Scene<'_> {
         println!("round {round}: {disaster:?} at broker {victim}");
         self.cluster.avoid(victim);
         points::enable_some(&self.cluster, self.random);
-        self.workload.begin_parents(round);
+        if self.pick(4) == 0 {
+            // The disaster makes most of the other backups fail.
+            self.workload.submit_delayed_parents(&round.to_string());
+            operator::back_up(&self.cluster);
+        }
+        self.workload.begin_tasks(round);
         self.workload.use_idle_queue(round, Duration::from_millis(self.random.below(20_000)));
         let mut operations = Operations::default();
         // No move can finish while the disks are full, and that disaster waits for all of them.

@@ -8,6 +8,8 @@ pub(super) const PARENTS: &str = "/default/work/parents";
 pub(super) const CHILDREN: &str = "/default/work/children";
 /// It has an exporter, and no worker until the end.
 pub(super) const EXPORTED: &str = "/default/work/exported";
+/// The same without subtasks. A queue that has had one keeps its finished tasks in any case.
+pub(super) const EXPORTED_PLAIN: &str = "/default/work/plain";
 /// A task whose payload ends with this fails for good.
 pub(super) const POISON: &str = "!";
 

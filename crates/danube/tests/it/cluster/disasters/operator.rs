@@ -1,7 +1,7 @@
 //! The moves and backups that an operator begins just before a disaster.
 
 use crate::cluster::Cluster;
-use crate::harness::{Run, danube, danube_ok};
+use crate::harness::{Node, Run, danube, danube_ok};
 use std::thread::JoinHandle;
 
 /// Commands that are running. A disaster may make any of them fail.
@@ -40,6 +40,11 @@ impl Operations {
 pub(super) fn back_up(cluster: &Cluster) {
     cluster.until("a backup succeeds", |cluster| cluster.ctl(&backup_command(cluster)).code == 0);
     verify_backup(cluster);
+}
+
+/// Starts a standalone broker from the last backup.
+pub(super) fn restore(cluster: &Cluster) -> Node {
+    Node::start_with(&["--restore-from", &backup_url(cluster)])
 }
 
 fn begin(cluster: &Cluster, line: &str) -> JoinHandle<Run> {

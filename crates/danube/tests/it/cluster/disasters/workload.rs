@@ -1,28 +1,32 @@
-//! Tasks with steps, children, results and dead letters, an exported queue, and queues that expire.
+//! Tasks with steps, children, results and dead letters, exported queues, and queues that expire.
 //!
 //! Every acknowledged task must be pending, done with its result, or dead-lettered. The check
 //! starts the missing workers, so that a pending task has to prove that it can still run.
 
+use super::checks::{check_end, check_tasks};
 use super::handlers::{
-    self, CHILDREN, EXPORTED, Ledger, PARENTS, POISON, SharedLedger, children_of, notice_of, text,
+    self, CHILDREN, EXPORTED, EXPORTED_PLAIN, Ledger, PARENTS, POISON, SharedLedger, text,
 };
-use crate::cluster::{Cluster, TIMEOUT};
+use crate::cluster::Cluster;
+use crate::harness::Node;
 use crate::wire::within;
-use danube_sdk::{Client, Error, NewMessage, Worker, WorkerBuilder};
-use std::collections::BTreeSet;
+use danube_sdk::{Client, NewMessage, Worker, WorkerBuilder};
+use futures::future::join_all;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const PARENTS_PER_ROUND: usize = 4;
 const SUBMIT_INTERVAL: Duration = Duration::from_millis(500);
+const DELAYED_PARENTS: u32 = 12;
+const DELAY_INTERVAL: Duration = Duration::from_millis(80);
 
 pub(super) struct Workload {
     ledger: SharedLedger,
     client: Client,
-    workers: Vec<Worker>,
+    workers: [Worker; 2],
     submitters: JoinSet<()>,
     stop: CancellationToken,
     runtime: Runtime,
@@ -30,21 +34,17 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) fn start(cluster: &Cluster) -> Workload {
-        for queue in [PARENTS, CHILDREN, EXPORTED] {
+        for queue in [PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN] {
             cluster.ok(&format!("topics create {queue} --intent task_queue --persistence tier"));
         }
-        cluster.ok(&format!("topics create-subscription {EXPORTED} -s lakehouse"));
+        for queue in [EXPORTED, EXPORTED_PLAIN] {
+            cluster.ok(&format!("topics create-subscription {queue} -s lakehouse"));
+        }
         cluster.let_idle_queues_expire();
         let runtime = Runtime::new().expect("threads");
         let ledger = SharedLedger::default();
         let client = cluster.client(2);
-        let workers = runtime.block_on(async {
-            let shared = ledger.clone();
-            let parents = worker(&client, PARENTS);
-            let parents = parents.start(move |task| handlers::parent(task, shared.clone())).await;
-            vec![parents.expect("starts"), start_echo(&client, CHILDREN, &ledger).await]
-        });
-        runtime.spawn(export(client.clone(), ledger.clone()));
+        let workers = runtime.block_on(start_consumers(&client, &ledger));
         let stop = CancellationToken::new();
         let submitters = JoinSet::new();
         let workload = Workload { ledger, client, workers, submitters, stop, runtime };
@@ -52,10 +52,10 @@ impl Workload {
         workload
     }
 
-    /// Begins to submit parents, which are in different stages when the disaster strikes.
-    pub(super) fn begin_parents(&mut self, round: usize) {
-        let parents = submit_parents(self.client.clone(), self.ledger.clone(), round);
-        self.submitters.spawn_on(parents, self.runtime.handle());
+    /// Begins to submit tasks, which are in different stages when the disaster strikes.
+    pub(super) fn begin_tasks(&mut self, round: usize) {
+        let tasks = submit_tasks(self.client.clone(), self.ledger.clone(), round);
+        self.submitters.spawn_on(tasks, self.runtime.handle());
     }
 
     /// Creates a queue that expires, and gives it a task after `delay`.
@@ -79,48 +79,49 @@ impl Workload {
             for attempt in 0.. {
                 let payload = format!("probe-{round}-{attempt}");
                 if let Some(id) = submit(client, PARENTS, payload.clone(), ledger).await {
-                    return check_end(cluster, client, &id, &payload).await;
+                    let node = &cluster.nodes[cluster.ctl_target];
+                    return check_end(node, client, &id, &payload).await;
                 }
                 sleep(SUBMIT_INTERVAL).await;
             }
         }));
     }
 
+    /// Submits parents that become due one after another, so that some run during a backup.
+    pub(super) fn submit_delayed_parents(&self, label: &str) {
+        let Workload { client, ledger, .. } = self;
+        let submissions = (0..DELAYED_PARENTS).map(|number| {
+            let payload = format!("delayed-{label}-{number}");
+            let message = NewMessage::new(payload.clone()).delay(number * DELAY_INTERVAL);
+            submit_message(client, PARENTS, payload, message, ledger)
+        });
+        self.runtime.block_on(join_all(submissions));
+    }
+
+    /// Checks that the tasks acknowledged so far also end on the broker that `restore` returns.
+    pub(super) fn check_restored(&self, restore: impl FnOnce() -> Node) {
+        let mut before = self.ledger.borrow().clone();
+        let node = restore();
+        // The exporter has acked more messages before the snapshots were taken.
+        before.exported.clone_from(&self.ledger.borrow().exported);
+        let ledger = SharedLedger::new(before);
+        Runtime::new().expect("threads").block_on(async {
+            let client = Client::builder(&node.addresses().broker).build().expect("well formed");
+            let _workers = start_consumers(&client, &ledger).await;
+            finish_and_check(&node, &client, &ledger).await;
+        });
+    }
+
     /// Stops submitting, lets every task end, and checks each one.
     pub(super) fn check(self, cluster: &Cluster) {
-        let Workload { ledger, client, mut workers, submitters, stop, runtime } = self;
+        let Workload { ledger, client, workers, submitters, stop, runtime } = self;
         stop.cancel();
         runtime.block_on(async {
             submitters.join_all().await;
-            for queues in [EXPORTED, "/default/idle/*"] {
-                workers.push(start_echo(&client, queues, &ledger).await);
-            }
-            let submitted = ledger.borrow().submitted.clone();
-            let mut dead_parents = BTreeSet::new();
-            let mut dead_children = BTreeSet::new();
-            for (payload, id) in &submitted {
-                check_end(cluster, &client, id, payload).await;
-                if !id.starts_with(PARENTS) {
-                    continue;
-                }
-                check_steps(&client, id, payload, &ledger).await;
-                let [_, bad] = children_of(payload);
-                dead_children.insert(bad);
-                if payload.ends_with(POISON) {
-                    dead_parents.insert(payload.clone());
-                } else {
-                    await_notice(&notice_of(payload), &ledger).await;
-                }
-            }
-            check_dead_letters(&client, PARENTS, dead_parents).await;
-            check_dead_letters(&client, CHILDREN, dead_children).await;
+            finish_and_check(&cluster.nodes[cluster.ctl_target], &client, &ledger).await;
             drop(workers);
         });
         let Ledger { submitted, delivered, .. } = ledger.borrow().clone();
-        for (payload, ids) in &delivered {
-            assert_eq!(ids.len(), 1, "`{payload}` was stored more than once: {ids:?}");
-            assert!(!payload.ends_with(&notice_of(POISON)), "`{payload}` is from a failed parent");
-        }
         let logs = cluster.nodes.iter().map(|node| node.stderr());
         let expired: usize = logs.map(|log| log.matches("deleted an expired topic").count()).sum();
         println!(
@@ -129,6 +130,22 @@ impl Workload {
             delivered.len()
         );
     }
+}
+
+/// Starts the exporters, and the workers of the parents and the children.
+async fn start_consumers(client: &Client, ledger: &SharedLedger) -> [Worker; 2] {
+    for queue in [EXPORTED, EXPORTED_PLAIN] {
+        tokio::spawn(export(client.clone(), queue, ledger.clone()));
+    }
+    let shared = ledger.clone();
+    let parents = worker(client, PARENTS).start(move |task| handlers::parent(task, shared.clone()));
+    [parents.await.expect("starts"), start_echo(client, CHILDREN, ledger).await]
+}
+
+async fn finish_and_check(node: &Node, client: &Client, ledger: &SharedLedger) {
+    let queues = [EXPORTED, EXPORTED_PLAIN, "/default/idle/*"];
+    let _workers = join_all(queues.map(|queue| start_echo(client, queue, ledger))).await;
+    check_tasks(node, client, ledger).await;
 }
 
 /// Returns a worker whose tasks have more attempts than the disasters can use up.
@@ -149,77 +166,36 @@ async fn submit(
     payload: String,
     ledger: &SharedLedger,
 ) -> Option<String> {
-    let submitted = client.submit(queue, NewMessage::new(payload.clone())).await;
+    submit_message(client, queue, payload.clone(), NewMessage::new(payload), ledger).await
+}
+
+async fn submit_message(
+    client: &Client,
+    queue: &str,
+    payload: String,
+    message: NewMessage,
+    ledger: &SharedLedger,
+) -> Option<String> {
+    let submitted = client.submit(queue, message).await;
     let id = submitted.inspect_err(|error| println!("  not submitted: {error}")).ok()?.to_string();
     ledger.send_modify(|ledger| drop(ledger.submitted.insert(payload, id.clone())));
     Some(id)
 }
 
-async fn submit_parents(client: Client, ledger: SharedLedger, round: usize) {
+async fn submit_tasks(client: Client, ledger: SharedLedger, round: usize) {
     for number in 0..PARENTS_PER_ROUND {
         let suffix = if number == round % PARENTS_PER_ROUND { POISON } else { "" };
         submit(&client, PARENTS, format!("parent-{round}-{number}{suffix}"), &ledger).await;
+        submit(&client, EXPORTED_PLAIN, format!("plain-{round}-{number}"), &ledger).await;
         sleep(SUBMIT_INTERVAL).await;
     }
 }
 
-async fn export(client: Client, ledger: SharedLedger) {
-    let consumer = client.consumer(EXPORTED, "lakehouse").subscribe().await.expect("subscribes");
+async fn export(client: Client, queue: &str, ledger: SharedLedger) {
+    let consumer = client.consumer(queue, "lakehouse").subscribe().await.expect("subscribes");
     loop {
         let message = consumer.next().await.expect("the client retries through faults");
         ledger.send_modify(|ledger| _ = ledger.exported.insert(text(&message.payload())));
-        drop(consumer.ack(&message));
-    }
-}
-
-async fn check_end(cluster: &Cluster, client: &Client, id: &str, payload: &str) {
-    let is_poison = payload.ends_with(POISON);
-    match client.result(id, TIMEOUT).await {
-        Ok(Some(result)) if !is_poison && result.payload() == payload => {}
-        Err(Error::TaskFailed { state, error, .. })
-            if is_poison && state == "dead_lettered" && error.kind() == "Poison" => {}
-        other => panic!("`{payload}`: {other:?}\n{:?}", cluster.ctl(&format!("tasks get {id}"))),
-    }
-}
-
-/// Checks that a parent has kept its confirmed step, and has the true outcome of each child.
-async fn check_steps(client: &Client, id: &str, payload: &str, ledger: &SharedLedger) {
-    let log = client.steps(id).await.unwrap_or_else(|error| panic!("`{payload}`: {error}"));
-    let stored = log.named("step", "plan").map(|step| text(&step.value.payload()));
-    let stored = BTreeSet::from_iter(stored);
-    let confirmed = ledger.borrow().plans.get(payload).cloned().unwrap_or_default();
-    assert!(stored.len() == 1 && confirmed.is_subset(&stored), "{id}: {confirmed:?}, {log:?}");
-    let mut outcomes = Vec::from_iter(log.named("outcome", "ask"));
-    outcomes.sort_by_key(|outcome| outcome.child);
-    let states = Vec::from_iter(outcomes.iter().map(|outcome| outcome.state.as_str()));
-    assert_eq!(states, ["done", "dead_lettered"], "{id}: {log:?}");
-    let [good, _] = children_of(payload);
-    assert_eq!(text(&outcomes[0].value.payload()), good, "{id}");
-}
-
-async fn await_notice(notice: &str, ledger: &SharedLedger) {
-    let mut updates = ledger.subscribe();
-    let exported = updates.wait_for(|ledger| ledger.exported.contains(notice));
-    assert!(timeout(TIMEOUT, exported).await.is_ok(), "`{notice}` never reached the exporter");
-    let delivered = updates.wait_for(|ledger| ledger.delivered.contains_key(notice));
-    assert!(timeout(TIMEOUT, delivered).await.is_ok(), "`{notice}` never reached a worker");
-}
-
-/// Checks that each of the `missing` payloads has a dead letter, and none before the last has two.
-async fn check_dead_letters(client: &Client, queue: &str, mut missing: BTreeSet<String>) {
-    let consumer = client.consumer(&format!("{queue}-dlq"), "audit").subscribe().await;
-    let consumer = consumer.expect("subscribes");
-    let mut offsets = BTreeSet::new();
-    let mut payloads = BTreeSet::new();
-    while !missing.is_empty() {
-        let Ok(Ok(message)) = timeout(TIMEOUT, consumer.next()).await else {
-            panic!("{queue} has no dead letters for {missing:?}");
-        };
-        let payload = text(&message.payload());
-        missing.remove(&payload);
-        if offsets.insert(message.offset()) {
-            assert!(payloads.insert(payload.clone()), "`{payload}` has two dead letters");
-        }
         drop(consumer.ack(&message));
     }
 }
