@@ -143,10 +143,12 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::task::{EXPIRE_AFTER, KEEP_OUTPUT};
+use danube_core::task::{EXPIRE_AFTER, KEEP_OUTPUT, READ_AHEAD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The format level from which a topic can have the queue setting `read_ahead`.
+const READ_AHEAD_LEVEL: u32 = 21;
 /// The format level that records who set a limit and who created a schedule.
 pub const ATTRIBUTION_LEVEL: u32 = 16;
 
@@ -379,6 +381,14 @@ impl Change {
             | Change::ConfigureTopicSchema(_)
             | Change::SetValidationPolicy(_)
             | Change::AdoptSchemaSubject(_) => 3,
+            Change::ConfigureTopic(change) if change.affects_queue_setting(READ_AHEAD) => {
+                READ_AHEAD_LEVEL
+            }
+            Change::SetTemplate(change)
+                if change.template.overrides.queue.contains_key(READ_AHEAD) =>
+            {
+                READ_AHEAD_LEVEL
+            }
             Change::ConfigureTopic(change) if change.affects_queue_setting(KEEP_OUTPUT) => {
                 crate::STEPS_LEVEL
             }

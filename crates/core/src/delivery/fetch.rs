@@ -230,6 +230,7 @@ impl DeliveryEngine {
         is_recalled: bool,
         out: &mut Vec<EngineEffect>,
     ) {
+        self.count_unattended_read(item.len);
         if !self.needs_slot(&item, is_recalled, out) {
             return self.release_untracked(item.offset, out);
         }

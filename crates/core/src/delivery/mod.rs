@@ -271,6 +271,8 @@ pub struct DeliveryEngine {
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
     allows_unattended_reads: bool,
+    /// The size of the messages that were read since a consumer was last connected.
+    unattended_bytes: u32,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
@@ -336,6 +338,7 @@ impl DeliveryEngine {
             death_is_recent_until: Tick(0),
             reports_attempts: false,
             allows_unattended_reads: false,
+            unattended_bytes: 0,
             pull: PullDemand::default(),
             asked_leases_max: 0,
             ended_pulls: LazyBox::default(),

@@ -1,9 +1,9 @@
 //! Makes the state of a task independent of whether a worker has connected since the last start.
 //!
 //! Only its message says that a task is a duplicate or has a cancelled ancestor, and the poison
-//! policy applies only to messages that have been read. A subscription that has had workers
-//! therefore reads the head of its backlog without them. Tasks that have started can be anywhere in
-//! the backlog, so the driver reads those by their offsets.
+//! policy applies only to messages that have been read. A subscription therefore reads the head of
+//! its backlog while a worker holds a lease, or always if its queue says so. Tasks that have started
+//! can be anywhere in the backlog, so the driver reads those by their offsets.
 
 use super::DeliveryEngine;
 use crate::ids::Offset;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// The number of tracked messages at which a subscription without consumers stops reading.
 const UNATTENDED_MESSAGES_MAX: usize = 4_096;
+/// The bytes after which it stops, counted from when it last had a consumer.
+const UNATTENDED_BYTES_MAX: u32 = 16 << 20;
 
 impl DeliveryEngine {
     /// Takes effect with the next step.
@@ -35,7 +37,16 @@ impl DeliveryEngine {
     pub(super) fn recalls_unattended(&self) -> bool {
         self.allows_unattended_reads
             && self.has_had_workers()
+            && (self.config.queue.always_reads_ahead || !self.progress.tasks().leases.is_empty())
             && self.tracked_len() < UNATTENDED_MESSAGES_MAX
+            && self.unattended_bytes < UNATTENDED_BYTES_MAX
+    }
+
+    /// Counts a message of `len` bytes that was read from the log.
+    pub(super) fn count_unattended_read(&mut self, len: u32) {
+        if !self.members.any_open() {
+            self.unattended_bytes = self.unattended_bytes.saturating_add(len);
+        }
     }
 
     /// Returns the unfinished tasks that have failed, or have saved state or logs.

@@ -43,6 +43,7 @@ fn stored_keep(text: &str) -> String {
 pub fn queue_setting(name: &str, text: &str) -> Result<String, Fault> {
     match name {
         "priorities" => Ok(choice::canonical(text, &["strict", "weighted"]).to_owned()),
+        "read_ahead" => Ok(choice::canonical(text, &["with_workers", "always"]).to_owned()),
         "dedup_keep" => Ok(stored_keep(text)),
         "rate_per_key" => stored_rate(text),
         "keep_finished" | "keep_output" | "dedup_window" | "lease_max" | "lease_total_max" => {

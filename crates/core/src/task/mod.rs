@@ -16,6 +16,7 @@ mod tests;
 pub use discard::DiscardReason;
 pub use policy::{
     EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy,
+    READ_AHEAD,
 };
 
 use crate::fault::Fault;

@@ -14,9 +14,11 @@ use std::str::FromStr;
 pub const EXPIRE_AFTER: &str = "expire_after";
 /// The name of the queue setting behind [`QueuePolicy::keep_output_ms`].
 pub const KEEP_OUTPUT: &str = "keep_output";
+/// The name of the queue setting behind [`QueuePolicy::always_reads_ahead`].
+pub const READ_AHEAD: &str = "read_ahead";
 
 /// The name, default value and help text of each queue setting.
-pub const QUEUE_SETTINGS: [(&str, &str, &str); 12] = [
+pub const QUEUE_SETTINGS: [(&str, &str, &str); 13] = [
     (
         "priorities",
         "strict",
@@ -54,6 +56,12 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 12] = [
     ("lease_max", "10m", "Maximum lease extension per request"),
     ("lease_total_max", "12h", "Maximum total lease time of one delivery"),
     (KEEP_OUTPUT, "1h", "How long the output of a task is retained after it was emitted"),
+    (
+        READ_AHEAD,
+        "with_workers",
+        "When duplicates are dropped and dead letters written: with_workers, or always once the \
+         queue has had a worker",
+    ),
 ];
 
 /// Maximum number of fairness keys for which a topic can configure a weight.
@@ -151,6 +159,8 @@ pub struct QueuePolicy {
     /// Whether the user configured a lease limit (`lease_max` or `lease_total_max`), which
     /// indicates that the topic's consumers extend leases.
     pub uses_leases: bool,
+    /// Whether a subscription goes on reading its backlog after its last worker has left.
+    pub always_reads_ahead: bool,
 }
 
 impl Default for QueuePolicy {
@@ -168,6 +178,7 @@ impl Default for QueuePolicy {
             lease_ms_max: 600_000,
             lease_total_ms_max: 43_200_000,
             uses_leases: false,
+            always_reads_ahead: false,
         }
     }
 }
@@ -213,6 +224,9 @@ impl QueuePolicy {
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
             ("dedup_window", _) => self.dedup_window_ms = parse_duration_ms(value)?,
             ("overdue_per_second", _) => self.overdue_per_second = parse_positive(value)?,
+            (READ_AHEAD, "with_workers") => self.always_reads_ahead = false,
+            (READ_AHEAD, "always") => self.always_reads_ahead = true,
+            (READ_AHEAD, _) => return Err(invalid_value(value, "with_workers or always")),
             ("lease_max", _) => {
                 (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
             }

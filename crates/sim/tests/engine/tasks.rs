@@ -225,7 +225,7 @@ fn overdue_tasks_are_paced_after_a_restart_and_do_not_block_others() {
 
 #[test]
 fn overdue_tasks_do_not_pile_up_while_no_worker_is_connected() {
-    let mut queue = queue("overdue_per_second=10");
+    let mut queue = queue("overdue_per_second=10 read_ahead=always");
     queue.engine.set_outcome_records(OutcomeRecords::Rare);
     queue.join(1, 200);
     queue.publish("t", "", 1);

@@ -15,6 +15,8 @@ TOMORROW_MS = int(time.time() * 1000) + 24 * 3_600_000
 
 
 class QueueStory(AdministeredStory):
+    needs_read_ahead = True
+
     def task(self) -> str:
         return self.pick(self.messages()[-self.one_of(4, 1000) :])
 

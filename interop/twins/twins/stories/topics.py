@@ -54,6 +54,8 @@ class TopicStory(Story):
     intent = "task_queue"
     #: Allowed.FINISHED: without this, a story neither reads finished messages nor seeks back to them.
     keeps_finished = True
+    #: Allowed.CONNECTIONS: whether the story has tasks that end only once the queue has read them.
+    needs_read_ahead = False
     retries_max = 100
 
     def begin(self) -> None:
@@ -70,6 +72,8 @@ class TopicStory(Story):
         self.topics[topic] = [f"{topic}-part-{number}" for number in range(partitions)] or [topic]
         if self.intent == "task_queue" and self.keeps_finished:
             self.tool("configure_topic", topic=topic, queue=["keep_finished=24h"], confirm=True)
+        if self.needs_read_ahead:
+            self.tool("configure_topic", topic=topic, queue=["read_ahead=always"], confirm=True)
 
     def delete(self, topic: str) -> None:
         if self.tool("delete_topic", topic=topic, confirm=True) is None:

@@ -70,3 +70,20 @@ async fn the_duplicate_of_a_running_task_is_dropped() {
     let second = client.submit(JOBS, job()).await.expect("stored");
     assert_eq!(task(&node, second.offset())["state"], "duplicate");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_without_workers_drops_duplicates_only_on_request() {
+    let (mut node, client) = start().await;
+    let job = || NewMessage::new("index").dedup("doc", Keep::First);
+    client.submit(JOBS, NewMessage::new("earlier")).await.expect("stored");
+    let leased = lease(&node, 1).await;
+    restart(&mut node).await.settle(&leased, ACK).await.unwrap();
+    restart(&mut node).await;
+    let first = client.submit(JOBS, job()).await.expect("stored");
+    let second = client.submit(JOBS, job()).await.expect("stored");
+    let third = client.submit(JOBS, job()).await.expect("stored");
+    client.cancel_task_tree(JOBS, &first.to_string(), None).await.expect("cancelled");
+
+    ctl_ok(&node, "topics configure jobs --queue read_ahead=always");
+    assert_eq!(task(&node, third.offset())["duplicate_of"], second.to_string());
+}
