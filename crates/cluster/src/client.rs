@@ -171,7 +171,8 @@ impl Peers {
         self.forward_unpaused(url, path, request, budget).await
     }
 
-    /// Like [`forward`](Self::forward), but also during a backup's pause. Only for queries.
+    /// Like [`forward`](Self::forward), but also during a backup's pause. Only for queries and the
+    /// calls of clients.
     pub(crate) async fn forward_unpaused(
         &self,
         url: &str,

@@ -20,7 +20,7 @@ impl Credentials {
     }
 
     pub(crate) fn context(&self) -> CallContext {
-        CallContext::new(self.headers(), None)
+        CallContext::of_clients(self.headers())
     }
 }
 

@@ -3,7 +3,7 @@
 use super::UnresponsiveBrokers;
 use crate::peer::Peer;
 use axum::http::{HeaderMap, HeaderValue};
-use danube_wire::peer::FORWARDED;
+use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED, FROM_CLIENT};
 
 /// The headers and the connection of a call. They authenticate it, here and at another broker.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +20,22 @@ pub struct CallContext {
 impl CallContext {
     pub fn new(headers: HeaderMap, peer: Option<Peer>) -> CallContext {
         CallContext { headers, peer, unresponsive_brokers: None, reserved_response_len: 0 }
+    }
+
+    /// Returns the context of a call that may combine the requests of several clients.
+    pub fn of_clients(mut headers: HeaderMap) -> CallContext {
+        headers.insert(FROM_CLIENT, HeaderValue::from_static("1"));
+        CallContext::new(headers, None)
+    }
+
+    /// Returns whether a broker makes the call for work of its own, such as an SQS move task.
+    pub fn is_background_work(&self) -> bool {
+        let has_connection = if self.is_forwarded() {
+            self.headers.contains_key(CLIENT_ADDRESS)
+        } else {
+            self.peer.is_some()
+        };
+        !has_connection && !self.headers.contains_key(FROM_CLIENT)
     }
 
     /// Separates a gRPC request into its context and its message.

@@ -69,8 +69,7 @@ pub fn route<'a>(
     let mut routing = Routing { gateway, access, context, call, is_idempotent, is_in_doubt: false };
     Box::pin(async move {
         let routed = routing.run().await;
-        if context.is_forwarded() {
-            // The other broker may have made the call for itself, as in an SQS move task.
+        if context.is_forwarded() && context.is_background_work() {
             gateway.peers.pause.until_calls_resume().await;
         }
         match routed {
@@ -236,10 +235,14 @@ impl Routing<'_> {
             add_user_agent(self.context, request.metadata_mut());
         }
         let context = self.context;
+        if context.is_background_work() {
+            gateway.peers.pause.until_calls_resume().await;
+        }
         let budget = || ForwardBudget::of(&gateway.access, context);
+        let response = gateway.peers.forward_unpaused(url, access.call, request, budget);
         let response = tokio::select! {
             biased;
-            response = gateway.peers.forward(url, access.call, request, budget) => Some(response),
+            response = response => Some(response),
             () = superseded(gateway, access, name, owner, is_idempotent) => None,
         };
         let status = match response {

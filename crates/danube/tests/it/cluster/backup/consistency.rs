@@ -1,6 +1,7 @@
 //! What crosses between brokers is on both sides of a backup, or on neither.
 
 use super::{Cluster, JOBS, TIMEOUT, WORKERS, url};
+use crate::cluster::operator_errors::{assert_has, ctl};
 use crate::harness::{Node, danube, danube_ok};
 use danube_sdk::{Client, NewMessage, Outcome, Park, Step, Task, TaskError, Worker};
 use std::time::Duration;
@@ -161,4 +162,18 @@ fn verify_rejects_a_log_that_is_too_early_but_not_purges_and_deletions() {
         cluster.create_queue(topic, "");
     }
     back_up();
+}
+
+#[test]
+fn a_forwarded_publish_does_not_wait_for_the_last_snapshot() {
+    let cluster = Cluster::start();
+    cluster.create_queue(JOBS, "");
+    let owner = cluster.owner(JOBS);
+    let entry = &cluster.nodes[(owner + 1) % 3];
+    let copy = cluster.back_up_around(owner, (owner + 2) % 3, || {
+        let run = ctl(entry, &format!("topics publish {JOBS} -m late"));
+        assert_eq!(run.code, 0, "{run:?}");
+    });
+    // If the publish had outlasted the pause, new snapshots would have included it.
+    assert_has(&copy, &[]);
 }
