@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const OWNER_ONLY: u32 = 0o700;
+const OTHERS: u32 = 0o007;
 const SEARCH_BY_OTHERS: u32 = 0o001;
 
 fn is_reachable_by_others(dir: &Path) -> bool {
@@ -14,8 +15,9 @@ fn is_reachable_by_others(dir: &Path) -> bool {
 }
 
 impl StorageLocation {
-    /// Creates the subdirectory `name` for its owner only, or restricts it. Some volumes do not
-    /// allow that, which [`is_exposed`](Self::is_exposed) then shows.
+    /// Creates the subdirectory `name` for its owner only, or closes an existing one to all but
+    /// its owner and its group. Some volumes do not allow that, which
+    /// [`is_exposed`](Self::is_exposed) then shows.
     pub(crate) async fn make_private(&self, name: &'static str) {
         let restrict = move |root: &Path| {
             let dir = root.join(name);
@@ -23,7 +25,10 @@ impl StorageLocation {
                 return fs::File::open(root)?.sync_all();
             }
             let mode = fs::metadata(&dir)?.mode();
-            fs::set_permissions(&dir, Permissions::from_mode(mode & OWNER_ONLY))
+            if mode & OTHERS == 0 {
+                return Ok(());
+            }
+            fs::set_permissions(&dir, Permissions::from_mode(mode & !OTHERS))
         };
         if let Some(Err(error)) = self.visit_directory(restrict).await {
             tracing::debug!(location = %self, name, %error, "cannot make a directory private");

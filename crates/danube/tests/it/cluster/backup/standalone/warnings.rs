@@ -32,11 +32,11 @@ impl Broker {
 fn backups_in_a_directory_are_private_also_if_an_earlier_release_began_them() {
     let broker = Broker::start("");
     let backups = broker.dir.join("backup");
-    let mode = || fs::metadata(&backups).unwrap().mode() & 0o777;
+    let mode = || fs::metadata(&backups).unwrap().mode() & 0o7777;
     broker.back_up("--every 1s");
     assert_eq!(mode(), 0o700);
-    fs::set_permissions(&backups, Permissions::from_mode(0o755)).unwrap();
-    until("a scheduled backup has restricted the directory", || mode() == 0o700);
+    fs::set_permissions(&backups, Permissions::from_mode(0o2755)).unwrap();
+    until("a scheduled backup has restricted the directory", || mode() == 0o2750);
 }
 
 #[test]
