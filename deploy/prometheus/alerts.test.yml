@@ -387,6 +387,20 @@ tests:
               summary: "The last backup has failed"
               action: "Run `danube ctl cluster backup` for the cause. Earlier backups and publishing are not affected."
 
+  - name: DanubeBackupWarning
+    interval: 1m
+    input_series:
+      - {series: 'danube_backup_warnings{job="danube",instance="b"}', values: "0x4 1x60"}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: DanubeBackupWarning, exp_alerts: []}
+      - eval_time: 22m
+        alertname: DanubeBackupWarning
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: danube}
+            exp_annotations:
+              summary: "The last good backup has a warning"
+              action: "Run `danube ctl cluster backup`, which shows it. Backups that no longer expire fill their location."
+
   - name: DanubeLimitReached
     interval: 1m
     input_series:

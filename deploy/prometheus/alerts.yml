@@ -99,6 +99,14 @@ groups:
           summary: "The last backup has failed"
           action: "Run `danube ctl cluster backup` for the cause. Earlier backups and publishing are not affected."
 
+      - alert: DanubeBackupWarning
+        expr: max by (job) (danube_backup_warnings) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The last good backup has a warning"
+          action: "Run `danube ctl cluster backup`, which shows it. Backups that no longer expire fill their location."
+
       - alert: DanubeReplicaDamaged
         expr: increase(danube_replica_repairs_total[1h]) > 0
         labels: {severity: ticket}

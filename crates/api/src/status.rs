@@ -114,6 +114,10 @@ impl BrokerStatus {
                 .map(|good| Clock::wall().0.saturating_sub(good.begun_at.0)),
             backup_interval_ms: backups.schedule.as_ref().map(|schedule| schedule.every_ms),
             backup_failing: backups.last_failure.is_some().into(),
+            backup_warnings: backups
+                .last_good
+                .as_ref()
+                .map_or(0, |good| good.warnings.len() as u64),
             certificates_refused: tls.map_or(0, TlsServer::refused),
             ..BrokerWideStats::default()
         }

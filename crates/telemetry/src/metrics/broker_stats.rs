@@ -60,6 +60,8 @@ pub struct BrokerWideStats {
     pub backup_interval_ms: Option<u64>,
     /// 1 if a backup has failed since the last good one, otherwise 0.
     pub backup_failing: u64,
+    /// The number of warnings of the last good backup.
+    pub backup_warnings: u64,
     pub mqtt: Arc<MqttStats>,
 }
 
@@ -129,6 +131,7 @@ impl BrokerWideStats {
         log_failing: log_failing;
         upload_failing: upload_failing;
         backup_failing: backup_failing;
+        backup_warnings: backup_warnings;
         under_replicated: replication.under_replicated;
         replica_disk_bytes: replication.disk_bytes;
         replica_scrubbed_bytes: replication.scrubbed_bytes;

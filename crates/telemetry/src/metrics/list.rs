@@ -624,6 +624,11 @@ pub(super) static METRICS: &[Metric] = &[
          cause" Broker(BrokerWideStats::backup_failing)
     ),
     metric!(
+        Gauge "danube_backup_warnings" []
+        "Warnings of the last good backup, such as that old backups no longer expire"
+            Broker(BrokerWideStats::backup_warnings)
+    ),
+    metric!(
         Counter "danube_wal_refused_total" [] "Appends rejected because the write queue was full"
             Broker(BrokerWideStats::refused)
     ),

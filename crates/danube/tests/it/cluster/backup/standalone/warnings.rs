@@ -1,6 +1,6 @@
 //! What endangers backups, or is undone by a restore, is prevented or reported.
 
-use super::{Broker, ctl, until, url};
+use super::{Broker, ctl, metric, until, url};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -81,6 +81,7 @@ fn a_copy_of_a_data_directory_expires_no_backups_until_that_is_confirmed() {
     original.back_up("");
     assert_eq!(original.kept(), [2, 3, 4, 5]);
     assert!(clone.is_expiry_suspended() && original.is_expiry_suspended());
+    assert_eq!(metric(&original.node, "danube_backup_warnings"), Some(1.0));
     original.back_up("--resume-expiry");
     original.back_up("");
     assert_eq!(original.kept(), [7]);
