@@ -45,4 +45,4 @@ pub use danube_web::{ApiMode, WebOptions, parse_origin};
 pub use error::{StartError, StopError};
 pub use in_process::InProcessAccess;
 pub use options::{BrokerOptions, DispatchOptions, Policies};
-pub use restore::{RestoreFailed, restore};
+pub use restore::{RestoreFailed, RestoreOptions, restore};

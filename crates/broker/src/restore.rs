@@ -64,6 +64,9 @@ pub enum RestoreFailed {
     /// A backup was selected in a location that has none.
     #[error("{0} holds no backups, so --restore-backup does not apply")]
     NoBackups(String),
+    /// A takeover continues the numbers of its location.
+    #[error("--restore-unique-ids applies only to a backup, or with `--restore-owner stays`")]
+    UniqueIdsInTakeover,
     /// The clock cannot be right.
     #[error("{0}")]
     Clock(Fault),
@@ -122,13 +125,24 @@ pub enum RestoreFailed {
     },
 }
 
+/// What the operator has chosen for a restore.
+#[derive(Clone, Copy)]
+pub struct RestoreOptions<'a> {
+    /// How to treat the broker that wrote the log, and damage.
+    pub mode: RestoreMode,
+    /// Overrides the URL of the write buffer. The value `none` discards its writes.
+    pub buffer: Option<&'a str>,
+    /// Selects a backup other than the newest.
+    pub backup_number: Option<u64>,
+    /// Whether schema versions and the offsets of all new topics jump too.
+    pub has_unique_ids: bool,
+}
+
 /// Restores the data directory named in `options` from the remote storage at `location`. Returns
 /// the number of bytes read, or `None` if a log already exists.
 ///
-/// Writes missing from remote storage are read from the write buffer named in the catalog. `buffer`
-/// overrides its URL; the value `none` discards those writes. If the location holds backups,
-/// `backup_number` selects one other than the newest. `progress` receives the number of bytes read
-/// so far.
+/// Writes missing from remote storage are read from the write buffer named in the catalog.
+/// `progress` receives the number of bytes read so far.
 ///
 /// # Errors
 /// See [`RestoreFailed`]. The broker does not start from a partial restore, and the restore can be
@@ -136,11 +150,10 @@ pub enum RestoreFailed {
 pub async fn restore(
     options: &BrokerOptions,
     location: &StorageLocation,
-    mode: RestoreMode,
-    buffer: Option<&str>,
-    backup_number: Option<u64>,
+    chosen: RestoreOptions<'_>,
     progress: impl FnMut(u64),
 ) -> Result<Option<u64>, RestoreFailed> {
+    let RestoreOptions { mode, buffer, backup_number, has_unique_ids } = chosen;
     let raft = options.data_dir.join("raft");
     let log = options.log_dir();
     match StartMarker::read(&OsDisk, &log)? {
@@ -159,10 +172,13 @@ pub async fn restore(
     danube_catalog::check_restore_clock(Clock::wall()).map_err(RestoreFailed::Clock)?;
     let store = location.open_with_unlimited_retries()?;
     if let Some(backups) = BackupStore::find(location, &store).await? {
-        return restore_backup(options, &backups, backup_number, mode, progress).await.map(Some);
+        return restore_backup(options, &backups, chosen, progress).await.map(Some);
     }
     if backup_number.is_some() {
         return Err(RestoreFailed::NoBackups(location.to_string()));
+    }
+    if has_unique_ids && mode != RestoreMode::Copy {
+        return Err(RestoreFailed::UniqueIdsInTakeover);
     }
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
     let may_hold_cluster = match &options.cluster {
@@ -219,7 +235,7 @@ pub async fn restore(
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
     if mode == RestoreMode::Copy {
-        catalog.skip_ids_of_other_restores(Clock::wall())?;
+        skip_used_ids(&mut catalog, has_unique_ids)?;
     } else {
         catalog.skip_ids_of_lost_objects(Clock::wall());
     }
@@ -247,18 +263,17 @@ fn begin_restore(options: &BrokerOptions) -> Result<(), RestoreFailed> {
 }
 
 /// Restores a backup, and returns the number of bytes read. A backup has no owner to fence, so
-/// `mode` only says whether damage is accepted.
+/// the mode only says whether damage is accepted.
 async fn restore_backup(
     options: &BrokerOptions,
     backups: &BackupStore,
-    number: Option<u64>,
-    mode: RestoreMode,
+    chosen: RestoreOptions<'_>,
     progress: impl FnMut(u64),
 ) -> Result<u64, RestoreFailed> {
     if options.cluster.as_ref().is_some_and(|cluster| cluster.join || !cluster.seeds.is_empty()) {
         return Err(RestoreFailed::BackupOnJoiningBroker(backups.location().to_string()));
     }
-    let manifest = backups.manifest(number).await?;
+    let manifest = backups.manifest(chosen.backup_number).await?;
     tracing::info!(
         number = manifest.number, begun_at = %Rfc3339(manifest.begun_at), "restoring a backup"
     );
@@ -275,9 +290,9 @@ async fn restore_backup(
         );
     }
     begin_restore(options)?;
-    let accepts_loss = mode == RestoreMode::TakeOverDamaged;
+    let accepts_loss = chosen.mode == RestoreMode::TakeOverDamaged;
     let mut restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;
-    restored.catalog.skip_ids_of_other_restores(Clock::wall())?;
+    skip_used_ids(&mut restored.catalog, chosen.has_unique_ids)?;
     warn_of_undone_revocations(Rfc3339(manifest.begun_at));
     danube_meta::restore(
         &options.data_dir.join("raft"),
@@ -289,6 +304,21 @@ async fn restore_backup(
     StartMarker { incarnation: restored.last_start, accepted: true }
         .write(&OsDisk, &options.log_dir())?;
     Ok(restored.bytes)
+}
+
+/// Skips the ids that the original and other restores may have given out.
+fn skip_used_ids(catalog: &mut Catalog, has_unique_ids: bool) -> Result<(), Fault> {
+    let now = Clock::wall();
+    catalog.skip_ids_of_other_restores(now)?;
+    if has_unique_ids {
+        return catalog.skip_predictable_numbers(now);
+    }
+    tracing::warn!(
+        "new schema versions, and the offsets of new topics other than queues, can repeat those \
+         that were given out after the restored state; restart the clients that have cached them, \
+         or restore with --restore-unique-ids"
+    );
+    Ok(())
 }
 
 fn warn_of_undone_revocations(since: impl std::fmt::Display) {

@@ -34,8 +34,7 @@ pub(crate) struct DeletedQueues {
     namespaces: Map<NamespaceName, NamespaceEnds>,
     /// The highest floor of the deleted namespaces that are forgotten.
     floor: u64,
-    /// When the catalog was last restored from a backup, which may have lacked any topic. Needs
-    /// format level 21.
+    /// When the catalog was last restored with `--restore-unique-ids`. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored_at: Option<WallMs>,
 }
@@ -246,8 +245,8 @@ impl Catalog {
     ///
     /// A topic of any intent continues a queue that is remembered by name, because a producer that
     /// outlives a queue creates it again without an intent. The floor applies only to queues, and
-    /// not to branches, whose shared tasks it would hide. After a restore it applies to the new
-    /// messages of all topics of clients.
+    /// not to branches, whose shared tasks it would hide. After a restore with unique ids, it
+    /// applies to the new messages of all topics of clients.
     pub(crate) fn continue_deleted_queue(&mut self, name: &TopicName, topic: &mut Topic) {
         if self.deleted_queues.is_empty() || topic.delivery != Delivery::Reliable {
             return;

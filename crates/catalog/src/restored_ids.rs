@@ -92,14 +92,13 @@ impl Catalog {
         self.next_schema.0 = advance(self.next_schema.0, clock_ms(now), ID_PERIOD);
     }
 
-    /// Advances every counter, for a restore onto one broker that leaves no trace in its location.
+    /// Advances the offsets and ids, for a restore that leaves no trace in its location.
     /// [`AcceptLog`](crate::change::AcceptLog) must follow, and adds its gaps.
     ///
     /// # Errors
     /// `Exhausted` if a counter has no room left. The catalog must then be discarded.
     pub fn skip_ids_of_other_restores(&mut self, now: WallMs) -> Result<(), Fault> {
         self.level = self.level.max(RESTORED_IDS_LEVEL);
-        self.deleted_queues.restored_at = Some(now);
         self.skip_ids_of_lost_objects(now);
         self.next_topic.0 = advance_u32(self.next_topic.0.into(), now, ID_PERIOD)?;
         // Otherwise `AcceptLog` would raise the topics of every restore to this same offset.
@@ -112,6 +111,17 @@ impl Catalog {
             topic.next_subscription.0 =
                 advance_u32(topic.next_subscription.0.into(), now, ID_PERIOD)?;
         }
+        Ok(())
+    }
+
+    /// Also advances the numbers that programs may expect to be small: schema versions, and the
+    /// offsets of topics that are neither in the backup nor queues. Call it after
+    /// [`skip_ids_of_other_restores`](Self::skip_ids_of_other_restores).
+    ///
+    /// # Errors
+    /// `Exhausted` if a subject has no versions left.
+    pub fn skip_predictable_numbers(&mut self, now: WallMs) -> Result<(), Fault> {
+        self.deleted_queues.restored_at = Some(now);
         // Clients cache a schema under its subject's id and its version.
         let names: Vec<SubjectName> = self.subjects.keys().cloned().collect();
         for name in &names {

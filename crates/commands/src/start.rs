@@ -18,7 +18,7 @@ use crate::traces::Traces;
 use crate::viewers::Viewers;
 use danube_broker::{
     Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, InProcessAccess, Logs,
-    Resource,
+    Resource, RestoreOptions,
 };
 use danube_console::{Access, Console, Options};
 use danube_ops::flags;
@@ -70,6 +70,9 @@ pub struct Arguments {
     /// wrote the log
     #[arg(long, requires = "restore_from", conflicts_with = "restore_owner")]
     restore_accept_loss: bool,
+    /// Let schema versions and the offsets of all new topics jump, as task ids always do
+    #[arg(long, requires = "restore_from")]
+    restore_unique_ids: bool,
 }
 
 /// State of the broker that wrote the log being restored.
@@ -145,15 +148,13 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         Owner::Ended => RestoreMode::ForceTakeOver,
         Owner::Stays => RestoreMode::Copy,
     };
-    restore(
-        &settings.broker,
-        arguments.restore_from,
-        arguments.store_options,
+    let chosen = RestoreOptions {
         mode,
-        arguments.restore_buffer,
-        arguments.restore_backup,
-    )
-    .await?;
+        buffer: arguments.restore_buffer.as_ref().map(SecretUrl::expose),
+        backup_number: arguments.restore_backup,
+        has_unique_ids: arguments.restore_unique_ids,
+    };
+    restore(&settings.broker, arguments.restore_from, arguments.store_options, chosen).await?;
     crate::memory::start_releasing();
     let progress = |progress| tracing::info!("{progress}");
     let start = Broker::start_with_pages(settings.broker, console, progress);
@@ -262,13 +263,10 @@ async fn restore(
     options: &BrokerOptions,
     url: Option<String>,
     store: Vec<SecretOption>,
-    mode: RestoreMode,
-    buffer: Option<SecretUrl>,
-    backup: Option<u64>,
+    chosen: RestoreOptions<'_>,
 ) -> Result<(), Failure> {
     let Some(url) = url else { return Ok(()) };
     let location = tier::location(&url, &store)?;
-    let buffer = buffer.as_ref().map(SecretUrl::expose);
     let mut reported_bytes = 0;
     let progress = |bytes: u64| {
         if bytes >= reported_bytes + PROGRESS_BYTES {
@@ -276,7 +274,7 @@ async fn restore(
             tracing::info!(%location, "restoring the log: {} MiB", bytes >> 20);
         }
     };
-    match danube_broker::restore(options, &location, mode, buffer, backup, progress).await {
+    match danube_broker::restore(options, &location, chosen, progress).await {
         Ok(Some(bytes)) => tracing::info!(%location, bytes, "restored the log"),
         Ok(None) => tracing::info!("a local log exists; skipping the restore"),
         Err(error) => return Err(Failure::refused(format!("cannot restore the log: {error}"))),

@@ -41,7 +41,6 @@ IDENTIFIERS = {
     *("idempotency_key", "x-original-idempotency-key", "danube-idempotency-key", "webhook-id", "key_seed"),
     *("topic_id", "schema_id", "producer_id", "x-original-producer-id", "x-original-steps"),
     *("event_id", "MessageId", "TaskHandle", "MessageDeduplicationId"),
-    *("version", "schema_version"),  # Allowed.OFFSETS
 }
 #: Each deployment has its own, but one that stays the same on the standalone broker must stay the same on the cluster.
 TIMES = {

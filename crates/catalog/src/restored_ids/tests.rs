@@ -25,6 +25,7 @@ fn accept_log(catalog: &mut Catalog) {
 fn restore(backup: &Catalog, now_ms: u64) -> Result<Catalog, Fault> {
     let mut catalog = backup.clone();
     catalog.skip_ids_of_other_restores(WallMs(now_ms))?;
+    catalog.skip_predictable_numbers(WallMs(now_ms))?;
     let mut catalog = Catalog::decode(&catalog.encode())?;
     accept_log(&mut catalog);
     Ok(catalog)

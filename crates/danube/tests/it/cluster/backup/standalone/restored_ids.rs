@@ -1,6 +1,6 @@
 //! A series of restores gives out no id twice.
 
-use super::{Broker, JOBS, WORKERS};
+use super::{Broker, JOBS, WORKERS, until};
 use crate::harness::Node;
 use danube_sdk::Client;
 use std::collections::BTreeSet;
@@ -68,8 +68,26 @@ fn no_id_is_given_out_twice_whatever_the_order_of_restores() {
     used.extend(broker.collect_ids());
     let mut repeated = Vec::new();
     for number in ["2", "1", "1"] {
-        broker.node = broker.restore(&["--restore-backup", number]);
+        broker.node = broker.restore(&["--restore-backup", number, "--restore-unique-ids"]);
         repeated.extend(broker.collect_ids().into_iter().filter_map(|id| used.replace(id)));
     }
     assert_eq!(repeated, Vec::<String>::new());
+}
+
+#[test]
+fn by_default_task_ids_jump_but_not_schema_versions_or_new_streams() {
+    let mut broker = Broker::start("");
+    broker.register("count", "int");
+    broker.back_up("");
+    let mut used = BTreeSet::new();
+    for _ in 0..3 {
+        broker.json("namespaces create shop");
+        broker.json("topics create /shop/jobs --intent task_queue");
+        broker.json("topics create /shop/ledger --intent audit_log");
+        assert!(used.insert(broker.submit(JOBS)) && used.insert(broker.submit("/shop/jobs")));
+        assert_eq!(broker.submit("/shop/ledger"), "/shop/ledger@0");
+        assert!(broker.register("count", "long").ends_with("version 2"));
+        broker.node = broker.restore(&[]);
+        until("the restore has warned", || broker.node.stderr().contains("--restore-unique-ids"));
+    }
 }
