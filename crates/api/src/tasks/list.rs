@@ -29,6 +29,8 @@ const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 /// Maximum number of notes about omitted results in a response.
 const GAPS_MAX: usize = 20;
+/// Ends the note about a broker that has not answered.
+const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
 pub(super) async fn call(
@@ -61,10 +63,7 @@ pub(super) async fn call(
     let root = request.root.parse::<TaskId>().ok();
     let mut by_key = KeySearch::new(&request.key);
     let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
-    response.gaps.extend(
-        unresponsive
-            .map(|broker| format!("broker {broker} did not respond, so its topics are omitted")),
-    );
+    response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
     let is_counted = wants_latest(&request) && request.key.is_empty() && response.gaps.is_empty();
     response.total = is_counted.then_some(0);
     for (name, topic) in view.topics().filter(|(name, entry)| {
@@ -388,6 +387,10 @@ pub(super) fn merge(
         all.tasks.extend(tasks);
         all.topics.extend(topics);
         all.gaps.extend(gaps);
+    }
+    if !request.task.is_empty() && !all.tasks.is_empty() {
+        // The task's owner has answered, and no other broker has a part in it.
+        all.gaps.retain(|gap| !gap.ends_with(UNRESPONSIVE));
     }
     // Make the order independent of which broker owns which partition.
     all.topics.sort();

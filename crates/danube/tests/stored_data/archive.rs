@@ -106,11 +106,7 @@ impl Archive {
         for path in commands {
             let command = fs::read_to_string(&path).expect("a command");
             let recorded = fs::read(path.with_extension("json")).expect("its output");
-            let mut recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
-            if command.starts_with("tasks get ") {
-                // It names every broker that is down, also one that has no part in the task.
-                recorded.as_object_mut().expect("an object").remove("gaps");
-            }
+            let recorded: Value = serde_json::from_slice(&recorded).expect("JSON");
             let printed = json(&ctl(node, access, &format!("{command} -o json")));
             assert_contains(&printed, &recorded, command.trim());
         }
