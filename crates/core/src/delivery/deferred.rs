@@ -14,6 +14,7 @@ use super::records::take_range;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::lazy_box::SharedDefault;
+use crate::policy::SubscriptionType;
 use crate::rate::RateLimit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -206,6 +207,26 @@ impl DeliveryEngine {
         }
     }
 
+    /// Returns whether a message with the delivery time `at` was due before the engine started.
+    fn is_overdue(&self, at: WallMs, offset: Offset) -> bool {
+        offset < self.first_tail && at < self.wall(self.started_at.unwrap_or_default())
+    }
+
+    /// Lets an overdue message keep its place in an ordered subscription, if the rate limit for
+    /// such messages allows it now. Returns whether it does.
+    pub(super) fn admit_overdue_in_order(&mut self, now: Tick, at: WallMs, offset: Offset) -> bool {
+        if self.config.kind == SubscriptionType::Shared || !self.is_overdue(at, offset) {
+            return false;
+        }
+        let DeferredMessages { overdue, overdue_limit, .. } = &mut *self.deferred;
+        overdue_limit.set(self.config.queue.overdue_per_second);
+        let is_admitted = overdue.is_empty() && overdue_limit.wait_ms(now) == 0;
+        if is_admitted {
+            overdue_limit.take(1);
+        }
+        is_admitted
+    }
+
     /// Postpones a message that was just read if its delivery time `at` is in the future. A message
     /// whose time passed before the engine started is postponed too, for rate-limited release.
     /// Returns whether the message was postponed.
@@ -215,9 +236,7 @@ impl DeliveryEngine {
         offset: Offset,
         is_recalled: bool,
     ) -> bool {
-        let is_overdue = !is_recalled
-            && offset < self.first_tail
-            && at < self.wall(self.started_at.unwrap_or_default());
+        let is_overdue = !is_recalled && self.is_overdue(at, offset);
         match (self.clock.1 < at, is_overdue) {
             (true, _) => self.deferred.defer_until(at, offset),
             (false, true) => self.deferred.overdue.push_back(offset),

@@ -231,7 +231,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         self.count_unattended_read(item.len);
-        if !self.needs_slot(&item, is_recalled, out) {
+        if !self.needs_slot(now, &item, is_recalled, out) {
             return self.release_untracked(item.offset, out);
         }
         let FetchedMessage { offset, key, len, task } = item;
@@ -263,6 +263,7 @@ impl DeliveryEngine {
     /// message if it is cancelled or a duplicate.
     fn needs_slot(
         &mut self,
+        now: Tick,
         item: &FetchedMessage,
         is_recalled: bool,
         out: &mut Vec<EngineEffect>,
@@ -292,11 +293,14 @@ impl DeliveryEngine {
             || task
                 .and_then(|_| self.progress.attempts(offset))
                 .is_some_and(|failed| failed.blocked);
-        if let Some(task) = task
-            && (self.deduplicate(offset, task, out)
-                || task.deliver_at.is_some_and(|at| self.defer_if_not_due(at, offset, is_unpaced)))
-        {
+        if task.is_some_and(|task| self.deduplicate(offset, task, out)) {
             return false;
+        }
+        if let Some(at) = task.and_then(|task| task.deliver_at) {
+            let is_unpaced = is_unpaced || self.admit_overdue_in_order(now, at, offset);
+            if self.defer_if_not_due(at, offset, is_unpaced) {
+                return false;
+            }
         }
         !self.stays_parked(offset, out)
     }

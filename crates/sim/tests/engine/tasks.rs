@@ -224,6 +224,19 @@ fn overdue_tasks_are_paced_after_a_restart_and_do_not_block_others() {
 }
 
 #[test]
+fn overdue_messages_keep_their_place_in_an_ordered_subscription() {
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::KeyShared] {
+        let mut queue = Driver::scripted(task_config(kind, ""));
+        queue.publish("k", "in=1000", 3);
+        queue.wait(2_000);
+        queue.publish("k", "", 1);
+        queue.restart(1_000);
+        queue.join(1, 10);
+        assert_eq!(queue.work(10), [0, 1, 2, 3], "{kind:?}");
+    }
+}
+
+#[test]
 fn overdue_tasks_do_not_pile_up_while_no_worker_is_connected() {
     let mut queue = queue("overdue_per_second=10 read_ahead=always");
     queue.engine.set_outcome_records(OutcomeRecords::Rare);
