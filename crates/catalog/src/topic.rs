@@ -479,6 +479,11 @@ impl Subscription {
         self.consumers.insert_mut(name, consumer);
     }
 
+    /// Returns whether the key filters of a connected consumer may have been evicted.
+    pub fn may_lack_key_filters(&self) -> bool {
+        self.kind == SubscriptionType::KeyShared && self.consumers.size() >= CONSUMERS_MAX
+    }
+
     /// Returns the record that gives way when the consumer `name` is recorded.
     pub(crate) fn replaced_by(&self, name: &ConsumerName) -> Option<(&ConsumerName, &Consumer)> {
         let own = self.consumers.get_key_value(name);

@@ -168,6 +168,9 @@ impl ReliableTopic {
                 let filters = stored.key_filters.clone();
                 subscription.attach(turn, consumer, record.kind, filters);
             }
+            if record.may_lack_key_filters() {
+                subscription.attach(turn, ConsumerId::UNRECORDED, record.kind, Vec::new());
+            }
         });
     }
 
