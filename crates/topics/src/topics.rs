@@ -163,10 +163,15 @@ impl TopicRouter for Topics {
         self.publish_copies(copies).map(|stored| stored.map(drop)).boxed()
     }
 
-    fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
+    fn volatile_offsets(&self, id: TopicId, epoch: Epoch) -> VolatileOffsets {
         let starting =
-            || VolatileOffsets::starting(self.deps.incarnation, &self.deps.catalog.view());
-        self.volatile.lock().entry(id).or_insert_with(starting).clone()
+            || VolatileOffsets::starting(self.deps.incarnation, epoch, &self.deps.catalog.view());
+        let mut counters = self.volatile.lock();
+        let counter = counters.entry(id).or_insert_with(starting);
+        if counter.epoch() < epoch {
+            *counter = starting();
+        }
+        counter.clone()
     }
 }
 

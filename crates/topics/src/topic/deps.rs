@@ -19,7 +19,7 @@ use danube_catalog::Companion;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
 use danube_core::delivery::task_log::LogHead;
-use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName};
+use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId, TopicName};
 use danube_store::Store;
 use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
@@ -50,7 +50,7 @@ pub(crate) trait TopicRouter: Send + Sync {
 
     /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
     /// reloading the topic.
-    fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
+    fn volatile_offsets(&self, id: TopicId, epoch: Epoch) -> VolatileOffsets;
 }
 
 /// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's
@@ -124,9 +124,10 @@ impl TopicDeps {
 
     /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
     /// reloading the topic.
-    pub(super) fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
+    pub(super) fn volatile_offsets(&self, id: TopicId, epoch: Epoch) -> VolatileOffsets {
         let route = self.route.upgrade();
-        let new_counter = || VolatileOffsets::starting(self.incarnation, &self.catalog.view());
-        route.map_or_else(new_counter, |route| route.volatile_offsets(id))
+        let new_counter =
+            || VolatileOffsets::starting(self.incarnation, epoch, &self.catalog.view());
+        route.map_or_else(new_counter, |route| route.volatile_offsets(id, epoch))
     }
 }

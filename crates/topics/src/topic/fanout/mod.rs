@@ -75,7 +75,7 @@ impl FanoutTopic {
         FanoutTopic {
             deps: Arc::clone(deps),
             topic: Arc::clone(topic),
-            offsets: deps.volatile_offsets(topic.id),
+            offsets: deps.volatile_offsets(topic.id, topic.epoch),
             metrics: Arc::clone(metrics),
             signals: Arc::clone(signals),
             subscriptions: record.subscriptions.iter().map(load).collect(),
