@@ -30,7 +30,21 @@ pub(super) fn plan(
     configure(name, difference, &mut planned)?;
     schema(name, difference, &options.by, &mut planned)?;
     planned.warnings.extend(super::template::unchecked_payloads(&difference.wanted));
+    if difference.has("schedules.") && has_unreachable_owner(catalog, name) {
+        planned.warnings.push(
+            "its broker is down; a new or changed schedule skips the times before the topic is \
+             served again"
+                .to_owned(),
+        );
+    }
     Ok(planned)
+}
+
+fn has_unreachable_owner(catalog: &Catalog, name: &TopicName) -> bool {
+    let partitions = catalog.partitions(name);
+    let mut owners =
+        partitions.iter().filter_map(|name| catalog.broker(catalog.topic(name)?.owner));
+    owners.any(|owner| owner.unreachable_since.is_some())
 }
 
 pub(super) fn check_dead_letters(
