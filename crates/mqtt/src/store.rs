@@ -19,6 +19,7 @@ use danube_broker_access::shares::Permit;
 use danube_broker_api::queues::{self, Message, MissingTopic, Published};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::{MqttResult, MqttStats};
+use danube_broker_topics::in_doubt;
 use danube_core::{Fault, FaultKind, ProducerId, TopicName, ValidationPolicy};
 use danube_wire::limit::{check_message_len, truncate_reason};
 use danube_wire::peer::Copies;
@@ -151,6 +152,16 @@ impl Store {
             self.finish(queued, Outcome::Failed);
         }
         let mut results = self.publish(credentials, topic, &valid).await.map(Vec::into_iter);
+        if results.as_ref().is_err_and(|fault| in_doubt::is_reported_by(&fault.message))
+            && self.warnings.is_due(Warning::InDoubt)
+        {
+            tracing::warn!(
+                topic = %topic.name,
+                messages = valid.len(),
+                "a write of MQTT messages has an unknown outcome; their clients send them again, \
+                 so they may be stored twice, also at QoS 2"
+            );
+        }
         for queued in valid {
             match results.as_mut().map(Iterator::next) {
                 Ok(Some(Ok(_))) => self.finish(queued, Outcome::Stored),

@@ -11,6 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Warning {
     Failed,
+    InDoubt,
     Refused,
     Dropped,
     Unmapped,
