@@ -41,6 +41,7 @@ mod publish_consume;
 mod publish_read;
 mod pull;
 mod queue_state;
+mod reconnecting;
 #[cfg(target_os = "linux")]
 mod repair;
 mod replication;
