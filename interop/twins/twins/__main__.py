@@ -14,8 +14,6 @@ from .wave import Failure, Script, Totals, new_scripts, run_wave
 
 #: Small waves that may follow the last one, for the operations that chance has left out.
 EXTRA_WAVES_MAX = 4
-#: Copies of a failed story that show whether it fails again.
-COPIES = 3
 
 
 def parse_options() -> argparse.Namespace:
@@ -27,19 +25,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--length", type=int, default=15, help="a story's average operations between two disturbances")
     parser.add_argument("--shorten", type=int, default=6, help="rounds in which the first failed story is shortened")
     parser.add_argument("--keep-going", action="store_true", help="go on after a wave with failed stories")
-    parser.add_argument("--only-repeatable", action="store_true", help="print, but pass, a story that does not fail again")
     return parser.parse_args()
 
 
 def print_failure(title: str, failure: Failure) -> None:
     print(f"\n{title}: {failure.script.kind.__name__}, story {failure.script.seed}")
     print(*failure.transcript, f"FAILED: {failure.details}", sep="\n", flush=True)
-
-
-def repeatable(failures: list[Failure], disturbances: list[str]) -> list[Failure]:
-    again = run_wave([failure.script for failure in failures] * COPIES, disturbances, Totals())
-    seeds = {failure.script.seed for failure in again}
-    return [failure for failure in failures if failure.script.seed in seeds]
 
 
 def play(scripts: list[Script], disturbances: list[str], options: argparse.Namespace, totals: Totals) -> list[Failure]:
@@ -49,7 +40,7 @@ def play(scripts: list[Script], disturbances: list[str], options: argparse.Names
         similar = [failure for failure in failures if failure.symptom == symptom]
         print_failure(f"The shortest of {len(similar)} that failed at `{symptom}`", similar[0])
     totals.counts["failed stories"] += len(failures)
-    return repeatable(failures, disturbances) if failures and options.only_repeatable else failures
+    return failures
 
 
 def scripts_for(missing: list[str], generator: random.Random) -> list[Script]:
