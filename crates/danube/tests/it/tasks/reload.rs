@@ -87,3 +87,14 @@ async fn a_queue_without_workers_drops_duplicates_only_on_request() {
     ctl_ok(&node, "topics configure jobs --queue read_ahead=always");
     assert_eq!(task(&node, third.offset())["duplicate_of"], second.to_string());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_was_parked_before_any_worker_read_it_keeps_its_root() {
+    let (node, client) = start().await;
+    client.submit(JOBS, NewMessage::new("part").root("run")).await.expect("stored");
+    ctl_ok(&node, "topics create-subscription jobs -s workers");
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    ctl_ok(&node, "tasks park jobs@0 --reason later");
+    ctl_ok(&node, &format!("topics purge {JOBS} --yes"));
+    assert_eq!(task(&node, 0)["root"], "run");
+}

@@ -7,6 +7,7 @@ use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
 use crate::topic::stream::PendingGrant;
 use danube_broker_telemetry::Clock;
+use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::TaskLog;
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
 use danube_core::{ConsumerId, Fault, Offset, WallMs};
@@ -151,6 +152,11 @@ impl ReliableSubscription {
     fn record(&mut self, turn: &mut Turn<'_>, step: ProgressStep) {
         if let Some(timer) = &mut self.timer {
             timer.on_step(&step, self.engine.wall_time(turn.now));
+        }
+        if let ProgressStep::Task(task_step) = &step
+            && let TaskStep::Saved(offset, _) | TaskStep::Logged(offset, _) = **task_step
+        {
+            self.read_if_unknown(turn, offset);
         }
         turn.steps.push(ProgressRecord { subscription: self.id, step });
     }

@@ -18,10 +18,13 @@ const READ_SPAN: u64 = 256;
 const READ_BYTES: usize = 256 << 10;
 
 /// The started tasks whose messages are still to be read.
+#[derive(Default)]
 pub(super) struct Reload {
     /// These come first, because their workers are about to settle them.
     leased: BTreeSet<Offset>,
     others: BTreeSet<Offset>,
+    /// Added since the current read began.
+    added: BTreeSet<Offset>,
     is_reading: bool,
 }
 
@@ -36,17 +39,32 @@ impl ReliableSubscription {
     pub(in crate::topic::reliable) fn begin_reload(&mut self, turn: &Turn<'_>) {
         let leased: BTreeSet<_> = self.engine.progress().tasks().leases.keys().copied().collect();
         let mut others = BTreeSet::new();
-        if self.engine.has_had_workers() || turn.signals.has(FeatureMark::Trees) {
+        let tasks = self.engine.progress().tasks();
+        let has_state = !tasks.saved.is_empty() || tasks.logs.iter().next().is_some();
+        if has_state || self.engine.has_had_workers() || turn.signals.has(FeatureMark::Trees) {
             others = &self.engine.interrupted_tasks() - &leased;
         }
         if !leased.is_empty() || !others.is_empty() {
-            self.reload = Some(Box::new(Reload { leased, others, is_reading: false }));
+            self.reload = Some(Box::new(Reload { leased, others, ..Reload::default() }));
+        }
+    }
+
+    /// Reads a task that was parked or signalled while it was delayed or unread, as the next load
+    /// of the topic would.
+    pub(super) fn read_if_unknown(&mut self, turn: &mut Turn<'_>, offset: Offset) {
+        let is_known = self.engine.is_tracked(offset)
+            || self.bodies.get(offset).is_some()
+            || self.summaries.contains_key(&offset);
+        if !is_known && !self.engine.progress().is_finished(offset) {
+            self.reload.get_or_insert_default().added.insert(offset);
+            self.continue_reload(turn);
         }
     }
 
     /// Starts the next read unless one is in progress, or ends the reload.
     pub(in crate::topic::reliable) fn continue_reload(&mut self, turn: &mut Turn<'_>) {
         let Some(reload) = self.reload.as_mut().filter(|reload| !reload.is_reading) else { return };
+        reload.others.extend(std::mem::take(&mut reload.added));
         let Some(&from) = reload.current().first() else {
             self.reload = None;
             return self.apply_queue_policy(turn);

@@ -41,7 +41,11 @@ pub(super) fn encode(body: &Record) -> Box<[u8]> {
 
 /// Returns whether the task at `offset` keeps its summary.
 pub(super) fn is_needed(engine: &DeliveryEngine, offset: Offset) -> bool {
-    engine.is_tracked(offset) || engine.progress().tasks().saved.contains_key(&offset)
+    engine.is_tracked(offset) || has_state(engine, offset)
+}
+
+fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
+    engine.progress().tasks().saved.contains_key(&offset) || engine.task_log(offset).is_some()
 }
 
 impl ReliableSubscription {
@@ -64,9 +68,10 @@ impl ReliableSubscription {
         self.bodies.remove(offset);
     }
 
-    /// Drops the body of a message that has finished or is deferred. A parked task keeps a summary.
+    /// Drops the body of a message that has finished or is deferred. A task that was parked or
+    /// signalled keeps a summary.
     pub(super) fn release(&mut self, offset: Offset) {
-        if self.engine.progress().tasks().parked(offset).is_some()
+        if has_state(&self.engine, offset)
             && let Some(body) = self.bodies.get(offset)
         {
             self.summaries.insert(offset, encode(body));
