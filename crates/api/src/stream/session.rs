@@ -21,7 +21,7 @@ use danube_broker_access::workers::Client;
 use danube_broker_cluster::gateway::relay::STREAM_WEIGHT;
 use danube_broker_node::STALLED;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, Position, TopicId, TopicPattern};
+use danube_core::{Fault, Position, TopicId, TopicName, TopicPattern};
 use danube_wire::proto::stream as proto;
 use danube_wire::status::to_status;
 use danube_wire::stream::{ClientFrame, ClientFrames};
@@ -276,9 +276,14 @@ impl SessionReader {
     /// Starts reattaching a dormant queue to its topic.
     fn reattach(
         &mut self,
-        ReattachRequest { queue, consumer, topic: (id, pattern) }: ReattachRequest,
+        ReattachRequest { queue, consumer, name, topic: (id, pattern) }: ReattachRequest,
     ) {
         let view = self.deps.catalog.view();
+        let successor = TopicName::parse(&name).ok().and_then(|name| view.topic(&name));
+        if successor.is_some_and(|topic| topic.id != id && topic.restored_from.is_some()) {
+            let restored = Fault::retry(format!("topic `{name}` was restored; look it up again"));
+            return self.outbox.reattached(queue, Err(restored.into()));
+        }
         let name = view.topic_by_id(id).map(|(name, _)| name.to_string());
         let (Some(topic), Some(OpenConsumer { options, .. })) =
             (name, self.consumers.get(&consumer))

@@ -39,6 +39,7 @@ pub(super) enum QueueAttachment {
 pub(in crate::stream) struct ReattachRequest {
     pub(in crate::stream) queue: u32,
     pub(in crate::stream) consumer: u32,
+    pub(in crate::stream) name: String,
     pub(in crate::stream) topic: (TopicId, Option<TopicPattern>),
 }
 
@@ -314,6 +315,7 @@ impl OutboxState {
             self.reattach_requests.push(ReattachRequest {
                 queue,
                 consumer: entry.consumer,
+                name: entry.topic.clone(),
                 topic: topic.clone(),
             });
         }
