@@ -1,6 +1,6 @@
 //! `topics restore`: restores one topic from a backup into a running broker or cluster.
 
-use crate::args::{TopicArg, pairs, topic_name};
+use crate::args::{TopicArg, pairs};
 use crate::channel::{self, call_within};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -8,6 +8,8 @@ use crate::secret::{SecretOption, SecretUrl};
 use crate::session::Session;
 use crate::view::{Table, time};
 use danube_catalog::access::{self, Effect};
+use danube_core::TopicName;
+use danube_core::input::qualified_topic;
 use danube_wire::proto::control::{self, RestoreTopicRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -82,6 +84,15 @@ impl From<control::RestoredTopic> for RestoredTopic {
     }
 }
 
+impl Restore {
+    /// Returns the name to restore under. A bare one stays in the topic's namespace.
+    fn target(&self) -> Result<TopicName, OpError> {
+        let topic = self.topic.name()?;
+        let Some(target) = &self.target else { return Ok(topic) };
+        Ok(TopicName::parse(&qualified_topic(target, topic.namespace().as_str()))?)
+    }
+}
+
 impl Operation for Restore {
     type Output = Restored;
     const SPEC: Spec = Spec {
@@ -92,7 +103,7 @@ impl Operation for Restore {
     };
 
     fn warning(&self) -> Option<String> {
-        let topic = self.target.as_deref().map_or_else(|| self.topic.name(), topic_name).ok()?;
+        let topic = self.target().ok()?;
         let repeats = "work that was finished after the backup will run again";
         if self.replace {
             Some(format!(
@@ -106,13 +117,12 @@ impl Operation for Restore {
 
     async fn run(self, session: &Session) -> Result<Restored, OpError> {
         let topic = self.topic.name()?;
-        let target = self.target.as_deref().map(topic_name).transpose()?;
         let request = session.request(RestoreTopicRequest {
             topic: topic.to_string(),
             url: self.from.expose().to_owned(),
             options: pairs(&SecretOption::expose_all(&self.store_options)?)?,
             backup: self.backup,
-            target: target.map(|name| name.to_string()),
+            target: Some(self.target()?.to_string()),
             replace: self.replace,
         });
         let mut control = session.control().await?;
