@@ -35,7 +35,8 @@ const IN_DATA_DIRECTORY: &str = "the location is inside the broker's data direct
      lost with it; back up to another disk or a bucket";
 const EXPIRY_SUSPENDED: &str = "no backups expire, because a data directory was copied, moved or \
      put back, and two deployments may write here. Run danube ctl cluster backup --disable on any \
-     copy, and then take one backup with --resume-expiry";
+     copy, and then take one backup with --resume-expiry. Raise --keep by the number of the \
+     copy's backups, which danube tier ls shows under another writer";
 
 /// Why a backup is not complete.
 pub(super) enum Failure {
