@@ -141,6 +141,7 @@ async fn fire(
             marks.push(ScheduleMark { key: *key, fired: Some(now) });
             continue;
         };
+        let last = last.max(topic.fired_before_restore(schedule_name).unwrap_or(last));
         if let Some(why) = suspension(access.security(), &view, name, schedule_name) {
             if !logged.contains(schedule_name) {
                 tracing::warn!(

@@ -107,7 +107,7 @@ pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
     Branch, CONSUMERS_MAX, Consumer, Failover, FormerIds, POLICIES_AHEAD_MAX, SchemaConfig,
-    Subscription, Topic, TopicSchema, TopicSchemaRecord,
+    Subscription, Topic, TopicSchema, TopicSchemaRecord, UndoneFailures,
 };
 pub use topic_restore::{RunningRestore, TOPIC_RESTORE_LEVEL, TopicRestores};
 pub use topic_role::TopicRole;

@@ -14,6 +14,8 @@ pub struct RestorePlan {
     target: TopicName,
     /// The name in the backup of each restored topic, by its new name.
     sources: BTreeMap<TopicName, TopicName>,
+    /// The dead-letter topics that stay as they are.
+    kept: BTreeSet<TopicName>,
 }
 
 /// A partition or companion whose log is copied.
@@ -74,17 +76,21 @@ impl RestorePlan {
             return Err(Fault::invalid(format!("`{target}` would be its own dead-letter topic")));
         }
         let mut sources = BTreeMap::from([(target.clone(), source.clone())]);
+        let mut kept = BTreeSet::new();
         for name in dead_letters {
             if check_name(&name).is_err() || backup.topic(&name).is_none_or(Topic::is_stateless) {
+                kept.insert(name);
                 continue;
             }
             if source.dead_letter().is_ok_and(|own| own == name) {
                 sources.insert(target.dead_letter()?, name);
             } else if current.partitions(&name).is_empty() {
                 sources.insert(name.clone(), name);
+            } else {
+                kept.insert(name);
             }
         }
-        Ok(RestorePlan { backup, target: target.clone(), sources })
+        Ok(RestorePlan { backup, target: target.clone(), sources, kept })
     }
 
     pub fn backup(&self) -> &Catalog {
@@ -99,6 +105,16 @@ impl RestorePlan {
     /// Leaves out the dead-letter topic `name`.
     pub fn keep_existing(&mut self, name: &TopicName) {
         self.sources.remove(name);
+        self.kept.insert(name.clone());
+    }
+
+    /// Returns the partitions of the existing dead-letter topics that stay as they are.
+    pub fn kept<'a>(&self, current: &'a Catalog) -> BTreeMap<TopicName, &'a Topic> {
+        let partitions = self.kept.iter().flat_map(|name| current.partitions(name));
+        partitions
+            .filter_map(|name| current.topic(&name).map(|topic| (name, topic)))
+            .filter(|(_, topic)| !topic.is_stateless())
+            .collect()
     }
 
     /// Returns the change with which `broker` begins the restore.
@@ -133,6 +149,15 @@ impl RestorePlan {
         let first_offset = offset_after_restore(reached.max().unwrap_or(Offset(0)), now);
         for log in &mut logs {
             log.restored.first_offset = first_offset;
+            if let Some(former) = &mut log.restored.restored_from
+                && let Some((name, _)) = self.backup.topic_by_id(log.stored.id)
+            {
+                former.names.insert(name.clone(), first_offset);
+                former.names.remove(&log.name);
+            }
+            if let Some(replaced) = current.first_partition(&log.name.base()) {
+                continue_replaced(&mut log.restored, replaced, now);
+            }
         }
         Ok(logs)
     }
@@ -149,9 +174,15 @@ impl RestorePlan {
                 };
                 let queue = next_id(&logs);
                 let mut restored = with_id(stored, queue);
+                let earlier = stored.restored_from.as_deref();
                 restored.restored_from = Some(Box::new(FormerIds {
                     original: stored.original_id(),
                     under_name: if target == source { stored.export_id() } else { queue },
+                    names: earlier.map(|former| former.names.clone()).unwrap_or_default(),
+                    undone: earlier.map(|former| former.undone.clone()).unwrap_or_default(),
+                    fired_until: earlier
+                        .map(|former| former.fired_until.clone())
+                        .unwrap_or_default(),
                 }));
                 if target != source {
                     rename(&mut restored, source, target);
@@ -240,6 +271,28 @@ fn with_id(stored: &Topic, id: TopicId) -> Topic {
     // A backup in progress takes a new topic with the first epoch for one that began empty.
     let epoch = Epoch(stored.epoch.0.saturating_add(1));
     Topic { id, epoch, moving_to: None, failover: None, ..stored.clone() }
+}
+
+/// Keeps what must not go back in time with a replaced topic: how far its schedules have fired, and
+/// changes to its webhooks, whose former addresses and secrets may no longer be trusted.
+fn continue_replaced(restored: &mut Topic, replaced: &Topic, now: WallMs) {
+    let Some(former) = &mut restored.restored_from else { return };
+    for (name, schedule) in &restored.overrides.schedules {
+        let running = replaced.overrides.schedules.get(name);
+        if running.is_some_and(|running| running.timing_text() == schedule.timing_text()) {
+            former.fired_until.insert(name.clone(), now);
+        }
+    }
+    if replaced.original_id() != former.original || replaced.created_at != restored.created_at {
+        return;
+    }
+    for (name, current) in &replaced.subscriptions {
+        if let Some(subscription) = restored.subscriptions.get_mut(name)
+            && subscription.webhook.is_some()
+        {
+            subscription.webhook.clone_from(&current.webhook);
+        }
+    }
 }
 
 /// Detaches a topic from its former name, which may be in use.

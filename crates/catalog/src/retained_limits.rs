@@ -54,6 +54,19 @@ impl Catalog {
         }
     }
 
+    /// Gives a topic that was restored from a backup the limits that were saved under its name.
+    pub(crate) fn limit_restored_topic(&mut self, name: &TopicName) {
+        let object = ObjectKey::Topic(name.clone());
+        let Some(retained) = self.retained_limits.get(&object).cloned() else { return };
+        self.retained_limits.remove_mut(&object);
+        for partition in self.partitions(name) {
+            let topic = self.topic_mut(&partition).expect("the catalog listed it");
+            for (limit, scoped) in &retained {
+                topic.overrides.update_limit(*limit, |_| *scoped);
+            }
+        }
+    }
+
     /// Applies template limits, and limits saved from deleted topics of the same name, to the
     /// topics that a change has just created (IDs from `first`).
     pub(crate) fn limit_new_topics(&mut self, first: TopicId, authority: Authority) {

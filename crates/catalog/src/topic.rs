@@ -15,6 +15,7 @@ use danube_core::pattern::TopicPattern;
 use danube_core::policy::{FailurePolicy, SubscriptionType};
 use danube_core::schema::ValidationPolicy;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of consumers recorded per subscription; the one that attached longest ago is
@@ -103,7 +104,7 @@ pub struct Topic {
 // Every broker keeps one for each topic of the cluster, loaded or not.
 const _: () = assert!(size_of::<Topic>() <= 384);
 
-/// The IDs by which others know a topic that was restored from a backup.
+/// How a topic that was restored from a backup relates to what did not go back in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FormerIds {
@@ -111,6 +112,26 @@ pub struct FormerIds {
     pub original: TopicId,
     /// Its first ID under its present name.
     pub under_name: TopicId,
+    /// Its earlier names, each with the offset below which its tasks had ids under that name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub names: BTreeMap<TopicName, Offset>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undone: Vec<UndoneFailures>,
+    /// Until when the topic that it replaced had fired each schedule.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fired_until: BTreeMap<String, WallMs>,
+}
+
+/// The dead letters that a topic stored between a queue's backup and its restore. Those of their
+/// tasks that the backup has are unfinished in it, and run again without a replay.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UndoneFailures {
+    /// The [`Topic::export_id`] of the dead-letter topic.
+    pub topic: TopicId,
+    pub dead_letters: std::ops::Range<Offset>,
+    /// The end of the queue in the backup.
+    pub tasks_end: Offset,
 }
 
 fn no_offset() -> Offset {

@@ -7,7 +7,8 @@
 //! declared dead. Reserved ids that it has not used then count as deleted.
 
 use crate::{Catalog, Topic};
-use danube_core::{Fault, Incarnation, NodeId, TopicId, TopicName};
+use danube_core::task::TaskId;
+use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId, TopicName, WallMs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -62,9 +63,42 @@ impl Topic {
     pub fn export_id(&self) -> TopicId {
         self.restored_from.as_ref().map_or(self.id, |ids| ids.under_name)
     }
+
+    /// Returns whether `id` named one of its tasks before a restore under another name.
+    pub fn had_id(&self, id: &TaskId) -> bool {
+        let end = self.restored_from.as_ref().and_then(|former| former.names.get(&id.topic));
+        end.is_some_and(|end| (self.ids_from..*end).contains(&id.offset))
+    }
+
+    /// Returns until when the topic that this one has replaced had fired `schedule`.
+    pub fn fired_before_restore(&self, schedule: &str) -> Option<WallMs> {
+        self.restored_from.as_ref()?.fired_until.get(schedule).copied()
+    }
 }
 
 impl Catalog {
+    /// Returns the ids by which descendants may know a task that was restored under another name.
+    /// An id that still names a task is left out, because the descendants are that task's.
+    pub fn former_ids(&self, task: &TaskId) -> Vec<TaskId> {
+        let Some(topic) = self.topic(&task.topic) else { return Vec::new() };
+        let names = topic.restored_from.iter().flat_map(|former| former.names.keys());
+        names
+            .map(|name| TaskId { topic: name.clone(), offset: task.offset })
+            .filter(|id| topic.had_id(id) && self.is_of_deleted_queue(id))
+            .collect()
+    }
+
+    /// Returns whether a restore has taken `task` back to before the failure whose dead letter is
+    /// at `offset` of `dlq`.
+    pub fn is_failure_undone(&self, task: &TaskId, dlq: &TopicName, offset: Offset) -> bool {
+        let Some((queue, dlq)) = self.topic(&task.topic).zip(self.topic(dlq)) else { return false };
+        queue.restored_from.iter().flat_map(|former| &former.undone).any(|undone| {
+            undone.topic == dlq.export_id()
+                && undone.dead_letters.contains(&offset)
+                && (queue.ids_from..undone.tasks_end).contains(&task.offset)
+        })
+    }
+
     pub fn topic_restores(&self) -> &TopicRestores {
         &self.backups.restores
     }

@@ -1,6 +1,7 @@
 //! Begins, finishes or abandons the restore of topics from a backup.
 
 use super::{Outcome, Stamp, TopicRef};
+use crate::limits::Authority;
 use crate::topic_restore::RunningRestore;
 use crate::{Catalog, Map, Namespace, Pause, SUBJECTS_MAX, Subject, SubjectEvent, Topic};
 use danube_core::intent::Persistence;
@@ -105,6 +106,7 @@ fn finish(
     skip_ids(catalog, 1)?;
     for name in &running.names {
         for partition in catalog.partitions(name) {
+            catalog.retain_topic_limits(&partition, Authority::Topic);
             catalog.remove_topic(&partition);
         }
         catalog.remove_partition_count(name);
@@ -132,6 +134,9 @@ fn finish(
         fit_persistence(catalog, &mut topic);
         catalog.forget_deleted_queue(name);
         created.push(catalog.add_topic(name, topic));
+    }
+    for name in &running.names {
+        catalog.limit_restored_topic(name);
     }
     Ok(created)
 }

@@ -12,7 +12,13 @@ fn begin(number: u64) -> Change {
 
 fn finish(number: u64) -> Change {
     let mut record = crate::Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
-    let former = crate::FormerIds { original: TopicId(7), under_name: TopicId(8) };
+    let former = crate::FormerIds {
+        original: TopicId(7),
+        under_name: TopicId(8),
+        names: [].into(),
+        undone: Vec::new(),
+        fired_until: [].into(),
+    };
     record.restored_from = Some(Box::new(former));
     let topics = [(topic(QUEUE), record)].into();
     let content = Box::new(RestoredContent { topics, ..RestoredContent::default() });
@@ -158,4 +164,30 @@ fn a_task_stays_cancelled_under_another_name() {
     for id in ["/default/t@5", "/default/again@5"] {
         assert!(current.cancellation(&topic("/default/again"), [id]).is_some(), "{id}");
     }
+}
+
+#[test]
+fn a_renamed_task_takes_over_its_former_id_once_that_queue_is_deleted() {
+    let backup = started(vec![queue(QUEUE).into()]);
+    let mut current = backup.clone();
+    restore(&backup, &mut current, "/default/again").unwrap();
+    let mut task: danube_core::task::TaskId = "/default/again@5".parse().unwrap();
+    assert!(current.former_ids(&task).is_empty());
+    apply(&mut current, delete(QUEUE)).unwrap();
+    assert_eq!(current.former_ids(&task)[0].to_string(), "/default/t@5");
+    task.offset = current.topic(&task.topic).unwrap().first_offset;
+    assert!(current.former_ids(&task).is_empty());
+}
+
+#[test]
+fn the_stored_form_of_a_restored_topic_is_pinned() {
+    let stored = serde_json::json!({
+        "original": 7,
+        "under_name": 8,
+        "names": {"/default/t": 9},
+        "undone": [{"topic": 2, "dead_letters": {"start": 1, "end": 3}, "tasks_end": 4}],
+        "fired_until": {"sweep": 5},
+    });
+    let former: crate::FormerIds = serde_json::from_value(stored.clone()).unwrap();
+    assert_eq!(serde_json::to_value(former).unwrap(), stored);
 }
