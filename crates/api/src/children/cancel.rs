@@ -44,21 +44,26 @@ pub(super) async fn pass_on(
         security.super_admins.contains(&by.name)
             || view.allows(&by, Permission::Consume, Target::Topic(partition))
     };
-    if view.cancellation(partition, lineage.names()).is_some()
-        || (security.tokens.is_some() && !Principal::parse(&tombstone.by).is_ok_and(may_consume))
-    {
+    if security.tokens.is_some() && !Principal::parse(&tombstone.by).is_ok_and(may_consume) {
         return Ok(());
     }
     // One tombstone then serves all parents of the tree.
     let is_own = |root: TaskId| root.topic.base() == family.name.base();
     let root: &str =
         if tombstone.root.parse().is_ok_and(is_own) { &tombstone.root } else { &lineage.parent };
-    match cancel::repeat_on(deps, &partition.base(), root, &tombstone).await {
-        Err(fault) if fault.kind == FaultKind::Retry => return Err(fault),
-        Err(fault) if fault.kind != FaultKind::NotFound => {
-            tracing::warn!(%fault, parent = lineage.parent, "cannot cancel a task's children");
+    let mut roots: Vec<String> = lineage.former_ids.iter().map(ToString::to_string).collect();
+    roots.retain(|id| view.cancellation(partition, [id.as_str()]).is_none());
+    if view.cancellation(partition, lineage.names()).is_none() {
+        roots.push(root.to_owned());
+    }
+    for root in &roots {
+        match cancel::repeat_on(deps, &partition.base(), root, &tombstone).await {
+            Err(fault) if fault.kind == FaultKind::Retry => return Err(fault),
+            Err(fault) if fault.kind != FaultKind::NotFound => {
+                tracing::warn!(%fault, parent = lineage.parent, "cannot cancel a task's children");
+            }
+            _ => {}
         }
-        _ => {}
     }
     Ok(())
 }

@@ -27,6 +27,8 @@ pub(super) struct Family {
 /// The names by which a cancellation reaches the children of one task.
 pub(super) struct Lineage {
     pub parent: String,
+    /// The parent's ids before a restore under another name, which its earlier children have.
+    pub former_ids: Vec<TaskId>,
     root: String,
     /// Begins with the parent.
     ancestors: String,
@@ -168,6 +170,7 @@ impl Family {
         let options = record.and_then(|record| record.task()).unwrap_or_default();
         let parent = self.task_id(task).to_string();
         Ok(Lineage {
+            former_ids: self.deps.catalog.view().former_ids(&self.task_id(task)),
             root: options.root.as_deref().unwrap_or(&parent).to_owned(),
             ancestors: lineage::of_child(&parent, options.ancestors.as_deref().unwrap_or_default()),
             parent,

@@ -50,10 +50,15 @@ pub(crate) async fn call(
     response.interrupted += cancellation.apply(deps, &topic, root).await?;
     if let Some(task) = task {
         descendants::cancel(deps, &caller, &task, &cancellation, &mut response).await?;
+        let mut earlier_ids = deps.catalog.view().former_ids(&task);
         // The children that a retried task submitted before it failed name its earlier id.
         if let Some(first) = retries::first_failed_task(deps, &caller, &task).await? {
-            response.interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
-            descendants::cancel(deps, &caller, &first, &cancellation, &mut response).await?;
+            earlier_ids.extend(deps.catalog.view().former_ids(&first));
+            earlier_ids.push(first);
+        }
+        for id in earlier_ids {
+            response.interrupted += cancellation.apply(deps, &topic, id.to_string()).await?;
+            descendants::cancel(deps, &caller, &id, &cancellation, &mut response).await?;
         }
     }
     Ok(response)

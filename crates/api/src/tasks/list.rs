@@ -304,6 +304,11 @@ impl PartitionTaskQuery<'_> {
     /// Scans the newest part of the log for the tasks of the requested tree. Adds a note to `gaps`
     /// if the scan was incomplete.
     async fn scan_tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
+        let root = &self.request.root;
+        let mut names = vec![root.clone()];
+        if let Ok(id) = root.parse::<TaskId>() {
+            names.extend(self.deps.catalog.view().former_ids(&id).iter().map(ToString::to_string));
+        }
         let bounds = self.log.bounds();
         let first = self.log.last(SEARCHED_MAX).max(bounds.start);
         let mut found = BTreeMap::new();
@@ -314,10 +319,14 @@ impl PartitionTaskQuery<'_> {
             next = batch.next.max(next.next());
             for (offset, stored) in batch.records {
                 bytes += stored.len();
-                let record = Record::parse(stored)
-                    .ok()
-                    .filter(|entry| entry.descends_from(&self.request.root));
-                found.extend(record.map(|record| (offset, row::from_message(&record))));
+                let Ok(record) = Record::parse(stored) else { continue };
+                if names.iter().any(|name| record.descends_from(name)) {
+                    let mut task = row::from_message(&record);
+                    if names.contains(&task.parent) {
+                        task.parent.clone_from(root);
+                    }
+                    found.insert(offset, task);
+                }
             }
         }
         if bounds.start < first || next < bounds.next {

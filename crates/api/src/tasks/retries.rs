@@ -35,7 +35,12 @@ pub(super) async fn first_failed_task(
     let partition = deps.partitions.read_each(&task.topic, read)?.try_next().await?;
     let stored = partition.and_then(|(_, mut read)| read.records.remove(&task.offset.0));
     let first = stored.and_then(|stored| Record::parse(stored).ok()?.first_failed_task());
-    Ok(first.filter(|first| first.topic == task.topic && first.offset < task.offset))
+    let view = deps.catalog.view();
+    let is_own = |id: &TaskId| {
+        id.topic == task.topic || view.topic(&task.topic).is_some_and(|topic| topic.had_id(id))
+    };
+    let first = first.filter(|first| is_own(first) && first.offset < task.offset);
+    Ok(first.map(|first| TaskId { topic: task.topic.clone(), offset: first.offset }))
 }
 
 pub(super) async fn results(
