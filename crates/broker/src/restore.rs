@@ -294,6 +294,11 @@ async fn restore_backup(
     let mut restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;
     skip_used_ids(&mut restored.catalog, chosen.has_unique_ids)?;
     warn_of_undone_revocations(Rfc3339(manifest.begun_at));
+    tracing::warn!(
+        "work that was finished after the backup runs again. The children that it spawns again, \
+         the tasks that it submits and repeated firings of schedules get new idempotency keys. \
+         Signals and answers that were sent after the backup are lost; send them again"
+    );
     danube_meta::restore(
         &options.data_dir.join("raft"),
         &restored.catalog,

@@ -7,6 +7,7 @@
 //! once the catalog shows that it can no longer be applied.
 
 mod copy;
+mod dead_letters;
 mod report;
 
 use super::{check_location, current_catalog, open};
@@ -20,7 +21,7 @@ use danube_broker_node::storage::{RemoteStorage, wait_while_uploading};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::{owner_down, reconcile};
 use danube_catalog::change::{Command, RestoreTopics};
-use danube_catalog::{Catalog, PlannedLog, RestorePlan, Storage};
+use danube_catalog::{Catalog, PlannedLog, RestorePlan, Storage, check_restore_clock};
 use danube_core::{Fault, TopicName};
 use danube_store::Store;
 use danube_tier::{BackupManifest, BackupStore};
@@ -74,8 +75,6 @@ struct Restore {
     backups: BackupStore,
     manifest: BackupManifest,
     plan: RestorePlan,
-    /// The dead-letter topics that stay as they are.
-    kept: Vec<TopicName>,
     cancelled: CancellationToken,
 }
 
@@ -106,6 +105,7 @@ impl TopicRestorer {
         self: &Arc<Self>,
         request: RestoreRequest,
     ) -> Result<RestoreTopicResponse, Fault> {
+        check_restore_clock(Clock::wall())?;
         let turn = Arc::clone(&self.turn).lock_owned().await;
         let view = current_catalog(&self.catalog).await?;
         view.check_level(&self.command(RestoreTopics::Abandon { number: 0 }))?;
@@ -117,8 +117,7 @@ impl TopicRestorer {
         let cancelled = self.stopping.child_token();
         let _cancel_on_drop = cancelled.clone().drop_guard();
         let restorer = Arc::clone(self);
-        let kept = Vec::new();
-        let mut restore = Restore { restorer, request, backups, manifest, plan, kept, cancelled };
+        let mut restore = Restore { restorer, request, backups, manifest, plan, cancelled };
         restore.check_existing().await?;
         // The task outlives a cancelled command, because it must free the names again.
         let task = tokio::spawn(async move {
@@ -173,7 +172,6 @@ impl Restore {
                 return Err(in_use(&name));
             }
             self.plan.keep_existing(&name);
-            self.kept.push(name);
         }
         Ok(())
     }
@@ -197,12 +195,13 @@ impl Restore {
         let before = restorer.catalog.view();
         let running = before.topic_restores().running_on(restorer.catalog.node(), number);
         let logs = running.ok_or_else(interrupted);
-        let logs = match logs.and_then(|_| self.plan.logs(&before, Clock::wall())) {
+        let mut logs = match logs.and_then(|_| self.plan.logs(&before, Clock::wall())) {
             Ok(logs) => logs,
             Err(fault) => return restorer.settle(number).await.and(Err(fault)),
         };
-        let prepared = self.prepare(&logs).await;
+        let prepared = self.prepare(&mut logs).await;
         let topics = self.describe_topics(&before, &logs);
+        let mut notes = self.content_notes(&logs);
         let finished = match prepared {
             Ok(()) => self.finish(&logs, number).await,
             Err(fault) => Err(fault),
@@ -219,12 +218,8 @@ impl Restore {
         restorer.announce().await;
         let backup = self.manifest.number;
         tracing::info!(topic = %self.request.target, backup, "restored a topic from a backup");
-        Ok(RestoreTopicResponse {
-            backup,
-            begun_at_ms: self.manifest.begun_at.0,
-            topics,
-            notes: self.notes(&before, &after),
-        })
+        notes.extend(self.notes(&before, &after));
+        Ok(RestoreTopicResponse { backup, begun_at_ms: self.manifest.begun_at.0, topics, notes })
     }
 
     /// Waits for any other restore, begins this one in the catalog, and returns its number.
@@ -268,14 +263,17 @@ impl Restore {
     }
 
     /// Stops the topics that will be replaced, and makes the copies as durable as they promise.
-    async fn prepare(&self, logs: &[PlannedLog]) -> Result<(), Fault> {
+    async fn prepare(&self, logs: &mut [PlannedLog]) -> Result<(), Fault> {
         let TopicRestorer { catalog, store, storage, .. } = &*self.restorer;
         for name in self.plan.names() {
             if self.prepare_replacement(&name).await? && !self.request.replaces {
                 return Err(in_use(&name));
             }
         }
-        self.copy_logs(logs).await?;
+        let kept = self.kept_dead_letters().await?;
+        let measured: Vec<_> = kept.iter().filter_map(|topic| topic.stored.clone()).collect();
+        let ends = self.copy_logs(logs, &measured).await?;
+        self.record_undone_failures(logs, &kept, &ends);
         let needs_upload = logs.iter().any(|log| log.restored.persistence().needs_object_store());
         self.unless_cancelled(async {
             reach("restore.after_copy").await;

@@ -32,6 +32,7 @@ impl BackupStore {
 
     /// Opens the log of `broker` for reading. Only its unsealed journal is downloaded into `dir`,
     /// and segments are read from the location as they are needed. Dropping the log blocks.
+    /// A lost segment shows as damage of the topics that have messages in it.
     ///
     /// # Errors
     /// See [`BackupError`].
@@ -53,7 +54,7 @@ impl BackupStore {
         opened.map_err(|error| BackupError::LocalLog(error.to_string()))
     }
 
-    /// `mode` decides only whether segments are downloaded. Nothing is fenced.
+    /// `mode` decides whether segments are downloaded, and so are all needed. Nothing is fenced.
     async fn rebuild_log(
         &self,
         manifest: &BackupManifest,
@@ -84,9 +85,13 @@ impl BackupStore {
             RestoreError::Store(error) if is_read_refused(&error) => BackupError::Unreadable(error),
             error => error.into(),
         })?;
+        let is_download = mode == RestoreMode::Copy;
         for name in &index.chunks {
             let chunk = read(&self.store, &Path::from(full_name(name))).await?;
             let Some(chunk) = chunk.filter(|chunk| matches_chunk_name(name, chunk)) else {
+                if !is_download {
+                    return Err(BackupError::Unusable { number, object: full_name(name).into() });
+                }
                 damage.get_or_insert(format!("object `{}` is missing or corrupt", full_name(name)));
                 break;
             };
@@ -94,7 +99,10 @@ impl BackupStore {
             bytes += chunk.len() as u64;
             progress(bytes);
         }
-        if !accepts_loss && let Some(damage) = damage {
+        if is_download
+            && !accepts_loss
+            && let Some(damage) = damage
+        {
             return Err(BackupError::Damaged { number, damage });
         }
         let end = rebuilder.next_lsn();

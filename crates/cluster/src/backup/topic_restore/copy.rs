@@ -7,45 +7,104 @@ use crate::failover::branches;
 use crate::transfer::{read_frames, read_state};
 use danube_broker_node::data_dir;
 use danube_catalog::{PlannedLog, Topic};
-use danube_core::{Fault, FaultKind, NodeId, Offset, WalSyncMode};
+use danube_core::{Fault, FaultKind, NodeId, Offset, TopicId, WalSyncMode};
 use danube_store::{ExportedFrames, Store, TopicLog, relabel_frames};
+use danube_tier::LONG_RETRY_TIMEOUT;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// Bytes that are read from one topic in a single step.
 const PART_BYTES: usize = 4 << 20;
 /// Topics that are imported concurrently, so that they share fsyncs.
 const CONCURRENT_IMPORTS: usize = 8;
-/// How often a part is read while the backup's location is slow or fails.
-const READ_ATTEMPTS: u32 = 10;
+/// A restore leaves this much of the disk to the other topics, or a tenth of a small disk.
+const SPARE_BYTES: u64 = 1 << 30;
+
+/// Where the logs in a backup end, by their ids there.
+pub(super) type LogEnds = BTreeMap<TopicId, Offset>;
 
 impl Restore {
-    pub(super) async fn copy_logs(&self, logs: &[PlannedLog]) -> Result<(), Fault> {
-        let mut by_owner: BTreeMap<NodeId, Vec<&PlannedLog>> = BTreeMap::new();
-        for log in logs {
-            by_owner.entry(log.stored.owner).or_default().push(log);
+    /// Copies `logs`. Returns their ends, and those of the backup's topics `measured`.
+    pub(super) async fn copy_logs(
+        &self,
+        logs: &[PlannedLog],
+        measured: &[Topic],
+    ) -> Result<LogEnds, Fault> {
+        let mut by_owner: BTreeMap<NodeId, Vec<Topic>> = BTreeMap::new();
+        for topic in logs.iter().map(|log| &log.stored).chain(measured) {
+            by_owner.entry(topic.owner).or_default().push(topic.clone());
         }
-        for (owner, logs) in by_owner {
-            let copied = self.copy_from(owner, &logs).await;
+        let mut ends = LogEnds::new();
+        for (owner, topics) in by_owner {
+            let logs: Vec<_> = logs.iter().filter(|log| log.stored.owner == owner).collect();
+            let copied = self.copy_from(owner, &topics, &logs).await;
             self.restorer.remove_scratch_dir().await;
-            copied.map_err(failed_at(&self.request.location))?;
+            ends.extend(copied.map_err(failed_at(&self.request.location))?);
         }
-        Ok(())
+        Ok(ends)
     }
 
-    async fn copy_from(&self, owner: NodeId, logs: &[&PlannedLog]) -> Result<(), Fault> {
+    async fn copy_from(
+        &self,
+        owner: NodeId,
+        topics: &[Topic],
+        logs: &[&PlannedLog],
+    ) -> Result<LogEnds, Fault> {
         self.restorer.storage.space().check_watermark()?;
-        let topics = logs.iter().map(|log| log.stored.clone()).collect();
-        let source = self.open_source(owner, topics).await?;
-        let copies: Vec<_> = logs.iter().map(|log| self.copy(&source, log).boxed()).collect();
-        let copies = futures::stream::iter(copies)
+        let source = self.open_source(owner, topics.to_vec()).await?;
+        let ends = topics
+            .iter()
+            .map(|topic| (topic.id, source.topic(topic.id, topic.epoch).end()))
+            .collect();
+        let copied = self.unless_cancelled(self.copy_all(&source, logs)).await;
+        blocking(move || drop(source)).await?;
+        copied.map(|()| ends)
+    }
+
+    async fn copy_all(&self, source: &Store, logs: &[&PlannedLog]) -> Result<(), Fault> {
+        let mut bytes = 0;
+        for log in logs {
+            let from = source.topic(log.stored.id, log.stored.epoch);
+            self.check_intact(&from)?;
+            bytes += from.bytes_in(from.bounds().start..from.bounds().next);
+        }
+        self.check_space(bytes).await?;
+        let copies: Vec<_> = logs.iter().map(|log| self.copy(source, log).boxed()).collect();
+        futures::stream::iter(copies)
             .buffer_unordered(CONCURRENT_IMPORTS)
             .try_collect::<()>()
-            .boxed();
-        let copied = self.unless_cancelled(copies).await;
-        blocking(move || drop(source)).await?;
-        copied
+            .boxed()
+            .await
+    }
+
+    /// Checks that the disk has room for `bytes`. Only a replicated log has a watermark.
+    async fn check_space(&self, bytes: u64) -> Result<(), Fault> {
+        let dir = self.restorer.scratch_dir.clone();
+        let Ok(disk) = blocking(move || rustix::fs::statvfs(&dir)).await? else { return Ok(()) };
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let spare = SPARE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
+        if bytes.saturating_add(spare) <= free {
+            return Ok(());
+        }
+        Err(Fault::exhausted(format!(
+            "it needs {bytes} more bytes and leaves {spare} to other topics, but the broker's \
+             disk has {free} free; free some space, or enlarge the disk"
+        )))
+    }
+
+    /// Reports damage without the log's own advice, which is for a broker's disk.
+    fn check_intact(&self, from: &TopicLog) -> Result<(), Fault> {
+        if from.damage().is_none() {
+            return Ok(());
+        }
+        let number = self.manifest.number;
+        Err(Fault::precondition(format!(
+            "backup {number} is damaged: an object with messages of this topic is missing or \
+             corrupt. Check it with danube tier verify URL --backup {number}, and put the object \
+             back or choose another backup"
+        )))
     }
 
     async fn open_source(&self, owner: NodeId, topics: Vec<Topic>) -> Result<Store, Fault> {
@@ -73,9 +132,6 @@ impl Restore {
     async fn copy(&self, source: &Store, planned: &PlannedLog) -> Result<(), Fault> {
         let PlannedLog { stored, restored, .. } = planned;
         let from = source.topic(stored.id, stored.epoch);
-        if let Some(damage) = from.damage() {
-            return Err(Fault::precondition(format!("the backup is damaged: {damage}")));
-        }
         let to = self.restorer.store.topic(restored.id, restored.epoch);
         let mut at = from.bounds().start;
         while at < from.bounds().next {
@@ -89,19 +145,27 @@ impl Restore {
 
     async fn read_part(&self, from: &TopicLog, at: Offset) -> Result<ExportedFrames, Fault> {
         let bytes = PART_BYTES.min(self.restorer.storage.write_bytes_max().unwrap_or(usize::MAX));
-        for _ in 1..READ_ATTEMPTS {
-            match read_frames(from, at, bytes).await {
+        let deadline = Instant::now() + LONG_RETRY_TIMEOUT;
+        while Instant::now() < deadline {
+            let read = read_frames(from, at, bytes).await;
+            self.check_intact(from)?;
+            match read {
                 Err(fault) if fault.kind == FaultKind::Retry => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 read => return read,
             }
         }
-        read_frames(from, at, bytes).await
+        Err(Fault::precondition(format!(
+            "reads from the backup's location have failed or timed out for {} s; check it with \
+             danube tier verify, and run the command again",
+            LONG_RETRY_TIMEOUT.as_secs()
+        )))
     }
 
     async fn append(&self, to: &TopicLog, mut frames: Vec<u8>) -> Result<(), Fault> {
         relabel_frames(&mut frames, to.id());
+        self.check_space(frames.len() as u64).await?;
         self.restorer.transfers.wait_for_space(frames.len() as u64).await?;
         self.restorer.transfers.append_frames(to, frames.into()).await
     }

@@ -14,6 +14,16 @@ fn unfinished(log: &TopicLog, topic: &Topic) -> u64 {
     backlogs.max().unwrap_or(u64::MAX).min(log.count())
 }
 
+fn parked(log: &TopicLog, topic: &Topic) -> usize {
+    let mut count = 0;
+    for record in topic.subscriptions.values() {
+        count += log.read_subscription(record.id, record.start, |progress| {
+            progress.tasks().saved.values().filter(|saved| saved.parked.is_some()).count()
+        });
+    }
+    count
+}
+
 impl Restore {
     /// Counts what the copies hold. Call it before they are served.
     pub(super) fn describe_topics(
@@ -50,15 +60,82 @@ impl Restore {
         topics
     }
 
+    /// Returns what follows from the content of the copies. Call it before they are served.
+    pub(super) fn content_notes(&self, logs: &[PlannedLog]) -> Vec<String> {
+        let mut messages = 0;
+        let mut parked_tasks = 0;
+        let mut webhooks = BTreeSet::new();
+        for PlannedLog { name, restored, .. } in logs {
+            if name.base() == self.request.target {
+                let log = self.restorer.store.topic(restored.id, restored.epoch);
+                messages += log.count();
+                parked_tasks += parked(&log, restored);
+            }
+            if restored.subscriptions.values().any(|record| record.webhook.is_some()) {
+                webhooks.insert(name.base());
+            }
+        }
+        let mut notes = Vec::new();
+        if messages == 0 {
+            notes.push(format!(
+                "`{}` has no messages in this backup. If it had been deleted and created again by \
+                 then, restore an earlier one with --backup NUMBER --replace; danube tier ls lists \
+                 them",
+                self.request.source
+            ));
+        }
+        if self.manifest.writer.is_disputed {
+            notes.push(
+                "this backup may come from a copy of the data directory; compare the writers in \
+                 danube tier ls"
+                    .to_owned(),
+            );
+        }
+        if parked_tasks > 0 {
+            notes.push(format!(
+                "parked tasks: {parked_tasks}. Signals and answers that were sent after the backup \
+                 are lost; send them again"
+            ));
+        }
+        for name in webhooks {
+            notes.push(format!(
+                "`{name}` has webhooks again, perhaps with an address or secret that was withdrawn \
+                 after the backup; check them with danube ctl topics describe {name}"
+            ));
+        }
+        notes
+    }
+
     pub(super) fn notes(&self, before: &Catalog, after: &Catalog) -> Vec<String> {
         let source = &self.request.source;
         let target = &self.request.target;
         let mut notes = Vec::new();
-        for name in &self.kept {
+        if after.partitions(target).iter().any(|partition| after.runs_tasks(partition)) {
+            notes.push(
+                "children that are spawned again, tasks that handlers submit again and repeated \
+                 firings of schedules get new idempotency keys"
+                    .to_owned(),
+            );
+            notes.push(
+                "a parent whose child was lost, or was cancelled after the backup, fails with \
+                 ChildFailed; run it again with danube ctl tasks retry ID --from-start"
+                    .to_owned(),
+            );
+        }
+        for name in self.plan.kept(before).keys() {
             notes.push(format!(
-                "the dead-letter topic `{name}` has stored messages, and stays as it is; to get \
-                 the backup's dead letters, restore that topic too"
+                "the dead-letter topic `{name}` stays as it is. Tasks that died after the backup \
+                 run again, so replay-dlq refuses their dead letters; an SQS move task would \
+                 repeat them. Retries made after the backup are lost, yet skipped as replayed \
+                 before: find them with danube ctl tasks list --state failed, and use tasks retry \
+                 ID --again"
             ));
+        }
+        if let Some(stored) = self.plan.backup().first_partition(source)
+            && let Some(current) = after.first_partition(target)
+            && stored.overrides.limits != current.overrides.limits
+        {
+            notes.push(format!("`{target}` keeps the limits that were set on it after the backup"));
         }
         let restored = after.partitions(target);
         if before.partitions(target).iter().any(|replaced| !restored.contains(replaced)) {
@@ -70,7 +147,9 @@ impl Restore {
         if source != target {
             notes.push(format!(
                 "task ids now begin with `{target}`, and schedules were left out. Parents still \
-                 look for their children in `{source}`, and earlier dead letters are replayed there"
+                 look for their children in `{source}`. While a task also exists there, cancelling \
+                 its copy spares its children. Replay earlier dead letters only under one of the \
+                 two names"
             ));
         }
         let namespaces: BTreeSet<_> =
