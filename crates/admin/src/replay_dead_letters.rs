@@ -12,6 +12,8 @@
 //! topic's configured durability. After an interruption, at most the current batch is published
 //! twice.
 
+mod renamed;
+
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
@@ -32,6 +34,7 @@ use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header, retry};
 use futures::future::join_all;
+use renamed::RenamedQueue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,6 +191,7 @@ struct ReplayPlan {
     to: Option<Vec<TopicName>>,
     /// Restricts the replay to messages that failed in this topic or one of its partitions.
     origin: Option<TopicName>,
+    renamed: RenamedQueue,
     subscription: Option<SubscriptionName>,
     filters: BTreeMap<String, String>,
     limit: usize,
@@ -279,6 +283,7 @@ impl ReplayPlan {
             id: topic.id,
             sync: topic.wal_sync_mode(),
             log: deps.topics.log_of(&dlq, topic)?,
+            renamed: RenamedQueue::find(&view, origin.as_ref(), &dlq),
             dlq,
             to,
             origin,
@@ -443,6 +448,28 @@ impl ReplayPlan {
                 record.attribute(key) == Some(value.as_str())
                     || key == failure_cause::FILTER_KEY && cause().as_ref() == Some(value)
             })
+    }
+
+    /// Checks that a restore has not already given the task of a dead letter another run, unless
+    /// the caller insists on this dead letter.
+    fn check_not_undone(
+        &self,
+        view: &Catalog,
+        record: &Record,
+        offset: Offset,
+    ) -> Result<(), Fault> {
+        let insists = self.only.as_ref().is_some_and(|only| !only.once);
+        match record.failed_task() {
+            Some(task) if !insists && view.is_failure_undone(&task, &self.dlq, offset) => {
+                Err(Fault::precondition(format!(
+                    "`{task}` was restored from a backup that precedes this failure, so a replay \
+                     would run it twice; discard the dead letter, or insist with danube ctl \
+                     topics replay-dlq {} --offset {offset}",
+                    self.dlq
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the partition to republish a dead letter to. It must be `Reliable`, and the caller
@@ -620,11 +647,12 @@ impl ReplayCandidate {
                 return Some(ReplayCandidate { report, publish: None });
             }
         };
+        let view = deps.catalog.view();
+        let record = plan.renamed.update(&view, &record).unwrap_or(record);
         if !plan.matches(&record) {
             return None;
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
-        let view = deps.catalog.view();
         // The producer's time can precede the queue's creation, which would make the id look
         // reused. Only the dead letters of earlier releases rely on it.
         let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
@@ -648,7 +676,9 @@ impl ReplayCandidate {
         if plan.discard {
             return Some(ReplayCandidate { report, publish: None });
         }
-        let target = plan.target(deps, &record, offset);
+        let target = plan
+            .check_not_undone(&view, &record, offset)
+            .and_then(|()| plan.target(deps, &record, offset));
         match target.and_then(|to| replayed.check_not_cancelled(&view, &to).map(|()| to)) {
             Ok(to) => {
                 let origin =
@@ -657,6 +687,8 @@ impl ReplayCandidate {
                 if !plan.caller.may_consume(&deps.access, &view, &to) {
                     retry::forget_foreign_state(&mut replayed.message.attributes, &to);
                 }
+                report.has_expired_steps =
+                    !plan.from_start && has_steps_elsewhere(&view, &record, &to);
                 report.to = to.to_string();
                 Some(ReplayCandidate { report, publish: Some((to, replayed)) })
             }
@@ -690,8 +722,16 @@ impl ReplayCandidate {
         let Some((to, _)) = &self.publish else { return };
         let id = |offset| TaskId { topic: to.clone(), offset: Offset(offset) }.to_string();
         self.report.new_task = stored.first_offset.map(id);
-        self.report.has_expired_steps = stored.has_expired_steps;
+        self.report.has_expired_steps |= stored.has_expired_steps;
     }
+}
+
+/// Returns whether the task of a dead letter recorded steps in another queue than `to`, such as a
+/// deleted one of the same name.
+fn has_steps_elsewhere(view: &Catalog, record: &Record, to: &TopicName) -> bool {
+    let location = record.attribute(header::ORIGINAL_STEPS).and_then(|text| text.split_once(':'));
+    let queue = location.and_then(|(queue, _)| queue.parse().ok().map(TopicId));
+    queue.zip(view.topic(to)).is_some_and(|(queue, target)| queue != target.original_id())
 }
 
 /// The message that is published when a dead letter is replayed.

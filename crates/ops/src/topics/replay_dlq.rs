@@ -103,6 +103,8 @@ pub struct ReplayReport {
     /// Number of dead letters that arrived after this replay's end offset; the next replay includes
     /// them.
     later: u64,
+    /// Number of replayed tasks that start afresh, because their recorded steps are not available.
+    without_steps: u64,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
 }
@@ -244,6 +246,8 @@ impl ReplayReport {
         self.not_matching += response.not_matching;
         self.resumed |= response.resumed;
         self.later = response.later;
+        let published = response.letters.iter().filter(|letter| letter.error.is_none());
+        self.without_steps += published.filter(|letter| letter.has_expired_steps).count() as u64;
         for letter in response.letters.into_iter().map(DeadLetterOutcome::from) {
             match letter.error {
                 None => self.replayed += 1,
@@ -307,14 +311,22 @@ impl Output for ReplayReport {
     }
 
     fn notes(&self) -> Vec<String> {
-        match (self.resumed, self.later) {
-            (true, 1..) => vec![format!(
+        let mut notes = Vec::new();
+        if self.resumed && self.later > 0 {
+            notes.push(format!(
                 "resumed an interrupted replay and stopped at its end; {} dead letters \
                  arrived later: run the command again to replay them",
                 self.later
-            )],
-            _ => Vec::new(),
+            ));
         }
+        if self.without_steps > 0 {
+            notes.push(format!(
+                "{} tasks start afresh and repeat their steps, which have expired, were lost in a \
+                 restore or are in another queue",
+                self.without_steps
+            ));
+        }
+        notes
     }
 
     fn partial(&self) -> Option<String> {

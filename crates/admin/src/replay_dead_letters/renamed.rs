@@ -1,0 +1,62 @@
+//! Reads the dead letters of a queue that was restored under another name as that queue's own.
+
+use danube_catalog::Catalog;
+use danube_core::task::TaskId;
+use danube_core::{Offset, TopicName};
+use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_AS};
+use danube_wire::record::{Record, encode_trusted};
+
+/// The partitions whose dead letters in one topic may name them by a former name.
+pub(super) struct RenamedQueue {
+    dlq: TopicName,
+    partitions: Vec<TopicName>,
+}
+
+fn owns(partition: &TopicName, dlq: &TopicName) -> bool {
+    partition.base().dead_letter().is_ok_and(|own| own == *dlq)
+}
+
+impl RenamedQueue {
+    /// Looks at the queue `origin`, or without one at the queue that owns `dlq`.
+    pub(super) fn find(
+        view: &Catalog,
+        origin: Option<&TopicName>,
+        dlq: &TopicName,
+    ) -> RenamedQueue {
+        let namespace = origin.unwrap_or(dlq).namespace();
+        let partitions = view
+            .topics_in(&namespace)
+            .filter(|(_, topic)| topic.restored_from.is_some())
+            .map(|(name, _)| name.clone())
+            .filter(|name| origin.map_or_else(|| owns(name, dlq), |origin| name.base() == *origin))
+            .collect();
+        RenamedQueue { dlq: dlq.clone(), partitions }
+    }
+
+    /// Returns a dead letter with the present ids of its task, if it has former ones.
+    pub(super) fn update(&self, view: &Catalog, record: &Record) -> Option<Record> {
+        if self.partitions.is_empty() {
+            return None;
+        }
+        let topic = record.attribute(ORIGINAL_TOPIC)?;
+        let offset = record.attribute(ORIGINAL_TOPIC_OFFSET)?;
+        let origin = self.present_id(view, &format!("{topic}@{offset}"))?;
+        let mut message = record.to_message(&self.dlq, "", Offset(0), None);
+        message.attributes.insert(ORIGINAL_TOPIC.to_owned(), origin.topic.to_string());
+        if let Some(retry) = record.attribute(REPLAYED_AS).and_then(|id| self.present_id(view, id))
+        {
+            message.attributes.insert(REPLAYED_AS.to_owned(), retry.to_string());
+        }
+        Record::parse(encode_trusted(record.producer_id(), &message)).ok()
+    }
+
+    fn present_id(&self, view: &Catalog, former: &str) -> Option<TaskId> {
+        let former: TaskId = former.parse().ok()?;
+        let had_id =
+            |name: &&TopicName| view.topic(name).is_some_and(|topic| topic.had_id(&former));
+        let partition = self.partitions.iter().find(had_id)?;
+        // In a shared dead-letter topic, a queue that still exists keeps its dead letters.
+        (owns(partition, &self.dlq) || view.is_of_deleted_queue(&former))
+            .then(|| TaskId { topic: partition.clone(), offset: former.offset })
+    }
+}
