@@ -1,5 +1,7 @@
 //! `topics restore`: one topic of a backup, in a running cluster or standalone broker.
 
+mod aftermath;
+
 use super::{Cluster, JOBS, Messages, TIMEOUT, WORKERS, block, contents, run_script, url};
 use crate::harness::{Node, command, danube_ok};
 use danube_sdk::{Client, Error, NewMessage, Outcome, Park, Step, Task, TaskError, TaskResult};
