@@ -100,7 +100,13 @@ impl Topics {
                 }
             };
         }
-        let first_record = log.bounds().start;
+        // A history that has failed over while it was empty begins after a gap, and lacks nothing.
+        let mut first_record = log.bounds().start;
+        for gap in gaps.iter().rev() {
+            if gap.start < first_record && first_record <= gap.end {
+                first_record = gap.start;
+            }
+        }
         if first_record > Offset(0) {
             search.expire_rest();
         }

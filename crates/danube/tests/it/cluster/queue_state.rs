@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::harness::{Node, get};
-use crate::pull::{Puller, submit};
+use crate::pull::{ACK, Puller, submit};
 use crate::tasks::JOBS;
 use danube_sdk::Client;
 use danube_wire::proto::queue::settlement::Action;
@@ -69,6 +69,23 @@ async fn the_offsets_that_a_failover_has_skipped_are_no_tasks_after_a_move() {
     puller.settle(&leased, Action::Nack(Nack { error, ..Nack::default() })).await.expect("stored");
     cluster.until("there is a dead letter", |cluster| !cluster.payloads("jobs-dlq").is_empty());
     assert_eq!(cluster.json("topics replay-dlq jobs-dlq --yes")["replayed"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_history_that_has_failed_over_empty_makes_no_task_look_expired() {
+    let (mut cluster, _) = Cluster::replicated("task_queue");
+    cluster.ok(&format!("topics configure {JOBS} --queue keep_finished=1h"));
+    let client = cluster.client(cluster.ctl_target);
+    submit(&client, JOBS, 2).await;
+    let leased = Puller::connect(&cluster.nodes[cluster.ctl_target]).await.take(JOBS, 1).await;
+    cluster.ok(&format!("tasks signal {JOBS}@0 go"));
+    cluster.fail_over_jobs();
+    let node = &cluster.nodes[cluster.ctl_target];
+    Puller::connect(node).await.settle(&leased, ACK).await.expect("stored");
+    cluster.ok(&format!("topics seek {JOBS} -s workers --to latest --yes"));
+    cluster.move_jobs();
+    let steps = get(&format!("{}/v1/tasks{JOBS}@1:steps", node.addresses().http));
+    assert!(steps.contains(r#""is_expired":false"#), "{steps}");
 }
 
 /// Fails `count` new tasks with the longest reason, and has them wait for an hour.
