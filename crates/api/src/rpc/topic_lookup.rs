@@ -12,7 +12,13 @@ use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::topic_lookup_response::LookupType;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Response;
+
+/// How long a broker without its lease delays its answer, which may be outdated. Native clients ask
+/// another broker every 500 ms and take the first answer. Without a quorum, all brokers are late.
+const OUTDATED_ANSWER_DELAY: Duration = Duration::from_millis(1_300);
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
@@ -33,6 +39,9 @@ pub(super) async fn call(
         return Ok(local());
     }
     let topic = TopicName::parse(&request.topic)?;
+    if caller.is_native {
+        let _ = timeout(OUTDATED_ANSWER_DELAY, deps.topics.until_lease_is_held()).await;
+    }
     deps.catalog.catch_up_if_missing(&topic).await;
     let view = deps.catalog.view();
     if view.usable_partitions(&topic).is_empty() {

@@ -47,6 +47,18 @@ impl Topics {
         }
     }
 
+    /// Waits until this broker holds its lease, which shows that its catalog is recent.
+    pub async fn until_lease_is_held(&self) {
+        let Some(lease) = &self.deps.lease else { return };
+        loop {
+            let renewal = lease.next_renewal();
+            if lease.is_held() {
+                return;
+            }
+            renewal.await;
+        }
+    }
+
     /// Checks that a producer may continue from the sequence numbers that this broker has. If those
     /// were outdated, it would reuse one, and the successor would drop its message as a repeat.
     ///

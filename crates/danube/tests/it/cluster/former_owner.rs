@@ -63,6 +63,26 @@ async fn a_former_owner_gives_a_producer_no_outdated_sequence_number() {
     assert_eq!(third, second + 1);
 }
 
+/// The broker owns nothing, so no failed upload tells it that it is cut off.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_of_an_outdated_broker_finds_a_topic_that_has_moved() {
+    let (mut cluster, faults) = Faults::start(false);
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    let owner = cluster.owner(JOBS);
+    let outdated = (owner + 1) % 3;
+    cluster.avoid(outdated);
+    let misled = cluster.client(outdated);
+    let first = publish_once(&misled, "first").await;
+    cluster.until_healthy();
+    for other in [owner, (owner + 2) % 3] {
+        faults.set(&cluster, other, Fault::PartitionedFrom(&[outdated]));
+    }
+    cluster.until_declared_dead(outdated);
+    cluster.ctl(&format!("topics unload {JOBS}"));
+    cluster.until("the queue has moved", |cluster| cluster.owner(JOBS) != owner);
+    assert_eq!(publish_once(&misled, "second").await, first + 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_without_a_quorum_opens_producers() {
     let (mut cluster, _faults) = Faults::start(false);
