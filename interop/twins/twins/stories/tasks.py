@@ -25,6 +25,11 @@ class QueueStory(AdministeredStory):
             response = side.get(side.localize(f"/tasks?{query}&limit=1000"))
             # A listing is ordered by times, which can be equal on one side only.
             response["tasks"].sort(key=lambda task: (task["id"].split("@")[0], offset_in(task["id"]), task.get("subscription")))
+            if not self.keeps_finished and query.endswith("state=done"):
+                # Allowed.FINISHED: a task that the history lacks is listed only while its message is kept.
+                recorded = [task for task in response["tasks"] if task["since"]]
+                response["states"]["done"] = response["states"].get("done", 0) - len(response["tasks"]) + len(recorded)
+                response["tasks"] = recorded
             self.comparable(response["tasks"])
             return response
 
