@@ -101,6 +101,9 @@ class Cluster:
             self._pass_over(url)
             raise Away(f"broker at {url}: the response is not a broker's; check the address") from None
         self._learn_brokers(headers)
+        if b"x-danube-no-lease" in headers:
+            # The answer may name a former owner, so a retry asks another broker.
+            self._pass_over(url)
         return answer
 
     def _pass_over(self, url: str) -> None:

@@ -11,14 +11,18 @@ use danube_broker_access::peer::Peer;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::topic_lookup_response::LookupType;
+use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
-/// How long a broker without its lease delays its answer, which may be outdated. Native clients ask
-/// another broker every 500 ms and take the first answer. Without a quorum, all brokers are late.
+/// How long a broker without its lease delays its answer, which may be outdated. The Rust SDK asks
+/// another broker every 500 ms and takes the first answer. Without a quorum, all brokers are late.
 const OUTDATED_ANSWER_DELAY: Duration = Duration::from_millis(1_300);
+/// Marks such an answer, for clients that ask one broker at a time.
+const NO_LEASE: &str = "x-danube-no-lease";
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
@@ -65,5 +69,8 @@ pub(super) async fn call(
 /// Describes the cluster in the response metadata.
 pub(super) fn with_brokers<T>(deps: &RpcDeps, mut response: Response<T>) -> Response<T> {
     describe_cluster(&deps.catalog, response.metadata_mut());
+    if deps.topics.until_lease_is_held().now_or_never().is_none() {
+        response.metadata_mut().insert(NO_LEASE, MetadataValue::from_static("1"));
+    }
     response
 }
