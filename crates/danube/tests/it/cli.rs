@@ -126,6 +126,8 @@ fn help_of_start() {
                                                   moved; none skips those messages
                   --restore-accept-loss           Restore what is left of a damaged log, and lose the other
                                                   messages. Fences the broker that wrote the log
+                  --restore-unique-ids            Let schema versions and the offsets of all new topics jump, as
+                                                  task ids always do
               -h, --help                          Print help"#]],
     );
 }
