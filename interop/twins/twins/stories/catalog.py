@@ -1,12 +1,16 @@
 """State that is mostly in the catalog: schemas, schedules, templates, namespaces, roles and bindings."""
 
 import json
+import threading
 import time
 from typing import Any
 
 from ..side import Side, Stuck
 from ..story import Story, operation
 from .topics import PulledStory, TopicStory, encoded
+
+#: A broker refuses a manifest while it applies that of another story.
+APPLY_LOCK = threading.Lock()
 
 
 class Schemas(TopicStory):
@@ -157,12 +161,9 @@ class Definitions(Story):
         if self.toggle("template"):
             template = {"pattern": self.pattern, "intent": self.one_of("task_queue", "audit_log"), "expires_after_idle": "6h"}
             topic = {"name": f"/{self.name}/declared", "intent": "audit_log", "labels": {"version": self.word()}}
-            self.tool(
-                "apply_desired_state",
-                manifest=json.dumps({"templates": [template], "topics": [topic]}),
-                owner=self.name,
-                confirm=True,
-            )
+            manifest = json.dumps({"templates": [template], "topics": [topic]})
+            with APPLY_LOCK:
+                self.tool("apply_desired_state", manifest=manifest, owner=self.name, confirm=True)
         else:
             self.tool("delete_template", pattern=self.pattern, confirm=True)
 
