@@ -441,11 +441,11 @@ impl Transfers {
     /// Discards the local log of a topic that another broker owns, unless the topic is coming to
     /// this broker or has an unreplicated suffix to recover.
     pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
-        if !self.store.has_topic(id) {
-            return Ok(());
+        if self.store.has_topic(id) {
+            // Existing branches share this log's data, so complete them first.
+            self.topics.finish_branches_of(id).await?;
         }
-        // Existing branches share this log's data, so complete them first.
-        self.topics.finish_branches_of(id).await?;
+        // A copy that has written nothing yet is deleted too, or it would go on and then stay.
         let mut incoming = self.incoming.lock();
         if incoming.discard_if_foreign(id, &self.catalog.view()) {
             self.store.delete_topic(id);

@@ -123,7 +123,10 @@ impl OpenBackup {
             topic.assigned_at.is_some() && topic.moving_to.is_none() && topic.epoch.0 > 1;
         has_moved
             || self.logs.iter().any(|(broker, store)| {
-                topic.moving_to != Some(*broker) && store.has_topic(topic.id)
+                // A failover that was cancelled can leave a copy of an empty topic.
+                topic.moving_to != Some(*broker)
+                    && store.has_topic(topic.id)
+                    && store.topic(topic.id, topic.epoch).count() > 0
             })
     }
 
