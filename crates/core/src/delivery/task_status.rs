@@ -95,7 +95,9 @@ impl DeliveryEngine {
     /// Returns whether a task is blocked or [exhausted](TaskPhase::Exhausted).
     pub(super) fn is_stuck(&self, offset: Offset) -> bool {
         self.progress.attempts(offset).is_some_and(|attempts| {
-            let is_unread = !self.members.any_open() && self.slots.find(offset).is_none();
+            let is_unread = !self.members.any_open()
+                && self.slots.find(offset).is_none()
+                && self.progress.tasks().parked(offset).is_none();
             attempts.blocked || (is_unread && self.is_exhausted(offset, attempts.count))
         })
     }

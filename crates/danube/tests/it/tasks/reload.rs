@@ -98,3 +98,16 @@ async fn a_task_that_was_parked_before_any_worker_read_it_keeps_its_root() {
     ctl_ok(&node, &format!("topics purge {JOBS} --yes"));
     assert_eq!(task(&node, 0)["root"], "run");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parked_task_without_retries_left_is_not_listed_as_failed() {
+    let (mut node, client) = start().await;
+    client.submit(JOBS, NewMessage::new("ask")).await.expect("stored");
+    let leased = lease(&node, 1).await;
+    Puller::connect(&node).await.settle(&leased, Action::Nack(Nack::default())).await.unwrap();
+    ctl_ok(&node, "tasks park jobs@0 --reason later");
+    ctl_ok(&node, "topics set-failure-policy jobs -s workers --max-redelivery-count 0");
+    restart(&mut node).await;
+    let failed = get(&format!("{}/v1/tasks?topic={JOBS}&state=failed", node.addresses().http));
+    assert!(failed.contains(r#""states":{}"#), "{failed}");
+}
