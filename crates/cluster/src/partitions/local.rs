@@ -36,8 +36,9 @@ impl Partitions {
             Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),
             Operation::Seek(seek) => {
                 let subscription = SubscriptionName::parse(&seek.subscription)?;
-                let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await?;
-                old.0.encode_to_vec()
+                let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await;
+                topics.forget_surveys(topic);
+                old?.0.encode_to_vec()
             }
             Operation::Purge(to) => {
                 topics.get(name).await?.purge(Offset(*to)).await?;

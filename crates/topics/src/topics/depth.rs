@@ -14,7 +14,7 @@ use danube_core::delivery::{
     DeliveryEngine, Depth, DepthCount, EngineConfig, Progress, ProgressStep,
 };
 use danube_core::{
-    Delivery, FailurePolicy, Fault, NamespaceName, Offset, SubscriptionId, SubscriptionName,
+    Delivery, Epoch, FailurePolicy, Fault, NamespaceName, Offset, SubscriptionId, SubscriptionName,
     SubscriptionType, Tick, TopicId, TopicName, WallMs,
 };
 use danube_store::{ReadBatch, ReadLimit, TopicLog};
@@ -69,6 +69,8 @@ struct KeptSurvey {
     /// Locked during a count, so that the callers of a costly one share it.
     last: Arc<tokio::sync::Mutex<Option<LastCount>>>,
     used_at: Tick,
+    /// Another owner may have moved the cursor back, so a survey lasts for one epoch.
+    epoch: Option<Epoch>,
 }
 
 #[derive(Clone, Copy)]
@@ -80,9 +82,12 @@ struct LastCount {
 }
 
 impl Surveys {
-    fn get(&self, topic: TopicId, subscription: Option<SubscriptionId>, now: Tick) -> KeptSurvey {
+    fn get(&self, topic: &Topic, subscription: Option<SubscriptionId>, now: Tick) -> KeptSurvey {
         let mut surveys = self.0.lock();
-        let kept = surveys.entry((topic, subscription)).or_default();
+        let kept = surveys.entry((topic.id, subscription)).or_default();
+        if kept.epoch != Some(topic.epoch) {
+            *kept = KeptSurvey { epoch: Some(topic.epoch), ..KeptSurvey::default() };
+        }
         kept.used_at = now;
         kept.clone()
     }
@@ -120,6 +125,14 @@ fn awaits_first_worker(view: &Catalog, name: &TopicName, topic: &Topic) -> bool 
 }
 
 impl Topics {
+    /// Makes the next count read the backlog again, to which a seek may have added finished tasks.
+    pub fn forget_surveys(&self, topic: &Topic) {
+        let mut surveys = self.surveys.0.lock();
+        for subscription in topic.subscriptions.values() {
+            surveys.remove(&(topic.id, Some(subscription.id)));
+        }
+    }
+
     /// Returns the depth of each of `partitions`, in their order. Those of other brokers fail.
     ///
     /// With `only`, that subscription is counted, or else the messages that it would get if it
@@ -198,7 +211,7 @@ impl Query<'_> {
             if reader.read_progress(&log, |progress| progress.backlog(end)) > 0 {
                 let id = reader.existing.map(|(_, id)| id);
                 let KeptSurvey { survey, last, .. } =
-                    topics.surveys.get(topic.id, id, topics.deps.clock.now());
+                    topics.surveys.get(topic, id, topics.deps.clock.now());
                 let measurement =
                     Measurement { query: self, name, topic, log: &log, reader, survey, end };
                 let counting = Box::pin(measurement.reuse_or_run(&last, reuse));

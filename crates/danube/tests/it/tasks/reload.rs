@@ -111,3 +111,21 @@ async fn a_parked_task_without_retries_left_is_not_listed_as_failed() {
     let failed = get(&format!("{}/v1/tasks?topic={JOBS}&state=failed", node.addresses().http));
     assert!(failed.contains(r#""states":{}"#), "{failed}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_depth_has_a_delayed_task_that_a_seek_has_brought_back() {
+    let (node, client) = start().await;
+    let depth = || get(&format!("{}/v1/topics{JOBS}:depth", node.addresses().http));
+    let later = NewMessage::new("later").delay(std::time::Duration::from_secs(3_600));
+    client.submit(JOBS, later).await.expect("stored");
+    client.submit(JOBS, NewMessage::new("now")).await.expect("stored");
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    ctl_ok(&node, "topics create-subscription jobs -s workers");
+    ctl_ok(&node, "topics seek jobs -s workers --to offset:1 --yes");
+    assert!(depth().contains(r#""delayed":0"#));
+
+    // After the ack, as many tasks have finished as at the first count.
+    ctl_ok(&node, "topics seek jobs -s workers --to earliest --yes");
+    Puller::connect(&node).await.settle(&lease(&node, 1).await, ACK).await.unwrap();
+    assert!(depth().contains(r#""delayed":1"#), "{}", depth());
+}
