@@ -367,6 +367,8 @@ impl ReliableSubscription {
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
         }
+        // A task that ends again must not depend on when its last summary was dropped.
+        self.prune_summaries();
         self.step(turn, EngineEvent::Seek { to });
         // Reapply the cancellations, so that cancelled tasks are not delivered after the seek.
         let cancelled = std::mem::take(&mut self.cancelled);

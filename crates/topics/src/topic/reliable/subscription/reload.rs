@@ -119,7 +119,7 @@ impl ReliableSubscription {
         if self.engine.progress().is_finished(offset) {
             return None;
         }
-        if summaries::is_needed(&self.engine, offset) {
+        if self.engine.is_tracked(offset) || summaries::has_state(&self.engine, offset) {
             self.summaries.insert(offset, summaries::encode(record));
         }
         let mut view = None;

@@ -39,12 +39,8 @@ pub(super) fn encode(body: &Record) -> Box<[u8]> {
     summarize(body).encode_to_vec().into()
 }
 
-/// Returns whether the task at `offset` keeps its summary.
-pub(super) fn is_needed(engine: &DeliveryEngine, offset: Offset) -> bool {
-    engine.is_tracked(offset) || has_state(engine, offset)
-}
-
-fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
+/// Returns whether a task was parked, or has a checkpoint or a log.
+pub(super) fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
     engine.progress().tasks().saved.contains_key(&offset) || engine.task_log(offset).is_some()
 }
 
@@ -60,7 +56,7 @@ impl ReliableSubscription {
         let has_room = self.engine.has_had_workers()
             && self.engine.config().state_limit == StateLimit::None
             && self.summaries.len() < UNLEASED_SUMMARIES;
-        if (has_room || self.engine.lease(offset).is_some())
+        if (has_room || self.engine.lease(offset).is_some() || has_state(&self.engine, offset))
             && let Some(body) = self.bodies.get(offset)
         {
             self.summaries.insert(offset, encode(body));
@@ -68,20 +64,18 @@ impl ReliableSubscription {
         self.bodies.remove(offset);
     }
 
-    /// Drops the body of a message that has finished or is deferred. A task that was parked or
-    /// signalled keeps a summary.
+    /// Drops the body of a message that has finished or is deferred.
     pub(super) fn release(&mut self, offset: Offset) {
-        if has_state(&self.engine, offset)
-            && let Some(body) = self.bodies.get(offset)
-        {
-            self.summaries.insert(offset, encode(body));
+        if self.engine.progress().is_finished(offset) {
+            self.bodies.remove(offset);
+        } else {
+            self.evict(offset);
         }
-        self.bodies.remove(offset);
     }
 
     /// Drops the summaries that are no longer needed, and returns the memory of the others.
     pub(in crate::topic::reliable) fn prune_summaries(&mut self) -> u64 {
-        self.summaries.retain(|offset, _| is_needed(&self.engine, *offset));
+        self.summaries.retain(|offset, _| !self.engine.progress().is_finished(*offset));
         self.summaries.values().map(|summary| (ENTRY_BYTES + summary.len()) as u64).sum()
     }
 }
