@@ -106,6 +106,9 @@ def compaction(cluster: Cluster, _victims: list[Broker]) -> None:
     def compact(broker: Broker) -> None:
         old = journal_files(broker)
         assert old, "found no journal files"
+        # A file that has little but one large message needs no compaction.
+        for _ in range(16):
+            cluster.write_filler(broker)
         eventually("the journal is compacted", partial(fill, broker, old))
 
     with ThreadPoolExecutor() as pool:

@@ -193,7 +193,8 @@ impl Scene<'_> {
         let mut operations = Operations::default();
         // No move can finish while the disks are full, and that disaster waits for all of them.
         if !matches!(disaster, Disaster::DisksFilled) && self.pick(4) > 0 {
-            let moved = if self.pick(2) == 0 { topic } else { TARGETS[self.pick(TARGETS.len())] };
+            // The parents' queue has the most companions.
+            let moved = [topic, PARENTS, TARGETS[self.pick(TARGETS.len())]][self.pick(3)];
             operations.begin_move(&self.cluster, moved);
         }
         if self.pick(4) == 0 {
