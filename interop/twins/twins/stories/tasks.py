@@ -234,7 +234,12 @@ class Tasks(QueueStory):
 
     @operation(0.3)
     def change_policy(self) -> None:
-        self.set_policy(self.pick(self.subscriptions), self.poison_policy(), self.one_of(0, 1, 3))
+        subscription = self.pick(self.subscriptions)
+        poison_policy = self.poison_policy()
+        if poison_policy == "dead_letter" and len(self.topics[subscription.topic]) > 1:
+            # The partitions would write their dead letters at the same time, in any order.
+            raise Skip
+        self.set_policy(subscription, poison_policy, self.one_of(0, 1, 3))
         self.await_background_work()
 
     @operation(5)
