@@ -135,8 +135,7 @@ pub(super) async fn look_up(
     }
 }
 
-/// Completes the tasks whose ack was recorded before their message had been read again, as earlier
-/// releases did after every restart.
+/// Completes the tasks whose end was recorded while their message was not in memory.
 async fn add_missing_summaries(
     log: &TopicLog,
     tasks: &mut [Task],
@@ -144,7 +143,7 @@ async fn add_missing_summaries(
 ) -> Result<(), Fault> {
     let mut incomplete: BTreeMap<Offset, &mut Task> = tasks
         .iter_mut()
-        .filter(|task| task.state == "done" && task.since > 0 && task.published == 0)
+        .filter(|task| task.since > 0 && task.published == 0)
         .filter_map(|task| Some((task.id.parse::<TaskId>().ok()?.offset, task)))
         .collect();
     let offsets = incomplete.keys().copied().collect();

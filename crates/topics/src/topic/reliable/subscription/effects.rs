@@ -81,8 +81,8 @@ impl ReliableSubscription {
                     queue.revoke(offset, attempt);
                 }
             }
-            EngineEffect::Release { offset } => self.release(offset),
-            EngineEffect::Evict { offset } => self.evict(offset),
+            EngineEffect::Release { offset } => self.release(turn, offset),
+            EngineEffect::Evict { offset } => self.evict(turn, offset),
             EngineEffect::Record(step) => self.record(turn, step),
             EngineEffect::DeadLetter { offset, attempt, reason } => {
                 self.dead_letter(turn, offset, attempt, reason);

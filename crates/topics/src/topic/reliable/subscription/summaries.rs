@@ -3,7 +3,7 @@
 //! A message may be deleted as soon as its task has finished, so the event of that end is the last
 //! record of the task's parent, root and keys.
 
-use super::ReliableSubscription;
+use super::{ReliableSubscription, Turn};
 use danube_core::Offset;
 use danube_core::delivery::{DeliveryEngine, StateLimit};
 use danube_core::task::{KEY_LEN_MAX, attribute};
@@ -52,8 +52,8 @@ impl ReliableSubscription {
     }
 
     /// Drops the body of an unfinished message, and keeps its summary if it is a task.
-    pub(super) fn evict(&mut self, offset: Offset) {
-        let has_room = self.engine.has_had_workers()
+    pub(super) fn evict(&mut self, turn: &Turn<'_>, offset: Offset) {
+        let has_room = (self.engine.has_had_workers() || turn.history.is_kept())
             && self.engine.config().state_limit == StateLimit::None
             && self.summaries.len() < UNLEASED_SUMMARIES;
         if (has_room || self.engine.lease(offset).is_some() || has_state(&self.engine, offset))
@@ -65,11 +65,11 @@ impl ReliableSubscription {
     }
 
     /// Drops the body of a message that has finished or is deferred.
-    pub(super) fn release(&mut self, offset: Offset) {
+    pub(super) fn release(&mut self, turn: &Turn<'_>, offset: Offset) {
         if self.engine.progress().is_finished(offset) {
             self.bodies.remove(offset);
         } else {
-            self.evict(offset);
+            self.evict(turn, offset);
         }
     }
 
