@@ -2,8 +2,8 @@
 //!
 //! Only its message says that a task is a duplicate or has a cancelled ancestor, and the poison
 //! policy applies only to messages that have been read. A subscription therefore reads the head of
-//! its backlog while a worker holds a lease, or always if its queue says so. Tasks that have started
-//! can be anywhere in the backlog, so the driver reads those by their offsets.
+//! its backlog while a worker holds a lease, or always if its queue says so. Tasks that have
+//! started can be anywhere in the backlog, so the driver reads those by their offsets.
 
 use super::DeliveryEngine;
 use crate::ids::Offset;
