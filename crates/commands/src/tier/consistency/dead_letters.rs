@@ -8,9 +8,8 @@ use danube_catalog::Subscription;
 use danube_core::delivery::records::EndReason;
 use danube_core::intent::Persistence;
 use danube_core::receipts::{RECEIPTS_MAX, Receipt};
-use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionId};
-use danube_wire::record::{Record, header};
+use danube_wire::record::Record;
 use std::collections::BTreeSet;
 
 /// Offsets that a forced failover or a restore skips at least. Other failovers skip far fewer.
@@ -36,16 +35,6 @@ impl StoredTopic<'_> {
                 .max()
         })
     }
-}
-
-/// Returns the task whose failure made a dead letter.
-fn failed_task(record: &Record) -> Option<TaskId> {
-    if let Some(retry) = record.attribute(header::REPLAYED_AS) {
-        return retry.parse().ok();
-    }
-    let topic = record.attribute(header::ORIGINAL_TOPIC)?;
-    let offset = record.attribute(header::ORIGINAL_TOPIC_OFFSET)?;
-    format!("{topic}@{offset}").parse().ok()
 }
 
 impl OpenBackup {
@@ -105,7 +94,7 @@ impl OpenBackup {
             target.scan(|batch| {
                 let records = batch.records.into_iter();
                 let tasks =
-                    records.filter_map(|(_, bytes)| failed_task(&Record::parse(bytes).ok()?));
+                    records.filter_map(|(_, bytes)| Record::parse(bytes).ok()?.failed_task());
                 for task in tasks {
                     if task.topic == *source.name {
                         missing.remove(&task.offset);
