@@ -1,6 +1,7 @@
 //! How a restored queue fits with what did not go back in time.
 
 use super::{CHILDREN, Cluster, JOBS, Messages, WORKERS, handle, result, standalone, state, url};
+use crate::cluster::backup::metric;
 use danube_sdk::{Client, NewMessage};
 use serde_json::{Value, json};
 use std::net::TcpListener;
@@ -66,8 +67,9 @@ fn the_worker_of_an_unloaded_queue_reconnects() {
     fixture.back_up();
     fixture.broker.ok(&format!("topics delete {JOBS} --yes"));
     fixture.with_worker(JOBS, || {
-        // An idle topic is unloaded within this time.
-        fixture.runtime.block_on(async { tokio::time::sleep(Duration::from_secs(7)).await });
+        fixture.broker.until("the idle queue is unloaded", |broker| {
+            metric(&broker.nodes[0], "danube_broker_topics_loaded") == Some(0.0)
+        });
         fixture.restore(JOBS);
         assert_eq!(fixture.result(&task), "first run");
     });
