@@ -204,13 +204,15 @@ impl DeliveryEngine {
     /// offsets.
     ///
     /// A policy change can dead-letter thousands of evicted messages at once. While the body cache
-    /// is full, further reads therefore wait for the pending dead-letter copies.
+    /// is full, further reads therefore wait for the pending dead-letter copies. Concurrent reads
+    /// end in any order, so those for dead letters are issued one at a time.
     pub(super) fn read_bodies(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let has_copies = self.slots.counts().dead_lettering > self.bodies.requested;
         if has_copies && self.bodies.is_full(&self.config) {
             return;
         }
         while self.bodies.reads.len() < READS_MAX
+            && !self.is_reloading_dead_letter()
             && let Some(from) =
                 self.bodies.refetch_queue.allocated_mut().and_then(VecDeque::pop_front)
         {
@@ -228,6 +230,15 @@ impl DeliveryEngine {
             self.bodies.reads.push(BodyRead { from, end, requested_at: now, retry: None });
             out.push(EngineEffect::Refetch { from, max: (end.0 - from.0) as u32 });
         }
+    }
+
+    /// Returns whether a read is in progress for a message that is to be dead-lettered.
+    fn is_reloading_dead_letter(&self) -> bool {
+        let mut slots = (self.bodies.reads.iter().filter(|read| read.retry.is_none()))
+            .flat_map(|read| read.from.0..read.end.0)
+            .filter_map(|offset| self.slots.find(Offset(offset)));
+        self.slots.counts().dead_lettering > 0
+            && slots.any(|id| matches!(self.slots.get(id).state(), SlotState::DeadLettering { .. }))
     }
 
     /// Retries the failed log reads of evicted message bodies whose retry delay has elapsed.

@@ -6,6 +6,7 @@
 use super::slot::{Slot, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
+use crate::intent::PoisonPolicy;
 use crate::policy::FailurePolicy;
 use crate::task::DiscardReason;
 
@@ -65,9 +66,31 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         self.config.policy = policy;
+        let mut follows_reload = false;
         for id in self.find_slots(|slot| slot.attempts > 0) {
+            if self.becomes_dead_letter(id) {
+                // Dead letters are replayed in their order. A message whose body is cached is
+                // therefore reloaded too, so that it does not overtake an evicted one.
+                if !self.slots.get(id).has_body {
+                    follows_reload = true;
+                } else if follows_reload {
+                    self.evict(id, out);
+                }
+            }
             self.reapply_policy(now, id, out);
         }
+    }
+
+    /// Returns whether the current policy dead-letters a message that waits or is blocked.
+    fn becomes_dead_letter(&self, id: SlotId) -> bool {
+        let slot = self.slots.get(id);
+        let is_idle = matches!(
+            slot.state(),
+            SlotState::Ready | SlotState::Delayed { .. } | SlotState::Blocked { .. }
+        );
+        is_idle
+            && self.config.policy.poison_policy == PoisonPolicy::DeadLetter
+            && self.is_exhausted(slot.offset, slot.attempts)
     }
 
     /// Applies the current failure policy to a failed message, unless it is in flight or being

@@ -167,6 +167,37 @@ fn a_policy_change_applies_to_evicted_delayed_messages() {
 }
 
 #[test]
+fn a_policy_change_writes_dead_letters_in_order_whichever_bodies_are_cached() {
+    check(
+        "shared 5,30000,1000,60000,block window=1
+        join a
+        publish m*6
+        nack 0..2 delay=5000
+        ack 2
+        nack 3 delay=5000
+        ack 4
+        ack 0
+        nack 5 delay=5000
+        hold
+        policy 0,30000,1000,60000,dlq
+        answer",
+        expect![[r#"
+            join a                 |
+            publish m*6            | a<-0#1
+            nack 0..2 delay=5000   | failed:0#1 a<-1#1 failed:1#1 evict:1 a<-2#1
+            ack 2                  | done:2 a<-3#1
+            nack 3 delay=5000      | failed:3#1 evict:3 a<-4#1
+            ack 4                  | done:4 a<-5#1
+            ack 0                  | done:0
+            nack 5 delay=5000      | failed:5#1 evict:5
+            hold                   |
+            policy 0,30000,1000,60000,dlq | read:1..2
+            answer                 | DLQ:1#1 read:3..4 DLQ:3#1 read:5..6 DLQ:5#1
+        "#]],
+    );
+}
+
+#[test]
 fn restored_delays_do_not_hold_up_other_messages() {
     check(
         "shared 5,30000,1000,60000,block window=1 lookahead=2
