@@ -1,5 +1,7 @@
 """What an operator does to a topic in use."""
 
+import time
+
 from ..side import Offset, topic_of
 from ..story import Skip, operation
 from .topics import PulledStory
@@ -20,6 +22,8 @@ class AdministeredStory(PulledStory):
         subscription = self.pick(self.subscriptions)
         topic, position = self.position(subscription.topic)
         self.tool("seek_subscription", topic=topic, subscription=subscription.name, to=position, clamp=True, confirm=True)
+        for partition in self.topics.get(topic, [topic]):
+            self.sought_at_ms[partition] = time.time() * 1000
         self.changed()
 
     @operation(0.3)
@@ -75,3 +79,4 @@ class AdministeredStory(PulledStory):
     def begin(self) -> None:
         super().begin()
         self.pauses: list[dict[str, str | None]] = []
+        self.sought_at_ms: dict[str, float] = {}

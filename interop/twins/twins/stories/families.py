@@ -10,14 +10,14 @@ from .tasks import QueueStory
 from .topics import UNFINISHED, Lease, encoded
 
 
-def is_outcome_due(side: Side, parent: Any, child: str) -> bool:
+def is_outcome_due(side: Side, parent: Any, child: str, sought_at_ms: float) -> bool:
     topic, offset = child.split("@")
     last_retry = side.client.http("POST", f"/topics{topic}:results", {"offsets": [int(offset)]})["tasks"][0]
     if last_retry["state"] == "dead_lettered" and parent.get("retry_of"):
-        # A retry waits ten minutes for a child that was already dead.
+        # A retry waits ten minutes for a child that was already dead. A seek starts the retry again, and with it that wait.
         events = side.get(f"/tasks{parent['retry_of']}")["events"]
         retried_at = next(event["at"] for event in events if event["kind"] == "retried" and event["detail"] == parent["id"])
-        return last_retry["since"] > retried_at
+        return last_retry["since"] > max(retried_at, sought_at_ms)
     return last_retry["state"] not in UNFINISHED
 
 
@@ -56,7 +56,7 @@ class Families(QueueStory):
                 for number, child in enumerate(entry.get("children", [])):
                     if (entry["index"], number) in joined or child in unfinished_ids:
                         continue
-                    if is_outcome_due(side, parent, child):
+                    if is_outcome_due(side, parent, child, self.sought_at_ms.get(parent["id"].split("@")[0], 0)):
                         yield f"{parent['id']} lacks the outcome of {child}"
 
     def steps(self, task: str) -> list[Any]:
