@@ -8,9 +8,10 @@ from contextvars import ContextVar
 from unittest import mock
 from urllib.parse import urlsplit
 
-from danube_tasks import Client, DanubeError, _grpc, _session_stream, worker
-from danube_tasks._dial import proxy_for
-from danube_tasks._headers import CachingDecoder
+from danube_tasks import Client, DanubeError, worker
+from danube_tasks._transport import grpc, session_stream
+from danube_tasks._transport.dial import proxy_for
+from danube_tasks._transport.headers import CachingDecoder
 from danube_tasks._wire import SESSION
 from danube_tasks.testing import local_broker
 from hpack import Encoder
@@ -106,12 +107,12 @@ class Connections(Case):
 
     async def test_an_idle_session_behind_a_reverse_proxy_has_data_in_both_directions(self) -> None:
         heartbeats = asyncio.Queue[bytes]()
-        channel = _grpc.Channel(self.broker.url, None)
+        channel = grpc.Channel(self.broker.url, None)
         self.addCleanup(channel.close)
-        with mock.patch.object(_session_stream, "HEARTBEAT_S", 0.01), mock.patch.object(_grpc, "proxy_name", lambda _: "nginx"):
+        with mock.patch.object(session_stream, "HEARTBEAT_S", 0.01), mock.patch.object(grpc, "proxy_name", lambda _: "nginx"):
             stream = await channel.open(SESSION, [])
             stream.on_message = heartbeats.put_nowait
-            _session_stream.SessionStream(channel, stream, [])
+            session_stream.SessionStream(channel, stream, [])
             for _ in range(3):
                 self.assertTrue(await soon(heartbeats.get()))
         stream.cancel()
@@ -126,7 +127,7 @@ class Connections(Case):
             dropped.set()
 
         server = await self.enterAsyncContext(await asyncio.start_server(ignore, "127.0.0.1", 0))
-        with mock.patch.object(_grpc, "PING_S", 0.05):
+        with mock.patch.object(grpc, "PING_S", 0.05):
             async with Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
                 waiting = asyncio.create_task(client.result(f"{JOBS}@0"))
                 await soon(dropped.wait())

@@ -11,7 +11,7 @@ import unittest
 from pathlib import Path
 
 from danube_tasks import SyncClient, worker
-from danube_tasks._memory import parse_size
+from danube_tasks._processes.memory import parse_size
 from danube_tasks.testing import sync_local_broker
 from support import PATIENCE_S
 
@@ -19,8 +19,9 @@ APP = """
 import asyncio, ctypes, multiprocessing, operator, os, signal, stat, sys, threading, time
 from contextlib import suppress
 from functools import partial
-from danube_tasks import _child, worker
-from danube_tasks._memory import own_resident, resident_of
+from danube_tasks import worker
+from danube_tasks._processes import child_process
+from danube_tasks._processes.memory import own_resident, resident_of
 
 QUEUE = os.environ["QUEUE"]
 fork = multiprocessing.get_context("fork")
@@ -85,7 +86,7 @@ def measure(process):
     return resident_of(process)
 
 # The supervisor imports this module too.
-_child.resident_of = measure
+child_process.resident_of = measure
 
 @worker(QUEUE + "-leak", retries=0)
 def leak(ctx):
@@ -167,7 +168,7 @@ class Forks(unittest.TestCase):
                     return loop
 
             asyncio.set_event_loop_policy(Policy())
-            danube_tasks._watchdog.is_first_process = lambda: True
+            danube_tasks._processes.watchdog.is_first_process = lambda: True
             danube_tasks.run(app.holds_the_gil, app.has_children, grace=600)
         """
         program = self.python("program", "-c", textwrap.dedent(source))
@@ -236,7 +237,8 @@ class Forks(unittest.TestCase):
     def test_background_work_of_a_handler_may_use_the_grace_period(self) -> None:
         program = """
             import asyncio, threading, time
-            from danube_tasks import _exit, _run, run, worker
+            from danube_tasks import _run, run, worker
+            from danube_tasks._processes import exit as _exit
 
             _exit.EXIT_S = 0.02
             tasks, checks = [], []

@@ -10,8 +10,8 @@ from uuid import UUID
 
 import pydantic
 from danube_tasks import Context, InvalidPayload, Queue, worker
-from danube_tasks._codec import decode, encode
-from danube_tasks._json import _loads_deep
+from danube_tasks._values.codec import decode, encode
+from danube_tasks._values.json import _loads_deep
 from danube_tasks.testing import TestContext
 
 NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)

@@ -5,7 +5,7 @@ import unittest
 from dataclasses import dataclass
 
 from danube_tasks import SyncClient, around_handler, around_submit, current_task, worker
-from danube_tasks._call import call_blocking_handler
+from danube_tasks._workers.call import call_blocking_handler
 from danube_tasks.testing import TestContext
 
 

@@ -5,8 +5,8 @@ import os
 from unittest.mock import patch
 
 from danube_tasks import Client, Refused
-from danube_tasks._grpc import Channel
 from danube_tasks._session import Session
+from danube_tasks._transport.grpc import Channel
 from danube_tasks.testing import local_broker
 from support import JOBS, PATIENCE_S, Case, soon
 
@@ -15,7 +15,7 @@ class Counted(Case):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
         self.enterContext(patch("danube_tasks._cluster.LOOKUP_S", PATIENCE_S))
-        self.enterContext(patch("danube_tasks._publisher.GROWTH_CHECK_S", PATIENCE_S))
+        self.enterContext(patch("danube_tasks._messaging.publisher.GROWTH_CHECK_S", PATIENCE_S))
         self.spy = self.enterContext(patch.object(Channel, "open", autospec=True, side_effect=Channel.open))
 
     def calls(self) -> list[str]:

@@ -4,7 +4,8 @@ import asyncio
 import logging
 from unittest import mock
 
-from danube_tasks import Client, _group, worker
+from danube_tasks import Client, worker
+from danube_tasks._workers import group
 from support import PATIENCE_S, Case, soon
 
 
@@ -46,7 +47,7 @@ class Outages(Case):
 
         self.addCleanup(may_end.set)
         task = await self.client.submit("jobs")
-        with mock.patch.object(_group, "CLEANUP_S", 0):
+        with mock.patch.object(group, "CLEANUP_S", 0):
             working = asyncio.create_task(work())
             await soon(started.wait())
             await self.until(task, "waiting")
@@ -69,7 +70,7 @@ class Outages(Case):
         task = await self.client.submit("jobs")
         # The second cancellation comes after the grace period, and within it.
         for grace, state in ((0, "waiting"), (600, "running")):
-            with mock.patch.object(_group, "CLEANUP_S", 0):
+            with mock.patch.object(group, "CLEANUP_S", 0):
                 started.clear()
                 serving = asyncio.create_task(self.client.serve(slow, grace=grace))
                 await soon(started.wait())

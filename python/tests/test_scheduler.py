@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from danube_tasks._scheduler import Phase, Scheduler, Ticket
-from danube_tasks._slots import WITHDRAW_S, Action, Effect, Member, Place, Slots
+from danube_tasks._workers.scheduler import Phase, Scheduler, Ticket
+from danube_tasks._workers.slots import WITHDRAW_S, Action, Effect, Member, Place, Slots
 
 SEEDS = int(os.environ.get("SEEDS", "200"))
 

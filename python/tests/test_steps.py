@@ -36,8 +36,8 @@ from danube_tasks import (
     worker,
 )
 from danube_tasks._lease import Lease, Refusal
-from danube_tasks._output import OutputBuffer
 from danube_tasks._session import Queue as SessionQueue
+from danube_tasks._steps.output_buffer import OutputBuffer
 from danube_tasks.testing import Parked, TestContext
 from support import PATIENCE_S, Case, soon
 
@@ -394,7 +394,7 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
 
             await asyncio.gather(release(), ctx.step("hold", hold))
 
-        with mock.patch("danube_tasks._branches._POLL_S", 0.01):
+        with mock.patch("danube_tasks._steps.branches._POLL_S", 0.01):
             await self.run_handler(handler, ctx := TestContext())
         self.assertEqual(ctx.deliveries, 1)
 

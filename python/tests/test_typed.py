@@ -27,7 +27,7 @@ from danube_tasks import (
     _task_id,
     worker,
 )
-from danube_tasks._outcome import of_exception
+from danube_tasks._workers.outcome import of_exception
 from danube_tasks.testing import TestContext, sync_local_broker
 from pydantic import BaseModel
 

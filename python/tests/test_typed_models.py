@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 from typing import Any, Generic, TypeVar
 
 from danube_tasks import InvalidPayload, Queue, TaskId
-from danube_tasks._codec import encode
 from danube_tasks._queue import resolve
-from danube_tasks._steps import _value_step
+from danube_tasks._steps.calls import _value_step
 from danube_tasks._task_id import expected_of
+from danube_tasks._values.codec import encode
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from pydantic import AwareDatetime, BaseModel, Field, HttpUrl, JsonValue, field_serializer

@@ -15,9 +15,9 @@ from uuid import UUID
 import danube_tasks
 import pydantic
 from danube_tasks import Client, Context, InvalidPayload, SyncClient, TaskFailed, testing, worker
-from danube_tasks._codec import decode, encode
-from danube_tasks._duration import millis
 from danube_tasks._message import attributes_of, topic_name, unix_ms
+from danube_tasks._values.codec import decode, encode
+from danube_tasks._values.duration import millis
 from danube_tasks.testing import Parked, TestContext
 from pydantic import BaseModel, Field
 from support import HOME

@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 
 from ._client import Client
-from ._duration import seconds
 from ._errors import DanubeError
-from ._first_process import exit_on, is_first_process
-from ._logs import log_to_stderr
-from ._process import VERSION
+from ._processes.command import SHUTDOWN, Application, UsageError, add_log_level, add_worker_options, as_usage_error, run_workers
+from ._processes.first_process import exit_on, is_first_process
+from ._transport.identity import VERSION
+from ._values.duration import seconds
 from ._worker import Worker
-from ._worker_command import SHUTDOWN, Application, UsageError, add_log_level, add_worker_options, as_usage_error, run_workers
+from ._workers.logs import log_to_stderr
 from .outbox import SCHEMA, Relay, _commands
 from .outbox._psycopg import store_at
 

@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from urllib.parse import quote
 
-from ._backend import TASKS, Backend
-from ._codec import content_type_of, decode, encode, encode_labelled
-from ._duration import Duration, millis, seconds
+from ._messaging.backend import TASKS, Backend
+from ._values.codec import content_type_of, decode, encode, encode_labelled
+from ._values.duration import Duration, millis, seconds
 from ._errors import Refused, ResultExpired
-from ._group import running
-from ._io import Mailbox, Promise, io_thread, log, on_io
+from ._workers.group import running
+from ._transport.io import Mailbox, Promise, io_thread, log, on_io
 from ._lease import NO_STEPS
 from ._message import (
     PARTITION,
@@ -35,16 +35,16 @@ from ._message import (
     whole,
 )
 from ._producer import Entry, Purpose
-from ._publisher import new_entry
+from ._messaging.publisher import new_entry
 from ._queue import Data, Target, name_of, resolve
-from ._results import Source
-from ._sending import sending
-from ._signatures import D, R, RequestOptions, ScheduleOptions
+from ._messaging.results import Source
+from ._messaging.sending import sending
+from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions
 from ._step_types import OutputEvent, StepEntry, entry_of, event_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
-from ._waiting import waiting_for_task
+from ._workers.waiting import waiting_for_task
 from ._worker import Worker
 
 if TYPE_CHECKING:

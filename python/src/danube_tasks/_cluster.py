@@ -12,14 +12,14 @@ from urllib.parse import urlsplit
 
 from google.protobuf.message import DecodeError
 
-from ._dial import is_this_machine
+from ._transport.dial import is_this_machine
 from ._errors import Away, DanubeError, Refused
-from ._grpc import Channel
-from ._outage import Outages, Retries
-from ._process import process_header
+from ._transport.grpc import Channel
+from ._transport.outage import Outages, Retries
+from ._transport.identity import process_header
 from ._session import Session
-from ._session_stream import SessionStream
-from ._token import TokenSource
+from ._transport.session_stream import SessionStream
+from ._transport.token import TokenSource
 from ._wire import SESSION, messages_of
 
 log = logging.getLogger("danube_tasks")

@@ -14,7 +14,7 @@ from typing import Any
 
 from ._cluster import Cluster, cancel, log
 from ._errors import Away, Refused
-from ._io import spawn
+from ._transport.io import spawn
 from ._session import Account, Queue, Receiver, Session
 from ._wire import PASSING
 

@@ -8,32 +8,32 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, overload
 
-from . import _codec
-from ._blocking import blocking, blocking_overloaded
-from ._children import child_message
 from ._current import CurrentTask
-from ._duration import Duration, millis
 from ._errors import LeaseLost, Refused
-from ._io import block, on_io
 from ._lease import Lease
 from ._message import PREFIX, Options, decode, topic_name
-from ._outcome import Parked, encodable
+from ._messaging.blocking import blocking, blocking_overloaded
+from ._messaging.signatures import D, Join, R, Request, RequestOptions, Spawn, SpawnMany, Submit, SubmitWithAck, V, Wait, WaitAny
 from ._queue import Data, Declaration, Target, name_of, resolve
-from ._schema import Schema
-from ._signatures import D, Join, R, Request, RequestOptions, Spawn, SpawnMany, Submit, SubmitWithAck, V, Wait, WaitAny
 from ._step_errors import ChildFailed
-from ._step_function import call_step_function, return_type
-from ._step_store import BrokerStore, StepStore
 from ._step_types import Child, Returned, Signal
-from ._steps import NO_DEFAULT, Steps
+from ._steps.calls import NO_DEFAULT, Steps
+from ._steps.children import child_message
+from ._steps.function import call_step_function, return_type
+from ._steps.store import BrokerStore, StepStore
 from ._task_id import UNTYPED, TaskId
+from ._transport.io import block, on_io
+from ._values import codec
+from ._values.duration import Duration, millis
+from ._values.schema import Schema
+from ._workers.outcome import Parked, encodable
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     from ._client import Client
-    from ._scheduler import Ticket
     from ._sync import SyncClient
+    from ._workers.scheduler import Ticket
 
     T = TypeVar("T", default=Any)
 else:
@@ -365,7 +365,7 @@ class Context(Generic[T]):
         await on_io(self._lease.say(lambda settle: settle.reports.add(**report), size=1024 + len(checkpoint or b"")))
 
     def _decode(self, kind: Any) -> Any:
-        return _codec.decode(self.payload, _codec.content_type_of(self.attributes), kind, self._schema)
+        return codec.decode(self.payload, codec.content_type_of(self.attributes), kind, self._schema)
 
     def _below(self, data: Any, options: Options) -> Options:
         lineage = {PREFIX + "parent-msg-id": self.id}
@@ -378,7 +378,7 @@ class Context(Generic[T]):
         for name in _OWN_ATTRIBUTES:
             if name in given and given[name] == self.attributes.get(name):
                 del given[name]
-        _codec.drop_stale_label(data, given, _codec.content_type_of(self.attributes))
+        codec.drop_stale_label(data, given, codec.content_type_of(self.attributes))
         attributes = {**lineage, **given}
         return {"root": self.root, **options, "attributes": attributes}
 
@@ -426,6 +426,6 @@ class SyncContext(Generic[T]):
 
 
 def _bounded(value: Any, merges_keys: bool = False) -> bytes:
-    if len(encoded := _codec.encode(value, merges_keys)[0]) > CHECKPOINT_LEN_MAX:
+    if len(encoded := codec.encode(value, merges_keys)[0]) > CHECKPOINT_LEN_MAX:
         raise ValueError(f"{len(encoded)} bytes, where at most {CHECKPOINT_LEN_MAX} are kept; store them elsewhere")
     return encoded

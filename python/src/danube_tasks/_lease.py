@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ._errors import LeaseLost, Refused
-from ._io import log
+from ._transport.io import log
 from ._message import PARTITION
 from ._session import Queue
 

@@ -7,11 +7,11 @@ from contextlib import suppress
 from datetime import UTC, date, datetime
 from typing import Any, Literal, TypedDict
 
-from ._attributes import PREFIX as PREFIX
-from ._attributes import checked
-from ._duration import Duration, millis, stored_rate
+from ._values.attributes import PREFIX as PREFIX
+from ._values.attributes import checked
+from ._values.duration import Duration, millis, stored_rate
 from ._errors import Refused
-from ._json import loads
+from ._values.json import loads
 
 PARTITION = re.compile(r"-part-\d+$")
 

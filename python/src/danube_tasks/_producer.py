@@ -14,9 +14,9 @@ from typing import Any
 
 from ._cluster import Cluster, cancel
 from ._errors import Away, DanubeError, Refused
-from ._io import Promise, log
+from ._transport.io import Promise, log
 from ._message import PARTITION
-from ._proxy import FRAME_LEN, BodyLimit
+from ._transport.proxy import FRAME_LEN, BodyLimit
 from ._session import Session
 from ._wire import INVALID, MOVED, PASSING
 

@@ -5,12 +5,12 @@ from functools import cached_property
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar, get_args, get_type_hints
 
-from ._codec import content_type_of, decode, encode_labelled
 from ._errors import InvalidPayload, Refused
-from ._floats import non_finite
-from ._intact import check_intact
 from ._message import Options, topic_name
 from ._task_id import UNTYPED, Expected, R_co
+from ._values.codec import content_type_of, decode, encode_labelled
+from ._values.floats import non_finite
+from ._values.intact import check_intact
 
 if TYPE_CHECKING:
     import typing_extensions

@@ -5,9 +5,9 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
-from ._duration import Duration, millis
 from ._errors import DanubeError
 from ._message import unix_ms
+from ._values.duration import Duration, millis
 
 # A server may ask for any delay, and the broker refuses one that is too long.
 _LONGEST_MS = 365 * 86_400_000

@@ -8,19 +8,19 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ._call import flush_reports
 from ._client import Client
 from ._cluster import cancel
-from ._duration import Duration, seconds
-from ._exit import exit_despite, exit_unless
-from ._fork import files_of, private_files
-from ._group import RunnerGroup, running
-from ._io import io_thread, log, on_io, spawn
-from ._pool import Pool
-from ._signals import keeping_wakeup, on_signals
+from ._processes.exit import exit_despite, exit_unless
+from ._processes.pool import Pool
+from ._processes.signals import keeping_wakeup, on_signals
+from ._processes.watchdog import Watchdog
 from ._sync import SyncClient
-from ._watchdog import Watchdog
+from ._transport.fork import files_of, private_files
+from ._transport.io import io_thread, log, on_io, spawn
+from ._values.duration import Duration, seconds
 from ._worker import Worker
+from ._workers.call import flush_reports
+from ._workers.group import RunnerGroup, running
 
 
 def run(*workers: Worker, client: Client | SyncClient | None = None, grace: Duration = 10) -> None:

@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from ._context import Context
 from ._message import PARTITION
-from ._outcome import Failure
+from ._workers.outcome import Failure
 
 
 class Sentry:

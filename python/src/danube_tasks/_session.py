@@ -12,8 +12,8 @@ from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from ._errors import Away, DanubeError
-from ._grpc import SESSION_BROKER
-from ._session_stream import SessionStream
+from ._transport.grpc import SESSION_BROKER
+from ._transport.session_stream import SessionStream
 from ._wire import BrokerFrame, ClientFrame
 
 # What each entry of a settlement counts as, so that a frame has fewer than the 10,000 that the broker accepts.

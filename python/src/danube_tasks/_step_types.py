@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
-from ._codec import decode
 from ._errors import InvalidPayload
-from ._json import loads
 from ._task import TaskError
 from ._task_id import UNTYPED, Expected, R_co
-from ._values import convert
+from ._values.codec import decode
+from ._values.conversion import convert
+from ._values.json import loads
 
 R = TypeVar("R")
 

@@ -7,17 +7,17 @@ from datetime import date
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict
 
-from ._codec import content_type_of, decode
 from ._consumer import Consumer, unique_name
-from ._duration import Duration, millis, seconds
 from ._errors import DanubeError, LeaseLost
-from ._io import Promise, on_io, spawn
 from ._lease import Lease, Leases
 from ._message import unix_ms, whole
-from ._outcome import encodable
 from ._producer import Purpose, create_topic
-from ._schema import Schema
 from ._session import Queue
+from ._transport.io import Promise, on_io, spawn
+from ._values.codec import content_type_of, decode
+from ._values.duration import Duration, millis, seconds
+from ._values.schema import Schema
+from ._workers.outcome import encodable
 
 if TYPE_CHECKING:
     from ._client import Client

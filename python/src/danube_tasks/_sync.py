@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any, Self, Unpack
 
-from ._blocking import blocking, blocking_overloaded, in_background
 from ._client import Client
-from ._duration import Duration
-from ._io import block
-from ._signatures import Request, Result, Schedule, Submit
+from ._messaging.blocking import blocking, blocking_overloaded, in_background
+from ._messaging.signatures import Request, Result, Schedule, Submit
 from ._step_types import OutputEvent
 from ._subscription import Message, SubscribeOptions, Subscription
+from ._transport.io import block
+from ._values.duration import Duration
 from ._worker import Worker
 
 

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any
 
-from ._codec import REFUSALS, REQUEST_FAILED, decode
 from ._errors import InvalidPayload, ResultExpired, TaskFailed
-from ._values import convert
+from ._values.codec import REFUSALS, REQUEST_FAILED, decode
+from ._values.conversion import convert
 
 UNFINISHED = {"running", "parked", "retrying", "waiting", "delayed"}
 

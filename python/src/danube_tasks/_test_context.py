@@ -7,25 +7,25 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, Unpack
 
-from ._branches import current_branch
-from ._call import run_blocking_to_end, run_to_end
-from ._codec import decode, encode, encode_labelled
 from ._context import Context
 from ._current import CurrentTask
-from ._duration import Duration, millis
 from ._errors import NoResponder
-from ._io import block, is_blocking, unblocked
 from ._message import PREFIX, Options, attributes_of, topic_name
-from ._outcome import Failure, Outcome, Parked, Success, of_exception, of_return
 from ._queue import name_of, resolve
 from ._step_errors import StepRefused
-from ._step_store import StepStore
 from ._step_types import StepEntry, entry_of
+from ._steps.branches import current_branch
+from ._steps.store import StepStore
+from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
-from ._test_store import MemoryStore, Spawned
+from ._transport.io import block, is_blocking, unblocked
+from ._values.codec import decode, encode, encode_labelled
+from ._values.duration import Duration, millis
 from ._wire import Settle
 from ._wire import StepEntry as EntryMessage
 from ._worker import Worker
+from ._workers.call import run_blocking_to_end, run_to_end
+from ._workers.outcome import Failure, Outcome, Parked, Success, of_exception, of_return
 
 R = TypeVar("R")
 

@@ -19,13 +19,13 @@ from typing import (
 )
 
 from ._context import Context, SyncContext
-from ._duration import Duration, millis
-from ._hints import resolve
 from ._message import topic_name, whole
-from ._outcome import Review
 from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue, T_co
 from ._step_types import Returned
 from ._task_id import Expected, R_co
+from ._values.duration import Duration, millis
+from ._values.hints import resolve
+from ._workers.outcome import Review
 
 Function = Callable[[Any], Any]
 

@@ -29,12 +29,12 @@ try:
 except ImportError as error:
     raise ImportError(f"{error}; install danube-tasks[pydantic-ai]") from error
 
-from ._agent_steps import AgentSteps, StepBackend, is_in_step
 from ._current import current_task
-from ._duration import Duration, millis
-from ._io import log
-from ._outcome import Parked
 from ._step_errors import OutputTooLarge, WaitTimeout
+from ._steps.agents import AgentSteps, StepBackend, is_in_step
+from ._transport.io import log
+from ._values.duration import Duration, millis
+from ._workers.outcome import Parked
 
 __all__ = ["DanubeDurability"]
 

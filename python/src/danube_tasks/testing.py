@@ -12,9 +12,9 @@ from importlib import metadata
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
-from ._blocking import in_background
+from ._messaging.blocking import in_background
 from ._errors import DanubeError
-from ._outcome import Parked
+from ._workers.outcome import Parked
 from ._test_context import Submitted, TestContext
 
 __all__ = ["LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "TestContext", "local_broker", "sync_local_broker"]

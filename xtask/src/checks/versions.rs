@@ -21,8 +21,8 @@ const MANIFESTS: [&str; 6] =
 const PYPROJECT: &str = "python/pyproject.toml";
 const PACKAGE_JSON: &str = "typescript/package.json";
 const PACKAGE_LOCK: &str = "typescript/package-lock.json";
-const PYTHON_PROCESS: &str = "python/src/danube_tasks/_process.py";
-const TYPESCRIPT_PROCESS: &str = "typescript/src/process.ts";
+const PYTHON_PROCESS: &str = "python/src/danube_tasks/_transport/identity.py";
+const TYPESCRIPT_PROCESS: &str = "typescript/src/transport/identity.ts";
 const CHART: &str = "deploy/helm/danube/Chart.yaml";
 
 pub(super) fn check(repo: &Repository) -> Vec<Finding> {

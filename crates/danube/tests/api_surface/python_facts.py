@@ -28,10 +28,10 @@ def find(file: Path, name: str) -> tuple[Path, ast.stmt] | None:
             return file, node
         if isinstance(node, ast.Assign) and name in map(ast.unparse, node.targets):
             return file, node
-        if isinstance(node, ast.ImportFrom) and node.level == 1:
+        if isinstance(node, ast.ImportFrom) and node.level == 1 and node.module:
             for alias in node.names:
                 if (alias.asname or alias.name) == name:
-                    return find(file.with_name(f"{node.module}.py"), alias.name)
+                    return find(file.parent.joinpath(*node.module.split(".")).with_suffix(".py"), alias.name)
     return None
 
 

@@ -11,9 +11,9 @@ from django.db import connections
 
 from .. import outbox
 from .._errors import InvalidPayload, Refused
-from .._io import block
-from .._json import loads
 from .._message import Options as SubmitOptions
+from .._transport.io import block
+from .._values.json import loads
 from ..outbox._checks import check_topic
 from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoesNotExist, signals, task_backends
 from ._call import TASK_ATTRIBUTE, Call, priority_class

@@ -8,7 +8,7 @@ from django.conf import settings
 from django.utils import timezone
 
 from .._errors import InvalidPayload
-from .._values import convert
+from .._values.conversion import convert
 from ._api import Task, normalize_json
 
 # Holds the task's name. The relay keeps the payload of a tracked row that has it, from which `get_result` reads the call.

@@ -8,7 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
 
 from .._errors import DanubeError
-from .._worker_command import UsageError
+from .._processes.command import UsageError
 from ._api import task_backends
 from ._backend import Backend
 

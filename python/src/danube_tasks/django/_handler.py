@@ -17,12 +17,12 @@ from django.dispatch import Signal
 from .._consumer import unique_name
 from .._context import SyncContext
 from .._errors import DanubeError
-from .._io import block, log
-from .._outcome import RESULT_LEN_MAX, Failure, of_exception
-from .._remote_lease import RemoteLease
+from .._processes.remote_lease import RemoteLease
 from .._task import info_of
-from .._values import to_json
+from .._transport.io import block, log
+from .._values.conversion import to_json
 from .._worker import Worker, worker
+from .._workers.outcome import RESULT_LEN_MAX, Failure, of_exception
 from ._api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, normalize_json, signals
 from ._backend import Backend
 from ._call import Call

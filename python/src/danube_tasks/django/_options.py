@@ -10,8 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import router
 
 from .._client import Client
-from .._duration import Duration
 from .._message import topic_name
+from .._values.duration import Duration
 from .._worker import _check_options
 
 # How long `get_result` waits for the broker, in seconds.

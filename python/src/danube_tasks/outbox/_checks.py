@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 
-from .._attributes import PREFIX
 from .._errors import Refused
+from .._values.attributes import PREFIX
 
 # The broker's limits, in bytes or as a count.
 _MESSAGE_LEN_MAX = (4 << 20) - (64 << 10)
@@ -83,7 +83,7 @@ def check_topic(topic: str) -> None:
 
 
 def check_task(topic: str, payload: bytes, attributes: dict[str, str]) -> None:
-    """Checks the size and the attributes. `_sending` recognises the texts of the refusals that a trace context may cause."""
+    """Checks the size and the attributes. `sending` recognises the texts of the refusals that a trace context may cause."""
     if len(attributes) >= _ATTRIBUTES_MAX:
         raise Refused(f"a task for {topic} has {len(attributes)} attributes; at most {_ATTRIBUTES_MAX - 1} are allowed")
     size = len(payload) + _RELAY_OVERHEAD

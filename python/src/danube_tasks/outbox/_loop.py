@@ -9,11 +9,11 @@ import time
 from collections import deque
 from dataclasses import dataclass, field
 
-from .._backend import Backend
 from .._cluster import cancel
 from .._errors import DanubeError
-from .._io import log, spawn
-from .._publisher import MESSAGE_LEN_MAX
+from .._messaging.backend import Backend
+from .._messaging.publisher import MESSAGE_LEN_MAX
+from .._transport.io import log, spawn
 from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, Numbering, Polls, backoff_s, is_full, pause_s
 from ._progress import Progress, printable
 from ._sender import Choice, Sender

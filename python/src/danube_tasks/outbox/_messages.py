@@ -4,12 +4,12 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from .._codec import JSON, content_type_of
 from .._errors import Refused
-from .._json import loads
 from .._message import PREFIX, topic_name
-from .._publisher import MESSAGE_LEN_MAX, set_encoded
-from .._schema import Schema
+from .._messaging.publisher import MESSAGE_LEN_MAX, set_encoded
+from .._values.codec import JSON, content_type_of
+from .._values.json import loads
+from .._values.schema import Schema
 from .._wire import Message
 from ._checks import NAME_RULE, check_topic
 from ._store import Row

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from .._errors import DanubeError
-from .._fork import private_files
+from .._transport.fork import private_files
 from ._store import KEPT_S, Batch, Connection, Ending, Refusal, Row, Stamp, Status, Want
 from ._table import WAITING
 

@@ -3,11 +3,11 @@
 import os
 from typing import Any, Protocol, Self
 
-from .._backend import Backend
 from .._client import Client
-from .._duration import Duration, seconds
-from .._io import block, on_io
+from .._messaging.backend import Backend
 from .._sync import SyncClient
+from .._transport.io import block, on_io
+from .._values.duration import Duration, seconds
 from . import _wake
 from ._loop import RelayLoop, Settings
 from ._psycopg import store_at

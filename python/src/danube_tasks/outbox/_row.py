@@ -6,9 +6,9 @@ import uuid
 from functools import cache
 from typing import Any, NamedTuple
 
-from .._codec import CONTENT_TYPE, JSON, encode_labelled
 from .._errors import Refused
 from .._message import Options, attributes_of
+from .._values.codec import CONTENT_TYPE, JSON, encode_labelled
 from ._checks import check_task, check_topic, stored_len
 
 # The attributes of most tasks.

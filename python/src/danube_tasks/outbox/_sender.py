@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from .._backend import TASKS, Backend
 from .._errors import Away, DanubeError, Refused
-from .._io import in_thread
 from .._message import PREFIX
-from .._publisher import MESSAGE_LEN_MAX
-from .._schema import Schema
+from .._messaging.backend import TASKS, Backend
+from .._messaging.publisher import MESSAGE_LEN_MAX
+from .._transport.io import in_thread
+from .._values.schema import Schema
 from .._wire import Message
 from ._messages import due_s, message_of
 from ._principal import principal_of

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 from typing import ParamSpec, TypeVar
 
 from .._errors import DanubeError
-from .._io import Promise
+from .._transport.io import Promise
 from ._store import Store
 
 P = ParamSpec("P")

@@ -6,9 +6,9 @@ from uuid import UUID
 
 from .._errors import DanubeError, Refused
 from .._message import Options, topic_name
+from .._messaging.sending import sending
+from .._messaging.signatures import D
 from .._queue import Data, Target, resolve
-from .._sending import sending
-from .._signatures import D
 from ._connections import Found, adapter_of, async_adapter_of, is_missing_table
 from ._row import NewRow, checked_ticket, new_row
 

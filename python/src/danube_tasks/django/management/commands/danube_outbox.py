@@ -3,8 +3,8 @@ from typing import Any
 
 from django.core.management import BaseCommand, CommandParser
 
-from ...._duration import seconds
-from ...._worker_command import as_usage_error
+from ...._processes.command import as_usage_error
+from ...._values.duration import seconds
 from ....outbox._commands import add_inspection_commands, retry, show_status
 from ..._command import add_backend_option, as_command_error, backend_of
 from ..._stores import store_of

@@ -11,9 +11,17 @@ from django.conf import settings
 from django.core.management import BaseCommand, CommandParser
 
 from ...._client import Client
-from ...._first_process import exit_on, is_first_process
+from ...._processes.command import (
+    SHUTDOWN,
+    Application,
+    UsageError,
+    add_log_level,
+    add_worker_options,
+    as_usage_error,
+    run_workers,
+)
+from ...._processes.first_process import exit_on, is_first_process
 from ...._worker import Worker
-from ...._worker_command import SHUTDOWN, Application, UsageError, add_log_level, add_worker_options, as_usage_error, run_workers
 from ....outbox._store import Store
 from ..._backend import Backend
 from ..._command import add_backend_option, as_command_error, backend_of

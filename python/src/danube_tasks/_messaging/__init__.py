@@ -1,0 +1,1 @@
+"""What a client's calls are made of: publishing, results, schemas and traces."""

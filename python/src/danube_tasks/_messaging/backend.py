@@ -1,0 +1,85 @@
+"""The part of a client that lives on the I/O thread. A forked child builds its own."""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from typing import Any
+
+from .._cluster import Cluster, cancel
+from .._errors import NoResponder, Refused, RequestFailed, ResponderLost
+from .._message import PREFIX
+from .._producer import Purpose
+from .._replies import Replies
+from .._transport.io import io_thread, spawn
+from .publisher import Publisher, new_entry
+from .registry import Registry
+from .results import Results
+
+TASKS = "/danube.task.v1.Tasks/"
+# How long a reply counts as a sign of a responder, and the interval between probes of a request, in seconds.
+PROBE_S = 0.25
+
+
+class Backend:
+    def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None, timeout_s: float) -> None:
+        self.io = io_thread()
+        self.cluster = Cluster(url, token, ca, timeout_s)
+        self.registry = Registry(self.cluster)
+        self.publisher = Publisher(self.cluster, self.registry)
+        self.results = Results(self.cluster)
+        # Set by the callers, so that a later submit does not overtake those that wait for the probe.
+        self.skips_expires_probe = False
+        self._enforces_expires = False
+        self._probing = asyncio.Lock()
+        self._replies: dict[str, Replies] = {}
+        self._answered: dict[str, float] = {}
+
+    async def close(self) -> None:
+        while self._replies:
+            _, replies = self._replies.popitem()
+            await cancel(replies.listening)
+            await replies.consumer.close()
+        await self.publisher.close()
+        await self.cluster.close()
+
+    async def require_expires(self, topic: str) -> None:
+        """Refuses a broker that would store `expires` and ignore it. Concurrent submits wait for the first answer."""
+        async with self._probing:
+            if not (self._enforces_expires or (await self.cluster.call(TASKS + "ProbeTask", topic=topic)).enforces_expires):
+                raise Refused("the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade")
+            self._enforces_expires = True
+
+    async def exchange(self, topic: str, subject: str | None, value: Any, payload: bytes, attributes: dict[str, str]) -> Any:
+        """Publishes a request, and returns the message that replies to it."""
+        if time.monotonic() - self._answered.get(topic, -math.inf) > PROBE_S:
+            self._answered.pop(topic, None)
+            if not (await self.cluster.call(TASKS + "ProbeTask", topic=topic)).has_consumers:
+                raise NoResponder(f"nobody answers on {topic}; start a worker there, or submit the task instead")
+        replies = await self._listen(attributes[PREFIX + "reply-to"])
+        with replies.expect() as (attributes[PREFIX + "correlation-id"], reply):
+            entry = new_entry(Purpose.REQUEST, value, payload, attributes)
+            self.publisher.send(topic, subject, entry)
+            task, times_lost = await entry.stored.wait(), 0
+            partition, offset = task.rsplit("@", 1)
+            # A reply may still be on its way when its task has ended, so that is asked twice.
+            while not reply.done() and not (await asyncio.wait([reply], timeout=PROBE_S))[0]:
+                times_lost += (await self.cluster.call(TASKS + "ProbeTask", topic=partition, offset=int(offset))).is_lost
+                if times_lost == 2 and not reply.done():
+                    causes = "its lease ended, it was cancelled or discarded, or the reply was lost"
+                    raise ResponderLost(f"request {task} has no reply: {causes}")
+        self._answered[topic] = time.monotonic()
+        if reason := reply.result().attributes.get(PREFIX + "error"):
+            raise RequestFailed(f"request {task} failed: {reason}")
+        return reply.result()
+
+    async def _listen(self, topic: str) -> Replies:
+        if topic not in self._replies or self._replies[topic].has_ended():
+            self._replies[topic] = Replies(self.cluster, topic)
+        replies = self._replies[topic]
+        await asyncio.shield(replies.listening)
+        return replies
+
+    def close_soon(self) -> None:
+        """Closes it from any thread, without waiting."""
+        self.io.post(lambda: spawn(self.close()))

@@ -1,0 +1,223 @@
+"""Routes outgoing messages to the producers of their topics' partitions, in order, and applies the topics' schemas."""
+
+import asyncio
+import copy
+import itertools
+import time
+from typing import Any
+
+from .._cluster import GROWTH_CHECK_S, Cluster, cancel
+from .._errors import DanubeError, Refused
+from .._message import PREFIX
+from .._producer import Entry, Producer, Purpose
+from .._transport.io import Promise, log, spawn
+from .._values.codec import CONTENT_TYPE, PAYLOAD_TYPE
+from .._values.schema import Schema
+from .._wire import Message
+from .registry import Registry, TopicSchema
+
+# Topics for which producers stay open.
+OPENED_MAX = 1_024
+# No topic takes more bytes, and many more would end the session for all its users.
+MESSAGE_LEN_MAX = 4 << 20
+# The age at which a topic's schema is fetched again, in seconds.
+SCHEMA_REFRESH_S = 60.0
+
+
+def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str, str], key: str | None = None) -> Entry:
+    """Builds a message for the calling thread to await. `value` is kept in case the topic has a schema."""
+    return Entry(new_message(payload, attributes, key), Promise(), purpose, value)
+
+
+def new_message(payload: bytes, attributes: dict[str, str], key: str | None = None) -> Any:
+    key = key or attributes.get(PREFIX + "fairness-key")
+    return Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
+
+
+def set_encoded(message: Any, payload: bytes, schema: Schema) -> None:
+    """Gives a message the payload that `schema` has encoded."""
+    message.payload, message.schema_id, message.schema_version = payload, schema.id, schema.version
+    message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
+
+
+class Route:
+    """The producers and the schema of one topic."""
+
+    def __init__(self, cluster: Cluster, registry: Registry, topic: str, subject: str | None) -> None:
+        self._cluster, self._registry, self._topic, self._subject = cluster, registry, topic, subject
+        self._producers: list[Producer] = []
+        self._turns = itertools.count()
+        self._schema: TopicSchema | None = None
+        self._is_stale = True
+        self._refresh_at = 0.0
+        self._has_warned = False
+        self._is_closed = False
+        self._waiting: list[Entry] = []
+        self._lookup: asyncio.Task[None] | None = None
+        self._follower: asyncio.Task[None] | None = None
+
+    def is_idle(self) -> bool:
+        return not self._lookup and all(producer.is_idle() for producer in self._producers)
+
+    def send(self, entry: Entry) -> None:
+        if self._lookup or self._is_stale or (self._schema and time.monotonic() > self._refresh_at):
+            self._waiting.append(entry)
+            self._lookup = self._lookup or asyncio.create_task(self._look_up())
+        else:
+            self._forward(entry)
+
+    async def close(self) -> None:
+        self._is_closed = True
+        await cancel(*(task for task in (self._lookup, self._follower) if task))
+        for entry in self._waiting:
+            entry.stored.set_exception(DanubeError("the client was closed"))
+        for producer in self._producers:
+            await producer.close()
+
+    async def _look_up(self) -> None:
+        opening = asyncio.create_task(self._open())
+        try:
+            while self._waiting and not (await asyncio.wait([opening], timeout=1))[0]:
+                self._waiting = [entry for entry in self._waiting if not entry.stored.done()]
+        finally:
+            opening.cancel()
+        waiting, self._waiting, self._lookup = self._waiting, [], None
+        for entry in waiting:
+            if error := opening.exception():
+                entry.stored.set_exception(error)
+            else:
+                self._forward(entry)
+
+    async def _open(self) -> None:
+        first = self._waiting[0]
+        if self._subject:
+            self._schema = await self._registry.of_topic(self._topic, self._subject)
+        if not self._producers:
+            await self._add_first(first)
+        if not self._subject:
+            self._schema = await self._registry.of_topic(self._producers[0].topic)
+        self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
+
+    async def _add_first(self, entry: Entry) -> None:
+        producer = self._new_producer(self._topic)
+        # Opening creates a missing topic, which a rejected message must not do.
+        owners = await producer.attach_or_locate(entry.purpose) if self._is_valid(entry) else None
+        if owners:
+            self._producers = [self._new_producer(owner.topic, owner) for owner in owners]
+        elif owners is not None and producer.is_attached():
+            self._producers = [producer]
+        else:
+            self._add(await self._cluster.partitions(self._topic) or [self._topic])
+        if (partitions := [it.topic for it in self._producers]) != [self._topic]:
+            self._follower = asyncio.create_task(self._follow(partitions))
+
+    def _is_valid(self, entry: Entry) -> bool:
+        """Checks a message against the size limit and the schema that the caller has named."""
+        trial = Entry(copy.deepcopy(entry.message), entry.stored, entry.purpose, entry.value) if self._schema else entry
+        try:
+            if self._schema:
+                self._apply_schema(trial, self._schema)
+        except Refused:
+            return False
+        return bool(trial.message.ByteSize() <= MESSAGE_LEN_MAX)
+
+    async def _follow(self, partitions: list[str]) -> None:
+        await asyncio.sleep(GROWTH_CHECK_S)
+        async for added in self._cluster.added_partitions(self._topic, partitions):
+            self._add(added)
+
+    def _add(self, partitions: list[str]) -> None:
+        self._producers += [self._new_producer(partition) for partition in partitions]
+
+    def _new_producer(self, partition: str, owner: Any = None) -> Producer:
+        return Producer(self._cluster, partition, self._invalidate, owner, self._reroute_if_removed)
+
+    async def _reroute_if_removed(self, partition: str) -> bool:
+        """Starts to replace the producers if the topic no longer has `partition`, and returns whether it did."""
+        try:
+            partitions = await self._cluster.partitions(self._topic) or [self._topic]
+        except Refused:
+            return False
+        if partition in partitions or self._is_closed:
+            return False
+        if self._lookup:
+            self._lookup.cancel()
+        self._lookup = asyncio.create_task(self._reroute())
+        return True
+
+    async def _reroute(self) -> None:
+        # New messages wait until every producer has finished or stopped, so that they overtake no earlier one.
+        for producer in self._producers:
+            await producer.wait_until_idle()
+        if self._follower:
+            self._follower.cancel()
+        self._waiting[:0] = [entry for producer in self._producers for entry in producer.drain()]
+        self._producers = []
+        self._is_stale = True
+        await self._look_up()
+
+    def _invalidate(self) -> None:
+        """Has the schema fetched again after a rejected message, because it may have changed."""
+        self._is_stale = True
+
+    def _forward(self, entry: Entry) -> None:
+        message, index = entry.message, 0
+        # Existing workers expect JSON on a queue that does not enforce its schema.
+        if self._schema and entry.purpose is not Purpose.REPLY and (self._schema.is_enforced or entry.purpose is Purpose.MESSAGE):
+            try:
+                self._apply_schema(entry, self._schema)
+            except Refused as error:
+                self._invalidate()
+                return entry.stored.set_exception(error)
+        entry.size = message.ByteSize()
+        if entry.size > MESSAGE_LEN_MAX:
+            reason = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+            return entry.stored.set_exception(Refused(f"{reason}; store the data elsewhere, and send a reference"))
+        if len(self._producers) > 1:
+            # Limits and deduplication apply per partition, so related messages go to the same one.
+            key = message.routing_key or message.attributes.get(PREFIX + "dedup-key")
+            index = (_hash(key) if key else next(self._turns)) % len(self._producers)
+        self._producers[index].send(entry)
+
+    def _apply_schema(self, entry: Entry, setting: TopicSchema) -> None:
+        message, schema = entry.message, setting.schema
+        try:
+            payload = schema.encode(entry.value)
+            if isinstance(entry.value, bytes) and not setting.is_enforced:
+                schema.decode(payload)
+        except (ValueError, DanubeError) as error:
+            if setting.is_enforced:
+                raise Refused(f"{self._topic}: {error}") from None
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning("%s does not enforce its schema, so a message is sent without it: %r", self._topic, str(error))
+            return
+        set_encoded(message, payload, schema)
+
+
+class Publisher:
+    def __init__(self, cluster: Cluster, registry: Registry) -> None:
+        self._cluster, self._registry = cluster, registry
+        self._routes: dict[tuple[str, str | None], Route] = {}
+
+    def send(self, topic: str, subject: str | None, entry: Entry) -> None:
+        route = self._routes.get((topic, subject))
+        if route is None:
+            if len(self._routes) >= OPENED_MAX:
+                idle = (key for key, other in self._routes.items() if other.is_idle())
+                for key in list(itertools.islice(idle, 1 + len(self._routes) - OPENED_MAX)):
+                    spawn(self._routes.pop(key).close())
+            route = self._routes[topic, subject] = Route(self._cluster, self._registry, topic, subject)
+        route.send(entry)
+
+    async def close(self) -> None:
+        while self._routes:
+            await self._routes.popitem()[1].close()
+
+
+def _hash(key: str) -> int:
+    """FNV-1a, by which all clients choose a partition."""
+    value = 0xCBF29CE484222325
+    for byte in key.encode():
+        value = (value ^ byte) * 0x100000001B3 % (1 << 64)
+    return value

@@ -1,0 +1,1 @@
+"""The worker as a program: its command, child processes, signals and shutdown."""

@@ -1,0 +1,232 @@
+"""The supervisor's side of one child process, on the I/O thread."""
+
+import asyncio
+import os
+import socket
+import subprocess
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Protocol
+
+from .._transport.fork import private_files
+from .._transport.io import in_thread, log, spawn
+from .._workers.call import report_failure
+from .._workers.executor import CLEANUP_S, Job
+from .._workers.outcome import Failure, Outcome
+from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, Start
+from .launch import Launcher, Reaper, describe_exit, kill_group
+from .memory import format_size, resident_of
+from .remote_lease import perform, snapshot
+
+# Tells the program that it is a child, and names the descriptors of its two sockets.
+CHILD_VARIABLE = "DANUBE_TASKS_CHILD"
+# How long an idle child has to flush its reports and exit, in seconds.
+RETIRE_S = 5.0
+_MEMORY_POLL_S = 0.1
+
+
+@dataclass(frozen=True)
+class ChildLimits:
+    tasks: int | None = None
+    memory: int | None = None
+
+
+class JobOwner(Protocol):
+    def returned(self, job: Job, outcome: Outcome | None) -> None:
+        """There is no outcome if the handler was interrupted. Its process is gone by then."""
+
+    def put_back(self, job: Job) -> None:
+        """The child died before it took the job."""
+
+
+@dataclass(slots=True)
+class _Assignment:
+    job: Job
+    owner: JobOwner
+
+
+class Child:
+    """Runs one job at a time. `on_change` is called when `is_slot` changes, before the owner of a job hears of it."""
+
+    def __init__(self, workers: list[str], limits: ChildLimits, on_change: Callable[[], None]) -> None:
+        self._workers, self._limits, self._on_change = workers, limits, on_change
+        self.is_idle = self.was_ready = False
+        self.tasks_taken = 0
+        self._assignment: _Assignment | None = None
+        self._is_stopping = self._has_exited = False
+        # Why the supervisor has killed it.
+        self._start_error: str | None = None
+        self._failure: Failure | None = None
+        self._resident_at_ready = self._resident_before_job = 0
+        self._kill_timer: asyncio.TimerHandle | None = None
+        self._memory_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_slot(self) -> bool:
+        return self.is_idle or self._assignment is not None
+
+    async def run(self, launcher: Launcher, reaper: Reaper) -> str | None:
+        """Starts the process, and waits until it and its group are gone. Returns what went wrong outside of a job."""
+        sockets: list[socket.socket] = []
+        channels: list[Channel] = []
+        try:
+            sockets += socket.socketpair()
+            sockets += socket.socketpair()
+            tasks, self._their_tasks, control, their_control = sockets
+            # This process keeps the child's ends open, to see whether a dead child has read its task.
+            private_files.update(sockets)
+            self._their_tasks.setblocking(True)
+            self._tasks, self._control = channels[:] = Channel(tasks, self._received), Channel(control, self._called)
+            theirs = [self._their_tasks.fileno(), their_control.fileno()]
+            variables = {CHILD_VARIABLE: " ".join(map(str, theirs))}
+            self._process = launcher.start(variables, pass_fds=theirs, stdin=subprocess.DEVNULL)
+            try:
+                reaper.add(self._process.pid)
+                code = await in_thread(self._wait)
+            finally:
+                self.kill()
+                self._has_exited = True
+                reaper.remove(self._process.pid)
+            return self._exited(code)
+        except (OSError, RuntimeError) as error:
+            return str(error)
+        finally:
+            self._has_exited = True
+            for timer in filter(None, (self._kill_timer, self._memory_timer)):
+                timer.cancel()
+            for channel in channels:
+                channel.close()
+            for connection in sockets:
+                private_files.discard(connection)
+                connection.close()
+
+    def start(self, worker: str, job: Job, owner: JobOwner) -> None:
+        self.is_idle = False
+        self.tasks_taken += 1
+        self._assignment = _Assignment(job, owner)
+        lease = snapshot(job.ctx._lease)
+        self._tasks.send(Start(self.tasks_taken, worker, job.is_request, job.store_result, job.ctx.is_last_attempt, lease))
+        if self._limits.memory and not self._memory_timer:
+            self._watch_memory()
+
+    def interrupt(self, job: Job) -> None:
+        """Stops the job if this child has it. Even a handler that ends may leave threads or processes, so the child exits too."""
+        if self._assignment and self._assignment.job is job and not self._is_stopping:
+            self._control.send(Interrupt(self.tasks_taken, job.ctx._has_timed_out))
+            self._stop_within(CLEANUP_S)
+
+    def retire(self) -> None:
+        if not self._is_stopping and not self._has_exited:
+            self._stop_within(RETIRE_S if self.was_ready else 0)
+            self._on_change()
+
+    def kill(self) -> None:
+        if not self._has_exited:
+            kill_group(self._process.pid)
+
+    def _stop_within(self, limit_s: float) -> None:
+        self._is_stopping, self.is_idle = True, False
+        # A busy child gets the end of the stream after its outcome, because a readable socket would keep its event loop spinning.
+        if not self._assignment:
+            self._tasks.end_stream()
+        self._kill_timer = asyncio.get_running_loop().call_later(limit_s, self.kill)
+
+    def _wait(self) -> int:
+        code = self._process.wait()
+        kill_group(self._process.pid)
+        # As the first process of a container, this one inherits the group's orphans.
+        with suppress(ChildProcessError):
+            while True:
+                os.waitpid(-self._process.pid, 0)
+        return code
+
+    def _received(self, message: Ready | Ended) -> None:
+        if self._is_stopping:
+            return self._tasks.end_stream()
+        self._resident_before_job = message.resident
+        if isinstance(message, Ready):
+            self._became_ready(message)
+        elif assignment := self._assignment:
+            self._assignment = self._failure = None
+            self._retire_or_idle(message.resident)
+            if not self.is_idle:
+                self._on_change()
+            assignment.owner.returned(assignment.job, message.outcome)
+
+    def _became_ready(self, ready: Ready) -> None:
+        if missing := [worker for worker in self._workers if worker not in ready.workers]:
+            self._start_error = f"its modules no longer have {', '.join(missing)}; restart the command"
+        elif self._limits.memory and ready.resident > self._limits.memory:
+            self._start_error = f"it uses {format_size(ready.resident)} before its first task; raise --max-memory-per-child"
+        if self._start_error:
+            return self.kill()
+        self.was_ready, self.is_idle = True, not self._has_exited
+        self._resident_at_ready = ready.resident
+        self._on_change()
+
+    def _retire_or_idle(self, resident: int) -> None:
+        if self._limits.memory and resident > self._limits.memory:
+            log.info("replacing child process %d, which uses %s", self._process.pid, format_size(resident))
+            self.retire()
+        elif self.tasks_taken == self._limits.tasks:
+            log.debug("replacing child process %d after %d tasks", self._process.pid, self.tasks_taken)
+            self.retire()
+        else:
+            self.is_idle = not self._has_exited
+
+    def _watch_memory(self) -> None:
+        self._memory_timer = asyncio.get_running_loop().call_later(_MEMORY_POLL_S, self._check_memory)
+
+    def _check_memory(self) -> None:
+        self._memory_timer = None
+        limit = self._limits.memory
+        if not self._assignment or not limit or (resident := resident_of(self._process.pid)) is None:
+            return
+        # What earlier tasks have leaked is not this one's fault. It finishes, and the child is replaced afterwards.
+        if resident - max(0, self._resident_before_job - self._resident_at_ready) <= limit:
+            return self._watch_memory()
+        message = f"the task's process used {format_size(resident)}, and --max-memory-per-child is {format_size(limit)}"
+        self._failure = Failure("MemoryLimitExceeded", message)
+        self.kill()
+
+    def _called(self, call: Call) -> None:
+        if self._assignment and call.number == self.tasks_taken:
+            spawn(self._answer(self._assignment.job, call))
+        else:
+            # As on any lease that has ended, the call does nothing.
+            self._control.send(Answer(call.id))
+
+    async def _answer(self, job: Job, call: Call) -> None:
+        try:
+            answer = Answer(call.id, await perform(job.ctx._lease, call))
+        except Exception as error:
+            answer = Answer(call.id, error=error)
+        self._control.send(answer)
+
+    def _exited(self, code: int) -> str | None:
+        self.is_idle = False
+        # A child may send its outcome and exit before this thread has read it.
+        while self._tasks.read():
+            pass
+        assignment, self._assignment = self._assignment, None
+        self._on_change()
+        if assignment and assignment.job.ctx.cancelled:
+            assignment.owner.returned(assignment.job, None)
+        elif assignment and self._has_read_task():
+            failure = self._failure or Failure("WorkerCrashed", f"the task's process {describe_exit(code)}")
+            report_failure(assignment.job.ctx, failure)
+            assignment.owner.returned(assignment.job, failure)
+        else:
+            if assignment:
+                self.tasks_taken -= 1
+                assignment.owner.put_back(assignment.job)
+            if not self._is_stopping:
+                return self._start_error or f"process {self._process.pid} {describe_exit(code)}"
+        return None
+
+    def _has_read_task(self) -> bool:
+        with suppress(BlockingIOError):
+            if self._their_tasks.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
+                return False
+        return not self._tasks.unsent

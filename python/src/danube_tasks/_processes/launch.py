@@ -1,0 +1,86 @@
+"""Starts this program again in another role, and keeps such processes from outliving it."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Any
+
+from .._transport.fork import private_files
+
+# The last line of its input lists the process groups to kill when the input ends.
+_REAPER = """# danube-tasks reaper
+import os, signal, sys
+for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+    signal.signal(number, signal.SIG_IGN)
+line = ""
+for line in sys.stdin:
+    pass
+for group in line.split():
+    try:
+        os.killpg(int(group), signal.SIGKILL)
+    except OSError:
+        pass
+"""
+
+
+class Launcher:
+    """Must be created before the application is imported, which may change the directory and the environment."""
+
+    def __init__(self) -> None:
+        self._command = [sys.executable, *sys.orig_argv[1:]]
+        self._directory, self._environment = os.getcwd(), dict(os.environ)
+
+    def start(self, variables: dict[str, str], **options: Any) -> subprocess.Popen[bytes]:
+        """Starts the process in a session of its own, which a terminal's Ctrl-C does not reach."""
+        environment = {**self._environment, **variables}
+        return subprocess.Popen(self._command, cwd=self._directory, env=environment, start_new_session=True, **options)
+
+
+class Reaper:
+    """A small process that kills process groups when this one dies. A child cannot do that while a handler holds the GIL."""
+
+    def __init__(self) -> None:
+        self._groups: set[int] = set()
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def add(self, group: int) -> None:
+        if self._process is None or self._process.poll() is not None:
+            self.close()
+            command = [sys.executable, "-I", "-S", "-c", _REAPER]
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)
+            private_files.add(self._process.stdin)
+        self._groups.add(group)
+        self._send()
+
+    def remove(self, group: int) -> None:
+        self._groups.discard(group)
+        self._send()
+
+    def close(self) -> None:
+        """Kills the reaper, and with it no group."""
+        if process := self._process:
+            self._process = None
+            private_files.discard(process.stdin)
+            with process:
+                process.kill()
+
+    def _send(self) -> None:
+        if self._process and self._process.stdin:
+            with suppress(OSError):
+                self._process.stdin.write(" ".join(map(str, self._groups)).encode() + b"\n")
+
+
+def kill_group(leader: int) -> None:
+    # macOS reports a group of zombies as a missing permission.
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(leader, signal.SIGKILL)
+
+
+def describe_exit(code: int) -> str:
+    """Takes a `returncode`, and returns the rest of a sentence about its process."""
+    if code >= 0:
+        return f"ended with exit code {code}"
+    name = next((known.name for known in signal.Signals if known == -code), f"signal {-code}")
+    return f"was killed by {name}" + (", possibly for lack of memory" if -code == signal.SIGKILL else "")

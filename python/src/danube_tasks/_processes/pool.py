@@ -1,0 +1,80 @@
+"""Keeps the child processes of `--processes` running. Each that is ready is one slot. It lives on the I/O thread."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+
+from .._transport.io import log, spawn
+from .._worker import Worker
+from .._workers.dispatcher import dispatcher
+from .._workers.executor import Job
+from .._workers.slots import Slots
+from .child_process import RETIRE_S, Child, ChildLimits, JobOwner
+from .launch import Launcher, Reaper
+
+# The delays before a child that has failed outside of a task is replaced, in seconds.
+_FIRST_BACKOFF_S = 0.1
+_LAST_BACKOFF_S = 10.0
+
+
+class Pool:
+    """`workers` has the names under which a child finds them."""
+
+    def __init__(self, size: int, limits: ChildLimits, launcher: Launcher, workers: Mapping[str, Worker]) -> None:
+        self.size, self._limits, self._launcher = size, limits, launcher
+        self._names = {id(worker): name for name, worker in workers.items()}
+        self._reaper = Reaper()
+        self._children: list[Child] = []
+        self._keepers: list[asyncio.Task[None]] = []
+        self.slots = Slots(0, is_pooled=True)
+        self._is_ready, self._is_stopped = asyncio.Event(), asyncio.Event()
+
+    async def start(self) -> None:
+        """Waits until a child is ready, so that no task is taken that nothing can run."""
+        self._keepers = [spawn(self._keep_slot()) for _ in range(self.size)]
+        await self._is_ready.wait()
+
+    def run(self, worker: Worker, job: Job, owner: JobOwner) -> None:
+        """Starts a job in a free slot."""
+        next(child for child in self._children if child.is_idle).start(self._names[id(worker)], job, owner)
+
+    def interrupt(self, job: Job) -> None:
+        for child in self._children:
+            child.interrupt(job)
+
+    def stop(self) -> None:
+        """Has the children exit. Their jobs must have been interrupted."""
+        self._is_stopped.set()
+        for child in self._children:
+            child.retire()
+
+    async def close(self, kill_s: float) -> None:
+        """Waits for the stopped children, each of which is killed when its time is over."""
+        if self._keepers:
+            await asyncio.wait(self._keepers, timeout=RETIRE_S + kill_s)
+        self._reaper.close()
+
+    def _count_slots(self) -> None:
+        capacity = sum(child.is_slot for child in self._children)
+        dispatcher().change().resize(self.slots, capacity)
+        if capacity:
+            self._is_ready.set()
+
+    async def _keep_slot(self) -> None:
+        backoff_s = _FIRST_BACKOFF_S
+        while not self._is_stopped.is_set():
+            child, began = Child(list(self._names.values()), self._limits, self._count_slots), time.monotonic()
+            self._children.append(child)
+            try:
+                problem = await child.run(self._launcher, self._reaper)
+            finally:
+                self._children.remove(child)
+            if child.tasks_taken or (child.was_ready and time.monotonic() - began > _LAST_BACKOFF_S):
+                backoff_s = _FIRST_BACKOFF_S
+            if problem and not self._is_stopped.is_set():
+                event = "an idle child process has died" if child.was_ready else "cannot start a child process"
+                log.error("%s: %s; trying again in %g s", event, problem, backoff_s)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._is_stopped.wait(), backoff_s)
+                backoff_s = min(2 * backoff_s, _LAST_BACKOFF_S)

@@ -1,0 +1,259 @@
+"""Tracks the calls that the concurrent branches of a handler are in, and decides when they merge into one park.
+
+Invariant: after the park is decided, no call succeeds, so a handler that catches `Parked` cannot record anything.
+"""
+
+import asyncio
+import copy
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from .._errors import LeaseLost
+from .._step_errors import StepRefused
+from .._transport.io import Promise, is_blocking, log
+from .._workers.outcome import Parked
+from .log import StepLog
+from .replay import Moment, Need
+from .turns import Turns
+
+# A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
+QUIET_S = 0.1
+# That time passes in steps, so that a stall of the process uses up only one.
+_QUIET_STEPS = 10
+# The interval at which a waiting branch reads the log while a step of another branch runs, in seconds.
+_POLL_S = 1.0
+# The interval at which a call that has ended looks whether an earlier one is still to come, in seconds.
+_CATCH_UP_S = 0.001
+
+
+def current_branch() -> int:
+    """Identifies the running asyncio task, or else the thread."""
+    task = _current_task()
+    return id(task) if task else threading.get_ident()
+
+
+def _current_task() -> asyncio.Task[Any] | None:
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None
+
+
+class _Use(NamedTuple):
+    """When a branch made its first call, which identifies it, and when it used a name. Both are counts of changes."""
+
+    began: int
+    at: int
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    need: Callable[[], Need | None]
+    woken: Promise
+
+
+class Branches:
+    """`main` is the branch in which the handler was called. The lock of the log guards the state."""
+
+    def __init__(self, task: str, step_log: StepLog, main: int) -> None:
+        self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
+        self._has_others = self._has_ended = False
+        self._park: Parked | None = None
+        # The branches that are expected to make calls after the park, for example in a `finally`.
+        self._unwinding = {main}
+        self._open: set[tuple[str, str]] = set()
+        self._began: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
+        self._last_uses: dict[tuple[str, str], _Use] = {}
+        # The number of open calls that do not wait, and a counter of its changes.
+        self.running = 0
+        self._changes = 0
+        # An ordered set. Its first waiter reads the log and decides for all.
+        self._waiters: dict[_Waiter, None] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+        self._holds = 0
+        # The position and the time of the log when no waiter could continue.
+        self._all_waited_at = (0, 0)
+
+    def enter(self, tag: str, name: str, is_exclusive: bool) -> None:
+        branch = current_branch()
+        with self._lock:
+            if self._park and branch not in self._unwinding:
+                self._unwinding.add(branch)
+                log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
+            self._check()
+            # A thread of a pool is not a branch, since it also runs later ones.
+            task = None if branch == self._main else _current_task()
+            use = _Use(self._began.setdefault(task, self._changes), self._changes) if task else None
+            if is_exclusive:
+                self._claim(tag, name, use)
+            self._has_others = self._has_others or branch != self._main
+            self._count(+1)
+
+    def leave(self, tag: str, name: str) -> None:
+        with self._lock:
+            self._open.discard((tag, name))
+            self._count(-1)
+
+    def release(self, tag: str, name: str) -> None:
+        """Lets any branch use the name next."""
+        with self._lock:
+            self._last_uses.pop((tag, name), None)
+
+    @property
+    def is_parked(self) -> bool:
+        return self._park is not None
+
+    def raise_if_parked(self) -> None:
+        if self._park:
+            raise copy.copy(self._park)
+
+    async def until(self, need: Callable[[], Need | None]) -> None:
+        """Returns once `need`, which is called under the lock, returns None. Raises `Parked` when all branches wait."""
+        with self._lock:
+            if need() is None:
+                return
+            waiter = _Waiter(need, Promise())
+            self._count(-1)
+            self._waiters[waiter] = None
+        try:
+            while await self._wait_once(waiter):
+                pass
+        finally:
+            with self._lock:
+                del self._waiters[waiter]
+                self._count(+1)
+                self._wake_first()
+                if self._park:
+                    self._unwinding.add(current_branch())
+
+    async def take_turn(self, end: Moment) -> None:
+        """Blocks a call that has ended until those that have ended before it have returned. Threads are not ordered."""
+        if is_blocking():
+            return
+        if not self._has_others and self._log.replay.has_read(end.entries):
+            # A task that the handler has just created makes its first call.
+            await asyncio.sleep(0)
+        if self._has_others:
+            loop = asyncio.get_running_loop()
+            if loop not in self._turns:
+                self._turns[loop] = Turns(self._catch_up)
+            await self._turns[loop].take(end)
+
+    async def take_turn_after_sleep(self, name: str) -> None:
+        """An entry that is being written may have a time before the end of the sleep."""
+        replay = self._log.replay
+        if self._has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
+            with self.holding_turns():
+                await self._log.drain(has_running_calls=False)
+                if not replay.has_read(replay.next_index):
+                    await self._log.read()
+        await self.take_turn(replay.end_of_sleep(name))
+
+    @contextmanager
+    def holding_turns(self) -> Iterator[None]:
+        """Lets no call return while this one finds out when it has ended."""
+        with self._lock:
+            self._holds += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._holds -= 1
+
+    async def end(self, waits_for_steps: bool) -> None:
+        """Lets no further call begin."""
+        with self._lock:
+            self._has_ended = True
+            self._wake_first()
+        while waits_for_steps and self.running:
+            await _pause(QUIET_S / _QUIET_STEPS)
+
+    def _claim(self, tag: str, name: str, use: _Use | None) -> None:
+        """Refuses a name whose number would depend on timing, since a replay could then give one call the value of another."""
+        if (tag, name) in self._open:
+            raise StepRefused(name, "Invalid", "two calls with this name run at the same time; give each its own name")
+        if use:
+            last = self._last_uses.get((tag, name))
+            if last and last.began != use.began and use.began < last.at:
+                raise StepRefused(name, "Invalid", "two concurrent branches use this name; give each its own name")
+            self._last_uses[tag, name] = use
+        self._open.add((tag, name))
+
+    async def _catch_up(self, end: Moment) -> bool:
+        replay = self._log.replay
+        with self._lock:
+            if self._has_ended:
+                return False
+            is_behind = self._holds > 0
+            if self._all_waited_at != (replay.seen, replay.now):
+                if any(waiter.need() is None for waiter in self._waiters):
+                    self._decide(may_park=False)
+                    is_behind = True
+                else:
+                    self._all_waited_at = (replay.seen, replay.now)
+            # A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own.
+            needs = (waiter.need() for waiter in self._waiters)
+            must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
+        if is_behind:
+            await _pause(_CATCH_UP_S)
+        elif must_read:
+            await self._log.read()
+        return is_behind or must_read
+
+    async def _wait_once(self, waiter: _Waiter) -> bool:
+        """Returns whether the waiter still needs something."""
+        with self._lock:
+            self._check()
+            if waiter.need() is None:
+                return False
+            waiter.woken = Promise()
+            is_first, is_idle, changes = next(iter(self._waiters)) is waiter, not self.running, self._changes
+        if not is_first:
+            await waiter.woken.wait()
+            return True
+        if not is_idle:
+            with suppress(TimeoutError):
+                await waiter.woken.wait(_POLL_S)
+                return True
+        elif self._has_others:
+            for _ in range(_QUIET_STEPS):
+                await _pause(QUIET_S / _QUIET_STEPS)
+        await self._log.read()
+        with self._lock:
+            self._decide(may_park=is_idle and changes == self._changes and not self._has_ended)
+        return True
+
+    def _decide(self, may_park: bool) -> None:
+        needs = []
+        for waiter in self._waiters:
+            if need := waiter.need():
+                needs.append(need)
+            else:
+                waiter.woken.set_result(None)
+        if may_park and len(needs) == len(self._waiters):
+            self._park = self._log.replay.park(needs)
+
+    def _check(self) -> None:
+        self.raise_if_parked()
+        if self._has_ended:
+            raise LeaseLost(f"the handler of task {self._task} has ended")
+
+    def _count(self, change: int) -> None:
+        self.running += change
+        self._changes += 1
+        if not self.running:
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        if first := next(iter(self._waiters), None):
+            first.woken.set_result(None)
+
+
+async def _pause(duration_s: float) -> None:
+    """Sleeps on an event loop, and also within `block`."""
+    with suppress(TimeoutError):
+        await Promise().wait(duration_s)

@@ -1,0 +1,75 @@
+"""Builds the messages of children, packs them into entries, and reads their outcomes."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from .._errors import DanubeError, InvalidPayload, Refused
+from .._message import Options, attributes_of
+from .._messaging.publisher import new_message, set_encoded
+from .._messaging.registry import TopicSchema
+from .._messaging.sending import sending
+from .._step_errors import ChildFailed
+from .._step_types import Child, decode_value
+from .._values.codec import REFUSALS, encode_labelled
+from .._wire import Step
+from .log import ENTRY_LEN_MAX
+from .replay import CHILDREN_PER_ENTRY_MAX
+
+# Room for an entry's name and topic, and for what is stored with each message.
+_ENTRY_COST = 4 << 10
+_MESSAGE_COST = 16
+
+
+async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None) -> Any:
+    """Returns what a submit would send, after the middleware and with the trace context."""
+    built = []
+
+    async def build(final: Options) -> None:
+        attributes = attributes_of(final)
+        message = new_message(encode_labelled(data, attributes), attributes)
+        if setting and setting.is_enforced:
+            try:
+                set_encoded(message, setting.schema.encode(data), setting.schema)
+            except (ValueError, DanubeError) as error:
+                raise Refused(f"{topic}: {error}") from None
+        built.append(message)
+
+    await sending("submit", topic, data, options, build)
+    return built[-1]
+
+
+def spawn_steps(tag: str, topic: str, messages: Sequence[Any]) -> Iterator[Any]:
+    """Yields `Step` messages without a name. A message that is too large gets one of its own."""
+    first, size = 0, _ENTRY_COST
+    for number, message in enumerate(messages):
+        cost = message.ByteSize() + _MESSAGE_COST
+        if number > first and (number - first == CHILDREN_PER_ENTRY_MAX or size + cost > ENTRY_LEN_MAX):
+            yield Step(tag=tag, spawn={"topic": topic, "messages": messages[first:number]})
+            first, size = number, _ENTRY_COST
+        size += cost
+    if messages:
+        yield Step(tag=tag, spawn={"topic": topic, "messages": messages[first:]})
+
+
+def failure_of(child: Child[Any], outcome: Any) -> ChildFailed | None:
+    if outcome.is_failure:
+        kind, message, ending = outcome.error.type, outcome.error.message, f"ended as {outcome.state}"
+    elif outcome.content_type in REFUSALS:
+        kind, message, ending = REFUSALS[outcome.content_type], outcome.value.decode(errors="replace"), "has no result"
+    else:
+        return None
+    text = ": ".join(filter(None, (f"{_described(child, outcome)} {ending}", kind, message)))
+    failed = ChildFailed(text, outcome.task, outcome.state, kind, message, outcome.error.traceback)
+    failed.step = child.name
+    return failed
+
+
+def result_of(child: Child[Any], outcome: Any, kind: Any) -> Any:
+    try:
+        return decode_value(outcome.value, outcome.content_type, child._expected.result_type() if kind is Any else kind)
+    except InvalidPayload as error:
+        raise InvalidPayload(f"the result of {_described(child, outcome)} does not fit its type: {error}") from None
+
+
+def _described(child: Child[Any], outcome: Any) -> str:
+    return f'child {outcome.task or child.number} of "{child.name}"'

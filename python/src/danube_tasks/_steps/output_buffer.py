@@ -1,0 +1,91 @@
+"""Collects the chunks that a delivery emits, and cuts them into records. It does no I/O and reads no clock."""
+
+import json
+from dataclasses import dataclass, field
+from json.encoder import encode_basestring_ascii
+from typing import Any, NoReturn
+
+from .._step_errors import OutputTooLarge
+from .._values.conversion import to_json
+
+RECORD_LEN_MAX = 256 << 10
+# The broker's limits on the whole output of a task.
+OUTPUT_LEN_MAX = 64 << 20
+OUTPUT_RECORDS_MAX = 100_000
+# With this many bytes buffered, `emit` waits.
+BUFFER_LEN_MAX = 1 << 20
+# The least time between two records, unless a flush forces one, in seconds.
+INTERVAL_S = 0.05
+# What a chunk and a record count beyond their text, so that the buffer also bounds their number.
+_CHUNK_COST = 8
+_RECORD_COST = 512
+# The most that the broker counts for a chunk beyond its text, and for a record beyond its part and chunks.
+_CHUNK_FRAMING = 4
+_RECORD_FRAMING = 9
+
+Emitter = str | None
+"""The numbered name of the step that has emitted a chunk, or None for the handler."""
+
+
+@dataclass(slots=True)
+class OutputRecord:
+    part: str
+    begin: bool
+    chunks: list[str] = field(default_factory=list)
+    emitters: set[Emitter] = field(default_factory=set)
+    size: int = 0
+
+
+def encode_chunk(chunk: Any) -> str:
+    """Returns JSON text that a browser can read. It is ASCII, so its length is its size."""
+    text = encode_basestring_ascii(chunk) if type(chunk) is str else to_json(chunk).decode()
+    if len(text) > RECORD_LEN_MAX:
+        raise OutputTooLarge(f"a chunk has {len(text)} bytes as JSON, and at most {RECORD_LEN_MAX} are allowed; split it")
+    if not isinstance(chunk, str) and ("NaN" in text or "Infinity" in text):
+        json.loads(text, parse_constant=_refuse_constant)
+    return text
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"a chunk cannot contain {name}, which JSON does not have")
+
+
+class OutputBuffer:
+    def __init__(self) -> None:
+        self.size = 0
+        self._records: list[OutputRecord] = []
+        # The record that takes the next chunk of each part.
+        self._open: dict[str, OutputRecord] = {}
+        self._begun: set[str] = set()
+        # What the task's limits leave. The broker also counts the output of earlier deliveries.
+        self._len_left, self._records_left = OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX
+
+    def add(self, part: str, chunk: str, emitter: Emitter) -> bool:
+        """Returns False, and adds nothing, if the chunk would exceed the task's limits.
+
+        The first record of each part replaces what earlier deliveries have emitted of it.
+        """
+        size, stored_len = len(chunk) + _CHUNK_COST, len(chunk) + _CHUNK_FRAMING
+        record = self._open.get(part)
+        if record is None or record.size + size > RECORD_LEN_MAX:
+            stored_len += len(part.encode()) + _RECORD_FRAMING
+            if stored_len > self._len_left or not self._records_left:
+                return False
+            record = self._open[part] = OutputRecord(part, part not in self._begun)
+            self._records.append(record)
+            self._begun.add(part)
+            self._records_left -= 1
+            self.size += _RECORD_COST
+        elif stored_len > self._len_left:
+            return False
+        record.chunks.append(chunk)
+        record.emitters.add(emitter)
+        record.size += size
+        self.size += size
+        self._len_left -= stored_len
+        return True
+
+    def take(self) -> list[OutputRecord]:
+        """Empties the buffer."""
+        records, self._records, self._open, self.size = self._records, [], {}, 0
+        return records

@@ -1,0 +1,222 @@
+"""Decides what each call of a handler gets from its task's step log. It does no I/O and reads no clock."""
+
+import json
+import math
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from .._step_types import Child
+from .._workers.outcome import Parked, StepWait
+
+CHILDREN_PER_ENTRY_MAX = 1_000
+LOG_ENTRIES = 10_000
+_REASON_LEN = 1_000
+
+
+class Need(NamedTuple):
+    """What a call waits for. It can continue after any of the signals, all the children, or the time."""
+
+    step: str
+    signals: Sequence[str] = ()
+    children: int = 0
+    wake_in_ms: int = 0
+
+
+class SignalKey(NamedTuple):
+    name: str
+    number: int
+    """From 1, among the signals of this name."""
+
+
+class Moment(NamedTuple):
+    """When a call has ended: the number of the workers' entries up to then, and for ties a time and a position."""
+
+    entries: int
+    at: float = 0
+    position: int = 0
+
+
+class Replay:
+    """The log as one run of a handler knows it. Entries are `StepEntry` messages."""
+
+    def __init__(self) -> None:
+        # The last position that was read, and the broker's time when that was the end of the log.
+        self.seen = 0
+        self.now = 0
+        self.next_index = 0
+        # The tags and numbered names that this run has used.
+        self.used: set[tuple[str, str]] = set()
+        self._children = 0
+        self._uses: Counter[tuple[str, str]] = Counter()
+        self._recorded: dict[tuple[str, str], Any] = {}
+        self._outcomes: dict[tuple[int, int], Any] = {}
+        self._outcome_ends: dict[int, Moment] = {}
+        # The times of the workers' entries that were read. They never decrease.
+        self._times: list[int] = []
+        self._signals: dict[str, list[Any]] = {}
+        self._signal_ids: set[tuple[str, str]] = set()
+        self._taken: set[SignalKey] = set()
+        # By name, the number of signals at the front that are known to be taken.
+        self._skipped: Counter[str] = Counter()
+
+    def add(self, entry: Any) -> None:
+        """Takes the next entry of the log, or one that this run has recorded, which has no position and no time yet."""
+        self.seen = entry.position or self.seen
+        if entry.kind == "signal":
+            self._add_signal(entry)
+        elif entry.kind == "outcome":
+            self._outcomes[entry.index, entry.child] = entry
+            self._outcome_ends[entry.position] = Moment(len(self._times), entry.at, entry.position)
+        elif entry.kind in ("step", "spawn"):
+            if entry.index >= self.next_index:
+                self._children += entry.count
+                self.next_index = entry.index + 1
+            if entry.position:
+                self._times.append(max(entry.at, self._times[-1] if self._times else 0))
+            if entry.position or (entry.tag, entry.name) not in self._recorded:
+                self._recorded[entry.tag, entry.name] = entry
+            if entry.tag == "timer":
+                with suppress(ValueError, KeyError, TypeError):
+                    if json.loads(entry.value)["expired"]:
+                        del self._recorded["timer", entry.name]
+            elif entry.tag == "wait":
+                with suppress(ValueError, KeyError, TypeError):
+                    value = json.loads(entry.value)
+                    self._taken.add(SignalKey(value["signal"], value["number"]))
+
+    def _add_signal(self, entry: Any) -> None:
+        if not entry.id or (entry.name, entry.id) not in self._signal_ids:
+            self._signal_ids.add((entry.name, entry.id))
+            self._signals.setdefault(entry.name, []).append(entry)
+
+    def number(self, tag: str, name: str) -> str:
+        """Returns the name of this use of `name`: itself, and then `name#2`, `name#3` and so on."""
+        while True:
+            uses = self._uses[tag, name] = self._uses[tag, name] + 1
+            numbered = name if uses == 1 else f"{name}#{uses}"
+            if self.use(tag, numbered):
+                return numbered
+
+    def use(self, tag: str, name: str) -> bool:
+        """Returns whether this run uses the name for the first time."""
+        is_new = (tag, name) not in self.used
+        self.used.add((tag, name))
+        return is_new
+
+    def release(self, tag: str, name: str) -> None:
+        """Forgets that this run has used the name."""
+        self._uses.pop((tag, name), None)
+        self.used.discard((tag, name))
+
+    def find(self, tag: str, name: str) -> Any:
+        """Returns a recorded entry, or None."""
+        return self._recorded.get((tag, name))
+
+    def end_of(self, tag: str, name: str) -> Moment:
+        """Returns when an entry was recorded, or the beginning if there is none."""
+        entry = self.find(tag, name)
+        return Moment(entry.index + 1 if entry else 0)
+
+    def end_of_sleep(self, name: str) -> Moment:
+        """A sleep ends before the entries that have its deadline as their time."""
+        entry = self._recorded["sleep", name]
+        deadline = entry.at + json.loads(entry.value)["ms"]
+        return Moment(bisect_left(self._times, deadline, entry.index + 1), deadline, entry.position)
+
+    def end_of_join(self, outcomes: Sequence[Any], failed: str | None) -> Moment:
+        """`failed` names the entry that the join has recorded, if any."""
+        recorded = self.end_of("join", failed) if failed else Moment(0)
+        return max([recorded, *(self._outcome_ends[outcome.position] for outcome in outcomes)])
+
+    def end_of_read(self) -> Moment:
+        return Moment(len(self._times), math.inf)
+
+    def has_read(self, entries: int) -> bool:
+        """Returns whether that many of the workers' entries were read, with all that came before them."""
+        return entries <= len(self._times)
+
+    def need_of_sleep(self, name: str) -> Need | None:
+        left_ms = self._left_ms(self._recorded["sleep", name])
+        return Need(name, wake_in_ms=left_ms) if left_ms else None
+
+    def need_of_wait(self, name: str, signals: Sequence[str]) -> Need | None:
+        if self._next_signal(name, signals):
+            return None
+        if (timer := self.find("timer", name)) is None:
+            return Need(name, signals)
+        left_ms = self._left_ms(timer)
+        return Need(name, signals, wake_in_ms=left_ms) if left_ms else None
+
+    def end_wait(self, name: str, signals: Sequence[str]) -> dict[str, Any]:
+        """Returns the value to record for a wait that needs nothing, and keeps other waits from taking its signal."""
+        if key := self._next_signal(name, signals):
+            self._taken.add(key)
+            return {"signal": key.name, "number": key.number}
+        return {"timed_out": True}
+
+    def signal(self, key: SignalKey) -> Any:
+        return self._signals[key.name][key.number - 1]
+
+    def need_of_join(self, children: Sequence[Child[Any]]) -> Need | None:
+        missing = [child for child in dict.fromkeys(children) if self.outcome(child) is None]
+        return Need(self._spawn_of(missing[0].name), children=len(missing)) if missing else None
+
+    def room_for_children(self) -> int:
+        """Returns an upper bound. A child takes one entry, and a spawn two."""
+        free = max(0, LOG_ENTRIES - self.next_index - self._children)
+        return max(0, free - 2 * math.ceil(free / (CHILDREN_PER_ENTRY_MAX + 2)))
+
+    def outcome(self, child: Child[Any]) -> Any:
+        """Returns the outcome of a child, or None."""
+        return self._outcomes.get((self._recorded["spawn", child.name].index, child.number))
+
+    def park(self, needs: Sequence[Need]) -> Parked:
+        """Returns the park that ends as soon as any of the calls can continue."""
+        timeout_ms = min((need.wake_in_ms for need in needs if need.wake_in_ms), default=0)
+        outcomes = min((need.children for need in needs if need.children), default=0)
+        return Parked(_reason(needs), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
+
+    def _spawn_of(self, entry: str) -> str:
+        """Returns the name that the handler has given, also for the further entries of a large fan-out."""
+        name, _, piece = entry.rpartition("/")
+        return name if piece.isdecimal() and self.find("spawn", name) else entry
+
+    def _left_ms(self, timer: Any) -> int:
+        length_ms: int = json.loads(timer.value)["ms"]
+        # An entry that has not been read back has no time yet, and signals before it may be unread too.
+        return max(0, int(timer.at) + length_ms - self.now) if timer.position else max(1, length_ms)
+
+    def _next_signal(self, wait: str, signals: Sequence[str]) -> SignalKey | None:
+        free = filter(None, map(self._first_free, signals))
+        key = min(free, key=lambda key: self.signal(key).position, default=None)
+        timer = self.find("timer", wait)
+        if key and timer and timer.position and self.signal(key).at > timer.at + json.loads(timer.value)["ms"]:
+            return None
+        return key
+
+    def _first_free(self, name: str) -> SignalKey | None:
+        while (key := SignalKey(name, self._skipped[name] + 1)) in self._taken:
+            self._skipped[name] += 1
+        return key if key.number <= len(self._signals.get(name, ())) else None
+
+
+def _reason(needs: Sequence[Need]) -> str:
+    if signals := dict.fromkeys(name for need in needs for name in need.signals):
+        return _listed("waiting for signal ", signals)
+    if joins := [need for need in needs if need.children]:
+        count = sum(need.children for need in joins if need.step == joins[0].step)
+        return _listed(f"waiting for {count} {'child' if count == 1 else 'children'} of ", [joins[0].step])
+    return _listed("sleeping in ", [min(needs, key=lambda need: need.wake_in_ms).step])
+
+
+def _listed(beginning: str, names: Iterable[str]) -> str:
+    """Leaves out whole names that do not fit, because the console reads them as JSON."""
+    text, separator = beginning, ""
+    for name in names:
+        longer = text + separator + json.dumps(name, ensure_ascii=False)
+        if len(longer.encode()) <= _REASON_LEN:
+            text, separator = longer, " or "
+    return text

@@ -1,0 +1,64 @@
+"""Where a delivery's steps and output go: to the broker, or to the memory of a `TestContext`."""
+
+from typing import TYPE_CHECKING, Any, Protocol
+
+from .._errors import LeaseLost
+from .._lease import NO_STEPS, Lease, Refusal
+from .._messaging.backend import TASKS
+from .._messaging.registry import TopicSchema
+
+if TYPE_CHECKING:
+    from .._client import Client
+
+
+class StepStore(Protocol):
+    """The coroutines run on the I/O thread."""
+
+    # The range that names the delivery in a settlement.
+    range: dict[str, int]
+    # Why nothing can be stored, if that is so.
+    unsupported: str
+    # Whether the handler is to run from the top after each entry.
+    restarts: bool
+
+    @property
+    def has_entries(self) -> bool: ...
+
+    async def append(self, settle: Any) -> Refusal | None: ...
+    async def read(self, after: int) -> Any: ...
+    async def schema(self, topic: str, subject: str | None) -> TopicSchema | None: ...
+
+
+class BrokerStore:
+    restarts = False
+
+    def __init__(self, client: "Client", lease: Lease, subscription: str) -> None:
+        self._backend, self._lease = client._backend(), lease
+        self._task = {"task": f"{lease.topic}@{lease.offset}", "subscription": subscription}
+        self.range = lease.range
+        self.has_entries = "x-delivery-steps" in lease.message.attributes
+        self.unsupported = ""
+        if not lease.knows_steps:
+            self.unsupported = NO_STEPS
+        elif not lease.is_stored:
+            self.unsupported = f"{lease.topic} stores nothing; steps and output need a task queue"
+
+    async def append(self, settle: Any) -> Refusal | None:
+        answer = await self._lease.append(settle.SerializeToString())
+        # A child process gets no answer for a task that has ended.
+        if answer is None:
+            raise LeaseLost(f"the attempt of task {self._task['task']} has ended")
+        return answer if answer.type else None
+
+    async def read(self, after: int) -> Any:
+        """Waits out an outage, since an error could send the handler down a branch that a replay would not take."""
+
+        async def read_once() -> Any:
+            if self._lease.is_lost:
+                raise LeaseLost(f"task {self._task['task']} was cancelled or parked, or its lease ran out")
+            return await self._backend.cluster.call_once(TASKS + "ReadSteps", 20.0, {**self._task, "after": after})
+
+        return await self._backend.cluster.persistently(read_once)
+
+    async def schema(self, topic: str, subject: str | None) -> TopicSchema | None:
+        return await self._backend.registry.of_topic(topic, subject)

@@ -1,0 +1,112 @@
+"""Keeps the step log, the output and the clock of a `TestContext` in memory, by the broker's rules."""
+
+import heapq
+import itertools
+import threading
+import time
+from typing import Any, NamedTuple
+
+from .._lease import Refusal
+from .._values.json import loads
+from .._wire import ReadStepsResponse, StepEntry
+from .._workers.outcome import Parked, StepWait
+from .log import entry_for
+from .replay import LOG_ENTRIES
+
+# The broker's limits.
+_LOG_LEN = 64 << 20
+
+
+class Spawned(NamedTuple):
+    """A child that has not run yet."""
+
+    entry: Any
+    number: int
+    id: str
+    message: Any
+
+
+class MemoryStore:
+    unsupported = ""
+
+    def __init__(self) -> None:
+        self.range: dict[str, int] = {}
+        self.restarts = False
+        self.attempt = 1
+        # The attempts before the last one that has recorded a step. They do not count against the retries.
+        self.retry_base = 0
+        self.began = self.now = int(1000 * time.time())
+        self.entries: list[Any] = []
+        self.output: dict[str, list[Any]] = {}
+        self.unstarted: list[Spawned] = []
+        # The test's thread and the I/O thread both append.
+        self._lock = threading.Lock()
+        # Entries that arrive later, as a heap by time and order.
+        self._upcoming: list[tuple[int, int, Any]] = []
+        self._order = itertools.count()
+        self._child_offsets = itertools.count()
+        self._reserved = self._size = 0
+
+    @property
+    def has_entries(self) -> bool:
+        return bool(self.entries)
+
+    async def append(self, settle: Any) -> Refusal | None:
+        steps = [record.step for record in settle.records]
+        # A spawn reserves room for its confirmation and for the outcomes.
+        reserved = self._reserved + sum(2 + len(step.spawn.messages) if step.HasField("spawn") else 1 for step in steps)
+        size = self._size + sum(step.ByteSize() for step in steps)
+        if reserved > LOG_ENTRIES or size > _LOG_LEN:
+            return Refusal("StepLogFull", f"a step log holds {LOG_ENTRIES} entries and {_LOG_LEN} bytes")
+        self._reserved, self._size = reserved, size
+        for output in (emitted.output for emitted in settle.emits):
+            if output.begin:
+                self.output[output.part] = []
+            self.output[output.part] += map(loads, output.chunks)
+        for step in steps:
+            self._record(step)
+        return None
+
+    async def read(self, after: int) -> Any:
+        with self._lock:
+            return ReadStepsResponse(entries=self.entries[after:], len=len(self.entries), now=self.now)
+
+    async def schema(self, topic: str, subject: str | None) -> None:
+        return None
+
+    def arrive(self, entry: Any, at: int) -> None:
+        """Appends a signal or an outcome once the clock has reached `at`."""
+        if at <= self.now:
+            self._add(entry)
+        else:
+            heapq.heappush(self._upcoming, (at, next(self._order), entry))
+
+    def resume(self, parked: Parked, wait: StepWait) -> bool:
+        """Advances the clock to the end of a park. Returns False if nothing will end it."""
+        deadline = self.now + parked.timeout_ms if parked.timeout_ms else None
+        seen, outcomes = wait.seen, 0
+        while True:
+            kinds = [entry.kind for entry in self.entries[seen:]]
+            seen, outcomes = seen + len(kinds), outcomes + kinds.count("outcome")
+            if "signal" in kinds or 0 < wait.outcomes <= outcomes:
+                return True
+            if not self._upcoming or (deadline is not None and self._upcoming[0][0] > deadline):
+                self.now = deadline or self.now
+                return deadline is not None
+            self.now = self._upcoming[0][0]
+            while self._upcoming and self._upcoming[0][0] == self.now:
+                self._add(heapq.heappop(self._upcoming)[-1])
+
+    def _record(self, step: Any) -> None:
+        entry = entry_for(step)
+        entry.attempt, self.retry_base = self.attempt, self.attempt - 1
+        self._add(entry)
+        if messages := step.spawn.messages:
+            ids = [f"{entry.topic}@{next(self._child_offsets)}" for _ in messages]
+            self._add(StepEntry(kind="spawned", index=entry.index, name=entry.name, children=ids))
+            self.unstarted += [Spawned(entry, number, ids[number], message) for number, message in enumerate(messages)]
+
+    def _add(self, entry: Any) -> None:
+        with self._lock:
+            entry.position, entry.at = len(self.entries) + 1, self.now
+            self.entries.append(entry)

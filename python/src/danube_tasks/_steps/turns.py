@@ -1,0 +1,58 @@
+"""Lets the calls on one event loop return one at a time, in the order in which they have ended according to the log.
+
+The first run follows the same order as a replay, so both see the same winner of a race. Only calls that have been made are
+ordered, so an entry that the code no longer uses holds back nothing.
+"""
+
+import asyncio
+import heapq
+import itertools
+from collections.abc import Awaitable, Callable
+
+from .replay import Moment
+
+# The iterations of a busy event loop that a branch gets to reach its next call. Each level of `gather` or `wait` takes two.
+_ITERATIONS = 24
+
+
+class Turns:
+    """`catch_up` looks for calls that have ended before a moment. It returns whether it had to wait."""
+
+    def __init__(self, catch_up: Callable[[Moment], Awaitable[bool]]) -> None:
+        self._catch_up = catch_up
+        self._ready: list[tuple[Moment, int, asyncio.Future[None]]] = []
+        self._arrivals = itertools.count()
+        self._releasing: asyncio.Task[None] | None = None
+
+    async def take(self, end: Moment) -> None:
+        released = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._ready, (end, next(self._arrivals), released))
+        if not self._releasing or self._releasing.done():
+            self._releasing = asyncio.create_task(self._release())
+        await released
+
+    async def _release(self) -> None:
+        while self._ready:
+            await _let_branches_run()
+            failure = None
+            try:
+                if await self._catch_up(self._ready[0][0]):
+                    continue
+            except Exception as error:
+                failure = error
+            *_, released = heapq.heappop(self._ready)
+            if released.cancelled():
+                continue
+            if failure:
+                released.set_exception(failure)
+            else:
+                released.set_result(None)
+
+
+async def _let_branches_run() -> None:
+    # Only the standard loop shows whether it has anything else to run.
+    callbacks = getattr(asyncio.get_running_loop(), "_ready", True)
+    for _ in range(_ITERATIONS):
+        if not callbacks:
+            return
+        await asyncio.sleep(0)

@@ -1,0 +1,1 @@
+"""Connections to brokers, and the I/O thread that owns them."""

@@ -1,0 +1,1 @@
+"""Converts application values to payloads and attributes, and back."""

@@ -1,0 +1,111 @@
+"""Encodes values as payloads with a content type, and decodes payloads by their schema or content type."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from contextvars import ContextVar
+from email.message import Message as MimeHeaders
+from typing import Any
+
+from google.protobuf.message import DecodeError
+from google.protobuf.message import Message as ProtobufMessage
+
+from .._errors import DanubeError, InvalidPayload
+from .._message import decode as decode_unlabelled
+from .conversion import convert, to_json
+from .json import loads
+from .schema import Schema
+
+CONTENT_TYPE = "content-type"
+# Holds the real content type if the application uses `content-type` for something else than the payload's encoding.
+PAYLOAD_TYPE = "x-payload-type"
+JSON = "application/json"
+BINARY = "application/octet-stream"
+# The types of stored results that explain why the handler's return value was refused, and the error that each stands for.
+UNENCODABLE = "text/plain; charset=utf-8; error=unencodable"
+TOO_LARGE = "text/plain; charset=utf-8; error=too-large"
+REFUSALS = {UNENCODABLE: "TypeError", TOO_LARGE: "ResultTooLarge"}
+# The type of the stored result of a request whose handler failed. It is `{"error": {"type", "message", "traceback"}}`.
+REQUEST_FAILED = "application/json; error=request-failed"
+
+# The payload of the running task, and its content type, which it keeps if the handler forwards or returns it.
+received: ContextVar[tuple[bytes | None, str]] = ContextVar("received", default=(None, ""))
+
+
+def encode(value: Any, merges_keys: bool = False) -> tuple[bytes, str]:
+    """Returns a payload and its content type. Text is sent as JSON, which workers that ignore content types read correctly."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        payload, content_type = received.get()
+        return bytes(value), content_type if value is payload else BINARY
+    if isinstance(value, ProtobufMessage):
+        return value.SerializeToString(), BINARY
+    return to_json(value, merges_keys), JSON
+
+
+def encode_labelled(value: Any, attributes: dict[str, str]) -> bytes:
+    """Returns a payload, and records its content type in `attributes`. The application may label bytes itself."""
+    payload, content_type = encode(value)
+    if attributes:
+        drop_stale_label(value, attributes, received.get()[1])
+    if content_type and attributes.setdefault(CONTENT_TYPE, content_type) != content_type and content_type == JSON:
+        attributes[PAYLOAD_TYPE] = JSON
+    return payload
+
+
+def drop_stale_label(value: Any, attributes: dict[str, str], own_type: str) -> None:
+    """Removes the content type of the running task, `own_type`, if it was passed on with bytes that it does not describe."""
+    is_binary = isinstance(value, bytes | bytearray | memoryview | ProtobufMessage)
+    if is_binary and own_type and content_type_of(attributes) == own_type:
+        try:
+            _by_content_type(encode(value)[0], own_type)
+        except (ValueError, LookupError, RecursionError):
+            del attributes[PAYLOAD_TYPE if attributes.get(PAYLOAD_TYPE) else CONTENT_TYPE]
+
+
+def content_type_of(attributes: Mapping[str, str]) -> str:
+    return attributes.get(PAYLOAD_TYPE) or attributes.get(CONTENT_TYPE) or ""
+
+
+def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | None = None) -> Any:
+    """Returns a payload's value as the type `kind`. Raises `InvalidPayload`."""
+    if kind is bytes:
+        return payload
+    try:
+        if kind is not Any and ProtobufMessage in getattr(kind, "__mro__", ()):
+            return kind.FromString(payload)
+        if schema:
+            value = _by_schema(payload, content_type, schema)
+        elif content_type:
+            value = _by_content_type(payload, content_type)
+        else:
+            value = decode_unlabelled(payload)
+            if kind is str and not isinstance(value, str):
+                value = payload.decode()
+    except (ValueError, LookupError, RecursionError, DecodeError) as error:
+        raise InvalidPayload(f"the payload is not valid {content_type or 'data'}: {error}") from None
+    try:
+        return convert(value, kind)
+    except RecursionError:
+        raise InvalidPayload("the data is nested too deeply for its declared type") from None
+
+
+def _by_schema(payload: bytes, content_type: str, schema: Schema) -> Any:
+    try:
+        return schema.decode(payload)
+    except (ValueError, DanubeError) as error:
+        # The upstream clients send JSON documents under Avro schemas, and JSON is readable without access to its schema.
+        if content_type == JSON or payload.lstrip()[:1] in (b"{", b"["):
+            with suppress(ValueError):
+                return loads(payload)
+        # A missing permission or library is not the fault of the payload, so the task may be retried.
+        raise error if isinstance(error, DanubeError) else InvalidPayload(str(error)) from None
+
+
+def _by_content_type(payload: bytes, content_type: str) -> Any:
+    media_type = content_type.partition(";")[0].strip().lower()
+    if media_type == JSON or media_type.endswith("+json"):
+        return loads(payload)
+    if media_type.startswith("text/"):
+        headers = MimeHeaders()
+        headers[CONTENT_TYPE] = content_type
+        return payload.decode(headers.get_content_charset("utf-8"))
+    return payload

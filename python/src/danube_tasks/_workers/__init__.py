@@ -1,0 +1,1 @@
+"""Schedules deliveries, runs their handlers and settles the outcomes."""

@@ -1,0 +1,109 @@
+"""The one place that calls a handler, and the one that reports a failed attempt. Child processes use them too."""
+
+import inspect
+import logging
+import threading
+from contextlib import nullcontext, suppress
+from typing import Any
+
+from .._context import Context
+from .._current import CurrentTask
+from .._messaging.tracing import tracing
+from .._middleware import Chain, handler_middleware
+from .._sentry import sentry
+from .._transport.io import block, log
+from .._worker import Worker
+from .logs import add_task_to_records
+from .outcome import Failure
+
+FLUSH_S = 2.0
+# The time passes in steps, so that a pause of the whole process uses up only one.
+_FLUSH_STEPS = 20
+
+
+async def call_handler(worker: Worker, ctx: Context[Any]) -> Any:
+    """Calls an `async def` handler within its log context, span, Sentry scope and middleware."""
+    with CurrentTask(ctx), Chain() as chain:
+        _enter(chain, worker, ctx)
+        chain.result = await run_to_end(worker, ctx)
+    return chain.result
+
+
+def call_blocking_handler(worker: Worker, ctx: Context[Any]) -> Any:
+    """Does the same for a plain `def`, on the calling thread."""
+    with CurrentTask(ctx), Chain() as chain:
+        _enter(chain, worker, ctx)
+        chain.result = run_blocking_to_end(worker, ctx)
+    return chain.result
+
+
+async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
+    """Calls an `async def` handler, and then ends its steps and output, if it has any."""
+    try:
+        result = await worker(ctx)
+    except BaseException as error:
+        if ctx._steps:
+            await ctx._steps.end(error)
+        raise
+    if ctx._steps:
+        await ctx._steps.end(None)
+    return result
+
+
+def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
+    """Does the same for a plain `def`."""
+    try:
+        result = worker(ctx)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
+    except BaseException as error:
+        if ctx._steps:
+            block(ctx._steps.end(error))
+        raise
+    if ctx._steps:
+        block(ctx._steps.end(None))
+    return result
+
+
+def _enter(chain: Chain, worker: Worker, ctx: Context[Any]) -> None:
+    add_task_to_records()
+    if active := tracing():
+        chain.enter(active.process(worker, ctx))
+    if reporter := sentry():
+        chain.enter(reporter.around_handler(ctx))
+    chain.enter_all(handler_middleware, ctx)
+
+
+def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | None = None) -> None:
+    """Logs a failed attempt, and reports a final one to Sentry. Call it once per attempt, from any thread."""
+    add_task_to_records()
+    reporter = sentry()
+    # An exception that cannot be formatted must not keep its attempt from ending.
+    with suppress(Exception), CurrentTask(ctx), reporter.scope(ctx) if reporter else nullcontext():
+        # Before the log record, because Sentry drops an exception that it has seen.
+        if reporter and (failure.is_permanent or ctx.is_last_attempt):
+            with suppress(Exception):
+                reporter.capture(ctx, failure, error)
+        with reporter.muted() if reporter else nullcontext():
+            _log_failure(ctx, failure, error)
+
+
+def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None) -> None:
+    suffix = ", and will not be retried" if failure.is_permanent else ""
+    level = logging.WARNING if failure.is_retry and not ctx.is_last_attempt else logging.ERROR
+    shown = None if failure.is_retry else error
+    log.log(level, "task %s failed at attempt %d%s: %r", ctx.id, ctx.attempt, suffix, failure.reason, exc_info=shown)
+
+
+def flush_reports() -> None:
+    """Blocks for a few seconds at most, until reports and spans are sent. Call it before the process exits."""
+    # On threads, because an exporter may ignore a time limit.
+    threads = [threading.Thread(target=sdk.flush, name="danube-flush", daemon=True) for sdk in (sentry(), tracing()) if sdk]
+    # No thread can start while the interpreter shuts down.
+    with suppress(RuntimeError):
+        for thread in threads:
+            thread.start()
+        for _ in range(_FLUSH_STEPS):
+            if busy := next((thread for thread in threads if thread.is_alive()), None):
+                busy.join(FLUSH_S / _FLUSH_STEPS)

@@ -1,0 +1,98 @@
+"""Starts and stops the workers of one `working`, `serve` or `run`.
+
+Invariant: a shutdown takes at most the grace period and a few seconds, and does not need the application's event loop.
+Only a caller whose process goes on then waits for the handlers that still clean up.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, NoReturn
+
+from .._processes.pool import Pool
+from .._transport.io import io_thread, log, on_io, spawn
+from .._worker import Worker
+from .executor import CLEANUP_S
+from .runner import Runner
+
+if TYPE_CHECKING:
+    from .._client import Client
+
+_POLL_S = 0.01
+# The time that a killed child process has to disappear.
+_KILL_S = 1.0
+
+
+class RunnerGroup:
+    """Must be created on the application's event loop. Its methods run on the I/O thread."""
+
+    def __init__(self, client: "Client", workers: Sequence[Worker], grace_s: float, pool: Pool | None) -> None:
+        self._runners = [Runner(client, worker, pool) for worker in workers]
+        self._grace_s, self._pool = grace_s, pool
+        self._has_grace = True
+        self._closing: asyncio.Task[None] | None = None
+
+    async def start(self) -> list[asyncio.Future[Exception]]:
+        """Returns a future for each worker, for the error that ends it permanently."""
+        if self._pool:
+            await self._pool.start()
+        return [await runner.start() for runner in self._runners]
+
+    async def serve(self) -> NoReturn:
+        ended, _ = await asyncio.wait(await self.start(), return_when=asyncio.FIRST_COMPLETED)
+        raise ended.pop().result()
+
+    def end_grace(self) -> None:
+        self._has_grace = False
+
+    async def close(self) -> None:
+        """Waits for the shutdown, which the first call begins and no cancellation stops."""
+        self._closing = self._closing or spawn(self._shut_down())
+        await asyncio.shield(self._closing)
+
+    async def cleaned_up(self) -> None:
+        """Must run on the application's event loop."""
+        for runner in self._runners:
+            await runner.cleaned_up()
+
+    async def _shut_down(self) -> None:
+        runners = self._runners
+        for runner in runners:
+            runner.stop_starting(self._grace_s)
+        await _wait_while(lambda: self._has_grace and any(runner.has_unsettled for runner in runners), self._grace_s)
+        for runner in runners:
+            runner.interrupt()
+        if self._pool:
+            self._pool.stop()
+        await _wait_while(lambda: any(runner.is_cleaning_up for runner in runners), CLEANUP_S + (_KILL_S if self._pool else 0))
+        if any(runner.is_cleaning_up for runner in runners):
+            log.warning("interrupted handlers have not ended within %g s; their tasks return to the queue anyway", CLEANUP_S)
+        await asyncio.gather(*(runner.close() for runner in runners))
+        if self._pool:
+            await self._pool.close(_KILL_S)
+
+
+@asynccontextmanager
+async def running(
+    client: "Client", workers: Sequence[Worker], grace_s: float, pool: Pool | None = None, *, awaits_cleanup: bool = True
+) -> AsyncIterator[RunnerGroup]:
+    """Yields a group for the caller to start, and shuts it down. A cancellation of the shutdown ends the grace period."""
+    group = RunnerGroup(client, workers, grace_s, pool)
+    try:
+        yield group
+    finally:
+        try:
+            await on_io(group.close())
+        except asyncio.CancelledError:
+            io_thread().post(group.end_grace)
+            await on_io(group.close())
+            raise
+        if awaits_cleanup:
+            await group.cleaned_up()
+
+
+async def _wait_while(condition: Callable[[], bool], limit_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            while condition():
+                await asyncio.sleep(_POLL_S)

@@ -1,0 +1,138 @@
+"""Turns whatever leaves a handler into the outcome of its attempt."""
+
+import traceback
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from .._errors import PermanentError
+from .._queue import check_arrival
+from .._retry import Retry
+from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
+
+RESULT_LEN_MAX = 1 << 20
+
+
+class StepWait(NamedTuple):
+    """Any signal after the position `seen` ends a park, and so do that many `outcomes` of children, unless it is 0."""
+
+    seen: int
+    outcomes: int
+
+
+class Parked(BaseException):
+    """Ends the handler of a task that is to wait. No `except Exception` stops it."""
+
+    def __init__(
+        self, reason: str, timeout_ms: int, default_answer: bytes, yes_or_no: bool = False, wait: StepWait | None = None
+    ) -> None:
+        super().__init__(reason)
+        self.reason, self.timeout_ms, self.default_answer = reason, timeout_ms, default_answer
+        self.yes_or_no, self._wait = yes_or_no, wait
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default an exception is rebuilt from its `args`, which hold only the reason.
+        return Parked, (self.reason, self.timeout_ms, self.default_answer, self.yes_or_no, self._wait)
+
+
+@dataclass(slots=True)
+class Success:
+    payload: bytes
+    content_type: str
+    is_stored: bool
+    entries: bytes = b""
+    """The part of a `Settle` that is stored atomically with the ack."""
+
+
+@dataclass(frozen=True)
+class Failure:
+    type: str
+    message: str
+    traceback: str = ""
+    is_permanent: bool = False
+    delay_ms: int = 0
+    """The time until the next attempt, or 0 for the queue's backoff."""
+    is_retry: bool = False
+    """Whether the handler raised nothing but `Retry`."""
+
+    @property
+    def reason(self) -> str:
+        return f"{self.type}: {self.message}"[:1024]
+
+
+Outcome = Success | Failure | Parked
+Review = Callable[[int, Failure, BaseException | None], Failure]
+"""Amends the failure of a numbered attempt that has raised an error, or has exceeded its time limit without one."""
+
+
+def encodable(text: str) -> str:
+    """Escapes lone surrogates, which UTF-8 cannot carry."""
+    return text.encode(errors="backslashreplace").decode()
+
+
+def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any) -> Outcome:
+    is_stored = store_result and value is not None
+    if not is_stored and not is_request:
+        return Success(b"", "", is_stored=False)
+    try:
+        payload, content_type = encode(value)
+        check_arrival(value, kind, {}, "result")
+    except Exception as error:
+        if is_request:
+            raise
+        # The work is done, so it is neither repeated nor dead-lettered. Only a caller that wants the result gets an error.
+        return Success(f"its result cannot be encoded: {_text(error)}".encode(), UNENCODABLE, is_stored=True)
+    success = Success(payload, content_type, is_stored)
+    # A reply may be larger than a stored result.
+    return success if is_request else _within_limit(success)
+
+
+def of_reply(reply: Success | Failure, store_result: bool) -> Success:
+    """Returns what is stored for a request. A failed request is acknowledged too, so its error takes the result's place."""
+    if isinstance(reply, Success):
+        return _within_limit(reply)
+    error = {"type": reply.type, "message": reply.message, "traceback": reply.traceback}
+    return Success(encode({"error": error})[0], REQUEST_FAILED, store_result)
+
+
+def _within_limit(success: Success) -> Success:
+    if len(success.payload) <= RESULT_LEN_MAX:
+        return success
+    reason = f"its result has {len(success.payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
+    return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, success.is_stored)
+
+
+def of_exception(error: BaseException) -> Failure | Parked:
+    """An exception group parks the task only if it holds no other error, and is permanent if any of its errors is.
+
+    The longest delay of its `Retry`s applies, and any other error is reported in their place.
+    """
+    leaves = list(_leaves(error))
+    errors = [leaf for leaf in leaves if not isinstance(leaf, Parked)]
+    if not errors and isinstance(leaves[0], Parked):
+        return leaves[0]
+    unplanned = [leaf for leaf in errors if not isinstance(leaf, Retry)]
+    cause = next((leaf for leaf in errors if isinstance(leaf, PermanentError)), (unplanned or errors)[0])
+    delays = [leaf.delay for leaf in errors if isinstance(leaf, Retry) and leaf.delay is not None]
+    delay_ms = max(1, round(1000 * max(delays))) if delays else 0
+    try:
+        trace = "".join(traceback.format_exception(error))
+    except Exception:
+        trace = "".join(traceback.format_tb(error.__traceback__))
+    description = (type(cause).__name__, _text(cause), encodable(trace[-16_384:]))
+    return Failure(*description, isinstance(cause, PermanentError), delay_ms, is_retry=not unplanned)
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _leaves(member)
+    else:
+        yield error
+
+
+def _text(error: BaseException) -> str:
+    try:
+        return encodable(str(error)[:4096])
+    except BaseException:
+        return "<str() of the exception failed>"
