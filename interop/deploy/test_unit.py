@@ -93,6 +93,7 @@ class Unit(Case):
         """Creates one topic after the other over one MCP session, so that each is an entry of the catalog's log."""
         command = [DANUBE, "mcp", "--endpoint", f"http://{self.hosts[0]}:6650", "--audit-log", os.devnull]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as mcp:
+
             def send(**message):
                 print(json.dumps({"jsonrpc": "2.0", **message}), file=mcp.stdin, flush=True)
 
@@ -123,11 +124,15 @@ class Unit(Case):
 
     def test_a_secured_cluster_ships_and_fails_over(self):
         shared, config = self.directory("shared"), self.home / "danube.yml"
-        config.write_text(json.dumps({
-            "auth": {"mode": "auto-tls"},
-            "cluster_secret": "the-secret-of-the-brokers-in-this-test",
-            "storage": {"journal_file_bytes": 4 << 20},
-        }))
+        config.write_text(
+            json.dumps(
+                {
+                    "auth": {"mode": "auto-tls"},
+                    "cluster_secret": "the-secret-of-the-brokers-in-this-test",
+                    "storage": {"journal_file_bytes": 4 << 20},
+                }
+            )
+        )
         brokers = []
         for index, data in enumerate(self.data):
             sandbox = self.sandbox(f"ReadWritePaths={data} {shared}", KILL_ON_FILTERED_CALL)
@@ -184,8 +189,15 @@ class Users(Case):
             return {"umask": 0o027}
         binary = os.open(DANUBE, os.O_RDONLY)
         self.addCleanup(os.close, binary)
-        return {"umask": 0o027, "user": uid, "group": uid, "extra_groups": [], "cwd": self.home,
-                "executable": f"/proc/self/fd/{binary}", "pass_fds": [binary]}
+        return {
+            "umask": 0o027,
+            "user": uid,
+            "group": uid,
+            "extra_groups": [],
+            "cwd": self.home,
+            "executable": f"/proc/self/fd/{binary}",
+            "pass_fds": [binary],
+        }
 
     def test_status_says_whether_brokers_can_use_each_others_folders(self):
         shared = self.directory("shared")

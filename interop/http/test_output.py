@@ -72,7 +72,7 @@ class Following(OutputCase):
         self.assertEqual(list(early), expected[2:])
         self.assertEqual(list(self.follow(task)), expected)
         for index, after in enumerate(early.ids[:-1]):
-            self.assertEqual(list(self.follow(task, after=after)), expected[index + 1:])
+            self.assertEqual(list(self.follow(task, after=after)), expected[index + 1 :])
         self.assertEqual(list(self.follow(task, headers={"Last-Event-ID": early.ids[-2]}, after=early.ids[0])), [DONE])
         ended = self.follow(task, headers={"Last-Event-ID": early.ids[-1]}).response
         self.assertEqual((ended.status_code, ended.content), (204, b""))

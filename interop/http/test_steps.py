@@ -82,12 +82,31 @@ class Recording(StepsCase):
         self.assertEqual((log["len"], log["is_expired"]), (2, False))
         self.assertTrue(all(first["publish_time"] <= entry.pop("at") <= log["now"] for entry in log["entries"]))
         common = {"kind": "step", "attempt": 1}
-        self.assertEqual(log["entries"], [
-            common | {"position": 1, "index": 0, "name": "plan", "is_failure": False, "tag": "step", "ran_ms": 12,
-                      "value": {"text": "aé", "content_type": "text/plain"}},
-            common | {"position": 2, "index": 1, "name": "s1", "is_failure": True, "tag": "", "ran_ms": 0,
-                      "value": {"base64": "//8=", "content_type": ""}},
-        ])
+        self.assertEqual(
+            log["entries"],
+            [
+                common
+                | {
+                    "position": 1,
+                    "index": 0,
+                    "name": "plan",
+                    "is_failure": False,
+                    "tag": "step",
+                    "ran_ms": 12,
+                    "value": {"text": "aé", "content_type": "text/plain"},
+                },
+                common
+                | {
+                    "position": 2,
+                    "index": 1,
+                    "name": "s1",
+                    "is_failure": True,
+                    "tag": "",
+                    "ran_ms": 0,
+                    "value": {"base64": "//8=", "content_type": ""},
+                },
+            ],
+        )
         self.assertEqual([entry["position"] for entry in read(self.api, first["id"], after=1)["entries"]], [2])
         self.assertEqual(read(self.api, first["id"], after=9)["entries"], [])
         cut, whole = read(self.api, first["id"], value_bytes_max=2)["entries"]

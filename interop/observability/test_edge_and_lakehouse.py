@@ -55,28 +55,58 @@ class EdgeAndLakehouse(unittest.TestCase):
         away = f"http://127.0.0.1:{closed.getsockname()[1]}"
         broker, http, mqtt, exporter, prometheus = free_addresses(5)
         edge = self.start(
-            base._named("DANUBE_BIN"), "start", "--data-dir", self.home / "data", "--broker-addr", broker, "--http-addr", http,
-            "--mode", "edge", "--edge-name", "plant", "--cloud-endpoint", away, "--mqtt-addr", mqtt, stdout=subprocess.PIPE,
+            base._named("DANUBE_BIN"),
+            "start",
+            "--data-dir",
+            self.home / "data",
+            "--broker-addr",
+            broker,
+            "--http-addr",
+            http,
+            "--mode",
+            "edge",
+            "--edge-name",
+            "plant",
+            "--cloud-endpoint",
+            away,
+            "--mqtt-addr",
+            mqtt,
+            stdout=subprocess.PIPE,
         )
         self.assertIn("danube ready", self.enterContext(edge.stdout).readline())
         device = self.enterContext(socket.create_connection(tuple(mqtt.split(":"))))
         device.sendall(MQTT_CONNECT + MQTT_PUBLISH)
         properties = {"uri": away, "s3.endpoint": away, "s3.access-key-id": "key", "s3.secret-access-key": "secret"}
-        self.start(base._named("DANUBE_LAKEHOUSE_BIN"), "--config", self.write("lakehouse.yml", {
-            "broker": {"address": broker},
-            "catalog": {"type": "rest", "properties": properties},
-            "topics": [{"namespace": "plant", "topic": "ingest", "table_name": "ingest"}],
-            "metrics_addr": exporter,
-        }))
-        jobs = {"danube": http, "danube-lakehouse": exporter}
-        config = self.write("prometheus.yml", {
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(RULES), str(RULES.with_name("alerts.yml"))],
-            "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [target]}]} for job, target in jobs.items()],
-        })
         self.start(
-            os.path.join(base._named("PROMETHEUS_BIN"), "prometheus"), "--config.file", config,
-            "--storage.tsdb.path", self.home / "tsdb", "--web.listen-address", prometheus,
+            base._named("DANUBE_LAKEHOUSE_BIN"),
+            "--config",
+            self.write(
+                "lakehouse.yml",
+                {
+                    "broker": {"address": broker},
+                    "catalog": {"type": "rest", "properties": properties},
+                    "topics": [{"namespace": "plant", "topic": "ingest", "table_name": "ingest"}],
+                    "metrics_addr": exporter,
+                },
+            ),
+        )
+        jobs = {"danube": http, "danube-lakehouse": exporter}
+        config = self.write(
+            "prometheus.yml",
+            {
+                "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+                "rule_files": [str(RULES), str(RULES.with_name("alerts.yml"))],
+                "scrape_configs": [{"job_name": job, "static_configs": [{"targets": [target]}]} for job, target in jobs.items()],
+            },
+        )
+        self.start(
+            os.path.join(base._named("PROMETHEUS_BIN"), "prometheus"),
+            "--config.file",
+            config,
+            "--storage.tsdb.path",
+            self.home / "tsdb",
+            "--web.listen-address",
+            prometheus,
         )
         self.prometheus = f"http://{prometheus}"
 

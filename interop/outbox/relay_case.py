@@ -93,9 +93,7 @@ class RelayCase(unittest.TestCase):
         self.addCleanup(store.close)
         return store
 
-    def relay(
-        self, store: Any = None, broker: Broker | None = None, token: str | None = None, **options: Any
-    ) -> outbox.Relay:
+    def relay(self, store: Any = None, broker: Broker | None = None, token: str | None = None, **options: Any) -> outbox.Relay:
         broker = broker or self.broker
         client = SyncClient(broker.url, token=token, ca=broker.ca)
         relay = outbox.Relay(store or self.url, client, **{"poll": 0.02, "claim": LONG, "grace": 90, **options})

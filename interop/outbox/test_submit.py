@@ -21,7 +21,7 @@ LARGE = 4_128_768 - 400
 # The data and the options of a task.
 ACCEPTED: list[tuple[Any, dict[str, Any]]] = [
     (None, {}),
-    ({"text": "é😀\0", "list": [1, 2.5, True]}, {"attributes": {"é": "😀\\u0000\"", "": ""}}),
+    ({"text": "é😀\0", "list": [1, 2.5, True]}, {"attributes": {"é": '😀\\u0000"', "": ""}}),
     ("text", {"attributes": {"content-type": "text/html"}}),
     (1, {"key": "k" * 512, "weight": 2, "concurrency": 2**32 - 1, "rate": "10/min", "cost": 3, "priority": "HIGH"}),
     (2, {"at": AT, "expires": "2101-01-01", "dedup": "d", "keep": "once-more", "dedup_window": "1h", "root": "tree"}),

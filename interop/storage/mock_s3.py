@@ -167,7 +167,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header(name, str(value))
         self.end_headers()
         for begin in range(0, 0 if self.command == "HEAD" else len(body), PIECE_BYTES):
-            self.wfile.write(body[begin:begin + PIECE_BYTES])
+            self.wfile.write(body[begin : begin + PIECE_BYTES])
             time.sleep(self.seconds * PIECE_BYTES / len(body))
 
     def get(self):

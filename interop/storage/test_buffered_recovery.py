@@ -34,8 +34,18 @@ class BufferCase(BrokerCase):
         """Configures shared storage and the write buffer, and waits until every broker writes to both."""
         brokers[0].ctl("cluster", "storage", "shared-fs", "--root", self.shared)
         endpoints = [word for server in servers for word in ("--endpoints", url(server))]
-        brokers[0].ctl("cluster", "write-buffer", "enable", *endpoints, "--wait-replicas", str(len(servers) - 1),
-                       "--wait-timeout-ms", "2000", "--on-wait-timeout", "fail")
+        brokers[0].ctl(
+            "cluster",
+            "write-buffer",
+            "enable",
+            *endpoints,
+            "--wait-replicas",
+            str(len(servers) - 1),
+            "--wait-timeout-ms",
+            "2000",
+            "--on-wait-timeout",
+            "fail",
+        )
         wait("each broker's first write", lambda: len(keys(servers[0], "danube:*:beside")) == len(brokers))
         for broker in brokers:
             wait_until_uploaded(broker)
@@ -46,8 +56,14 @@ class LostCluster(BufferCase):
         super().setUp()
         self.broker, self.buffer = self.start_cluster(), self.server()
         self.enable(self.brokers, self.buffer)
-        self.restore_flags = ("--restore-from", f"file://{self.shared}", "--restore-owner", "ended",
-                              "--raft-addr", f"127.0.0.1:{free_ports(1)[0]}")
+        self.restore_flags = (
+            "--restore-from",
+            f"file://{self.shared}",
+            "--restore-owner",
+            "ended",
+            "--raft-addr",
+            f"127.0.0.1:{free_ports(1)[0]}",
+        )
 
     def lose_cluster(self):
         for broker in self.brokers:
@@ -193,8 +209,13 @@ class OldDisk(BufferCase):
         if owner.process.poll() is not None:
             owner.start(*owner.flags)
         wait_for_comparison(owner)
-        wait("every message", lambda: "line 99" in danube(
-            "ctl", "--endpoint", other.addresses[0], "topics", "peek", TOPIC, "--from", "offset:100").stdout)
+        wait(
+            "every message",
+            lambda: (
+                "line 99"
+                in danube("ctl", "--endpoint", other.addresses[0], "topics", "peek", TOPIC, "--from", "offset:100").stdout
+            ),
+        )
         self.assert_has(other, ["stored", *LINES])
 
 

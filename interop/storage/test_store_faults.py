@@ -72,7 +72,8 @@ class SharedDirectory(FaultCase):
         self.wait_for_status(broker, "cannot upload its log")
         for _ in range(5):
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
-                    f"http://{broker.addresses[1]}/healthz", timeout=PATIENCE) as response:
+                f"http://{broker.addresses[1]}/healthz", timeout=PATIENCE
+            ) as response:
                 self.assertEqual(response.status, 200)
             broker.ctl("topics", "publish", local, "-m", "kept-locally")
         self.assertEqual(broker.ctl("topics", "peek", local, "--from", "earliest").count("kept-locally"), 5)
@@ -234,9 +235,12 @@ class Bucket(FaultCase):
 
         rotate("first")
         environment = {
-            "AWS_SHARED_CREDENTIALS_FILE": str(credentials), "AWS_CONFIG_FILE": os.devnull,
-            "AWS_ENDPOINT_URL_S3": other_store.endpoint, "AWS_ACCESS_KEY_ID": "other",
-            "AWS_SECRET_ACCESS_KEY": "other-secret", "AWS_SESSION_TOKEN": "other-token",
+            "AWS_SHARED_CREDENTIALS_FILE": str(credentials),
+            "AWS_CONFIG_FILE": os.devnull,
+            "AWS_ENDPOINT_URL_S3": other_store.endpoint,
+            "AWS_ACCESS_KEY_ID": "other",
+            "AWS_SECRET_ACCESS_KEY": "other-secret",
+            "AWS_SESSION_TOKEN": "other-token",
         }
         broker = self.with_topic(self.start_broker(environment=environment), ["profile=danube"])
         broker.publish(["first"])

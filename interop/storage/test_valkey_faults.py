@@ -48,8 +48,21 @@ class WriteBufferFaults(unittest.TestCase):
 
     def try_enable(self, *urls, replicas=0):
         endpoints = [word for endpoint in urls for word in ("--endpoints", endpoint)]
-        return danube("ctl", "--endpoint", self.broker.addresses[0], "cluster", "write-buffer", "enable", *endpoints,
-                      "--wait-replicas", str(replicas), "--wait-timeout-ms", "2000", "--on-wait-timeout", "fail")
+        return danube(
+            "ctl",
+            "--endpoint",
+            self.broker.addresses[0],
+            "cluster",
+            "write-buffer",
+            "enable",
+            *endpoints,
+            "--wait-replicas",
+            str(replicas),
+            "--wait-timeout-ms",
+            "2000",
+            "--on-wait-timeout",
+            "fail",
+        )
 
     def enable(self, *urls, replicas=0):
         enabled = self.try_enable(*urls, replicas=replicas)

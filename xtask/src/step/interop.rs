@@ -35,11 +35,12 @@ pub fn set_default_rounds(shell: &Shell, rounds: u32) {
     }
 }
 
-/// Lints the Python files that `ruff.toml` selects.
+/// Checks the lints and the formatting of the Python files that `ruff.toml` selects.
 pub fn ruff(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     let python = tools::virtualenv(workspace, "ruff", "xtask/ruff")?;
-    Ok(cmd!(shell, "{python} -m ruff check --no-cache").run()?)
+    cmd!(shell, "{python} -m ruff check --no-cache").run()?;
+    Ok(cmd!(shell, "{python} -m ruff format --check --no-cache").run()?)
 }
 
 fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {

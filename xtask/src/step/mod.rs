@@ -42,7 +42,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "clippy", "Rust lints", clippy::run).uses(DebugBuild),
         Step::new(Check, "purity", "clippy rejects clocks and I/O in the core", clippy::purity)
             .alias("fence"),
-        Step::new(Check, "ruff", "Python lints", interop::ruff),
+        Step::new(Check, "ruff", "Python lints and formatting", interop::ruff),
         Step::new(Build, "binary", "debug build of the broker", build::broker).uses(DebugBuild),
         Step::new(Build, "test-binaries", "debug build of all Rust tests", build::tests)
             .uses(DebugBuild),
