@@ -1,19 +1,19 @@
 #!/usr/bin/env node
 // The `danube-tasks` command.
 
-import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./command.js";
 import { DanubeError } from "./errors.js";
-import { exitProcess } from "./exit.js";
-import { currentLaunch, findLauncher, isReloaded } from "./launch.js";
-import { loadWorkers } from "./load.js";
-import { Pool } from "./pool.js";
-import { VERSION } from "./process.js";
-import { runAndReload } from "./reload.js";
+import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./processes/command.js";
+import { exitProcess } from "./processes/exit.js";
+import { currentLaunch, findLauncher, isReloaded } from "./processes/launch.js";
+import { loadWorkers } from "./processes/load.js";
+import { Pool } from "./processes/pool.js";
+import { runAndReload } from "./processes/reload.js";
+import { findSignalPipes } from "./processes/signal-pipes.js";
+import { startWatchdog } from "./processes/watchdog.js";
 import { runUntilSignal, SIGNALS } from "./run.js";
-import { findSignalPipes } from "./signal-pipes.js";
-import { startWatchdog } from "./watchdog.js";
+import { VERSION } from "./transport/identity.js";
 import { worker, type Worker } from "./worker.js";
-import { Working } from "./working.js";
+import { Working } from "./workers/group.js";
 
 async function work(command: Command): Promise<void> {
   // These come first, because the application's modules may change what they read.

@@ -1,26 +1,22 @@
 // The client: the public methods, and their options.
 
-import { onAbort } from "./async.js";
-import { Backend } from "./backend.js";
-import { baseUrl } from "./brokers.js";
-import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./codec.js";
 import { bounded } from "./context.js";
-import { type Duration, millis } from "./duration.js";
-import { draftOf } from "./encoder.js";
 import { Refused, TimeoutError } from "./errors.js";
-import { events, type EventsOptions } from "./events.js";
 import type { StoredMessage } from "./message.js";
-import { parseTaskId, topicName, topicPath } from "./names.js";
+import { Backend } from "./messaging/backend.js";
+import { draftOf } from "./messaging/encoder.js";
+import { request, type RequestOptions } from "./messaging/requests.js";
+import { noTask } from "./messaging/results.js";
+import { sending } from "./messaging/sending.js";
 import {
-  type Attributes,
-  attributesOf,
-  checkNames,
-  checkText,
-  choice,
-  type Optional,
-  type Options,
-  PREFIX,
-} from "./options.js";
+  type OutputEvent,
+  output,
+  type OutputOptions,
+  outputUrl,
+  type OutputUrlOptions,
+} from "./messaging/task-output.js";
+import { readSteps, sendSignal, type SignalOptions, type StepEntry } from "./messaging/task-steps.js";
+import { cancelTree, fullRoot, listTasks } from "./messaging/trees.js";
 import {
   type DataAnd,
   type Given,
@@ -32,18 +28,28 @@ import {
   type Target,
   type TaskId,
 } from "./queue.js";
-import { request, type RequestOptions } from "./requests.js";
-import { noTask } from "./results.js";
-import { waitForTask } from "./scheduler.js";
-import { sending } from "./sending.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { hasEnded, infoOf, resultOf, type TaskInfo, type TaskState } from "./task.js";
-import { type OutputEvent, output, type OutputOptions, outputUrl, type OutputUrlOptions } from "./task-output.js";
-import { readSteps, sendSignal, type SignalOptions, type StepEntry } from "./task-steps.js";
-import type { Logger, Settings, Token } from "./transport.js";
-import { cancelTree, fullRoot, listTasks } from "./trees.js";
+import { onAbort } from "./transport/async.js";
+import { baseUrl } from "./transport/brokers.js";
+import { events, type EventsOptions } from "./transport/events.js";
+import type { Logger, Settings, Token } from "./transport/transport.js";
+import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./values/codec.js";
+import { type Duration, millis } from "./values/duration.js";
+import { parseTaskId, topicName, topicPath } from "./values/names.js";
+import {
+  type Attributes,
+  attributesOf,
+  checkNames,
+  checkText,
+  choice,
+  type Optional,
+  type Options,
+  PREFIX,
+} from "./values/options.js";
 import type { Worker } from "./worker.js";
-import { type Workers, Working } from "./working.js";
+import { waitForTask } from "./workers/dispatcher.js";
+import { type Workers, Working } from "./workers/group.js";
 
 export type ClientOptions = Optional<{
   /** A function is called for each request, so it can return a renewed token. */

@@ -1,20 +1,20 @@
 // What a handler sees of its task.
 
 import type { Client } from "./client.js";
-import { bytesOf, type DataType, decode, dropStaleLabel, encode, shortened, toBase64 } from "./codec.js";
 import { runAsTask } from "./current.js";
-import { type Duration, millis } from "./duration.js";
 import { type ChildFailed, Parked, Refused, StepRefused } from "./errors.js";
-import type { IntegerReader } from "./json.js";
 import { StoredMessage } from "./message.js";
-import { topicName } from "./names.js";
-import { checkNames, type Optional, type Options, PREFIX } from "./options.js";
+import { isRequest, type RequestOptions } from "./messaging/requests.js";
 import { type DataAnd, type Given, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
-import { isRequest, type RequestOptions } from "./requests.js";
-import { brokerHost, type StepHost } from "./step-host.js";
-import { StepRun } from "./step-run.js";
-import { type Child, type JoinOptions, type Signal, type StepOptions, Steps, type WaitOptions } from "./steps.js";
-import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./wire.js";
+import { StepRun } from "./steps/branches.js";
+import { type Child, type JoinOptions, type Signal, type StepOptions, Steps, type WaitOptions } from "./steps/calls.js";
+import { brokerHost, type StepHost } from "./steps/store.js";
+import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./transport/wire.js";
+import { bytesOf, type DataType, decode, dropStaleLabel, encode, shortened, toBase64 } from "./values/codec.js";
+import { type Duration, millis } from "./values/duration.js";
+import type { IntegerReader } from "./values/json.js";
+import { topicName } from "./values/names.js";
+import { checkNames, type Optional, type Options, PREFIX } from "./values/options.js";
 
 const CHECKPOINT_LEN_MAX = 64 << 10;
 

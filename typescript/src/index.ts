@@ -4,10 +4,10 @@
 
 export { Client } from "./client.js";
 export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions } from "./client.js";
-export type { DataType } from "./codec.js";
+export type { DataType } from "./values/codec.js";
 export { Context, type ParkOptions } from "./context.js";
 export { currentTask } from "./current.js";
-export type { Duration, Time } from "./duration.js";
+export type { Duration, Time } from "./values/duration.js";
 export {
   ChildFailed,
   DanubeError,
@@ -28,21 +28,21 @@ export {
   WaitTimeout,
 } from "./errors.js";
 export type { TaskError } from "./errors.js";
-export type { EventsOptions } from "./events.js";
+export type { EventsOptions } from "./transport/events.js";
 export type { StoredMessage } from "./message.js";
 export { aroundHandler, aroundSubmit, type Middleware, type Submission } from "./middleware.js";
-export type { Options } from "./options.js";
+export type { Options } from "./values/options.js";
 export { Queue, type QueueOptions, type TaskId } from "./queue.js";
-export type { RequestOptions } from "./requests.js";
+export type { RequestOptions } from "./messaging/requests.js";
 export { Retry, type RetryOptions } from "./retry.js";
 export { run } from "./run.js";
 export { reportToSentry, type SentrySdk } from "./sentry.js";
-export type { Child, JoinOptions, Signal, StepOptions, WaitOptions } from "./steps.js";
+export type { Child, JoinOptions, Signal, StepOptions, WaitOptions } from "./steps/calls.js";
 export { Message, type SubscribeOptions, Subscription } from "./subscription.js";
 export type { Attempt, TaskEvent, TaskInfo, TaskState } from "./task.js";
-export type { OutputEvent, OutputOptions, OutputUrlOptions } from "./task-output.js";
-export type { SignalOptions, StepEntry } from "./task-steps.js";
-export type { Logger } from "./transport.js";
+export type { OutputEvent, OutputOptions, OutputUrlOptions } from "./messaging/task-output.js";
+export type { SignalOptions, StepEntry } from "./messaging/task-steps.js";
+export type { Logger } from "./transport/transport.js";
 export { worker } from "./worker.js";
 export type { Worker, WorkerOptions } from "./worker.js";
-export type { Working } from "./working.js";
+export type { Working } from "./workers/group.js";

@@ -1,10 +1,10 @@
 // Runs a real broker for tests and examples.
 
+import { tmpdir } from "node:os";
+import { connect, createServer } from "node:net";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
-import { connect, createServer } from "node:net";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { DanubeError } from "./errors.js";

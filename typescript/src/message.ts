@@ -1,11 +1,11 @@
 // A received message, whose payload is decoded on first use.
 
-import { contentTypeOf, convert, type DataType, decode, JSON_TYPE, receivedBytes } from "./codec.js";
-import type { IntegerReader } from "./json.js";
-import { parseTaskId } from "./names.js";
-import type { Attributes } from "./options.js";
-import { parseTyped } from "./typed-json.js";
-import type { Stored } from "./wire.js";
+import type { Stored } from "./transport/wire.js";
+import { contentTypeOf, convert, type DataType, decode, JSON_TYPE, receivedBytes } from "./values/codec.js";
+import type { IntegerReader } from "./values/json.js";
+import { parseTaskId } from "./values/names.js";
+import type { Attributes } from "./values/options.js";
+import { parseTyped } from "./values/typed-json.js";
 
 export class StoredMessage<T = unknown> {
   /** For example `/default/jobs@17`. */

@@ -1,7 +1,7 @@
 // The application's code around submits and handlers.
 
 import type { Context } from "./context.js";
-import type { Attributes, Options } from "./options.js";
+import type { Attributes, Options } from "./values/options.js";
 
 /** What a client is about to send. A middleware may change the properties of `options` and `attributes`. */
 export interface Submission {

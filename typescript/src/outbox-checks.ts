@@ -1,9 +1,9 @@
 // Refuses a task that PostgreSQL could not store, or that no broker would accept. After the commit, a refusal can no
 // longer reach the caller. The checks follow the broker's built-in rules, and leave to it what depends on the topic.
 
-import { byteLength } from "./codec.js";
 import { Refused } from "./errors.js";
-import { type Attributes, PREFIX } from "./options.js";
+import { byteLength } from "./values/codec.js";
+import { type Attributes, PREFIX } from "./values/options.js";
 
 // The broker's limits, in bytes or as a count.
 const MESSAGE_LEN_MAX = (4 << 20) - (64 << 10);

@@ -1,12 +1,12 @@
 // Submits tasks in the application's PostgreSQL transaction, as rows that a relay publishes after the commit.
 
-import { bytesOf, encodeLabelled, toBase64 } from "./codec.js";
 import { DanubeError, Refused } from "./errors.js";
-import { topicName } from "./names.js";
-import { attributesOf, checkNames, checkText, OPTION_NAMES, type Optional, type Options } from "./options.js";
+import { sending } from "./messaging/sending.js";
 import { checkTask, checkTopic, storedLength } from "./outbox-checks.js";
 import { type DataAnd, type Named, resolve, type Target } from "./queue.js";
-import { sending } from "./sending.js";
+import { bytesOf, encodeLabelled, toBase64 } from "./values/codec.js";
+import { topicName } from "./values/names.js";
+import { attributesOf, checkNames, checkText, OPTION_NAMES, type Optional, type Options } from "./values/options.js";
 
 /** One connection, such as a `Client` of `pg`. `query` resolves to `{ rows }`, or to the rows. */
 export interface Database {

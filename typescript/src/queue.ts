@@ -1,9 +1,9 @@
 // A queue with the types of its tasks, and the checks of a call that names its queue by a `Queue` or a worker.
 
-import { checkDataType, contentTypeOf, convertExactly, type DataType, decode, encodeLabelled } from "./codec.js";
 import { InvalidPayload, Refused } from "./errors.js";
-import { topicName } from "./names.js";
-import { checkNames, checkText, type Optional, type Options } from "./options.js";
+import { checkDataType, contentTypeOf, convertExactly, type DataType, decode, encodeLabelled } from "./values/codec.js";
+import { topicName } from "./values/names.js";
+import { checkNames, checkText, type Optional, type Options } from "./values/options.js";
 
 export const DEFAULT_SUBSCRIPTION = "workers";
 

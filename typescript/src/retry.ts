@@ -1,9 +1,9 @@
 // The error with which a handler asks for a later attempt.
 
-import { shortened } from "./codec.js";
-import { type Duration, expiryMs, millis } from "./duration.js";
 import { DanubeError } from "./errors.js";
-import { checkNames, type Optional } from "./options.js";
+import { shortened } from "./values/codec.js";
+import { type Duration, expiryMs, millis } from "./values/duration.js";
+import { checkNames, type Optional } from "./values/options.js";
 
 /** A server may ask for any delay, and the broker refuses one that is too long. */
 const LONGEST_MS = 365 * 86_400_000;

@@ -1,11 +1,11 @@
 // Runs workers until the process gets a signal.
 
-import { flushReports } from "./call.js";
 import { Client } from "./client.js";
-import type { Duration } from "./duration.js";
-import { checkNames, type Optional } from "./options.js";
-import type { Watchdog } from "./watchdog.js";
-import type { Workers, Working } from "./working.js";
+import type { Watchdog } from "./processes/watchdog.js";
+import type { Duration } from "./values/duration.js";
+import { checkNames, type Optional } from "./values/options.js";
+import { flushReports } from "./workers/call.js";
+import type { Workers, Working } from "./workers/group.js";
 
 export const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 /** The same signal within this time counts once: under `npx`, a Ctrl-C can come from both the terminal and npm. */
@@ -23,7 +23,7 @@ export async function run(
   const client = options.client ?? new Client();
   const working = client.prepareWorkers(workers, options.grace);
   // The module is loaded late, because a runtime that only submits tasks may have no threads.
-  const watchdog = import("./watchdog.js").then(({ watchProgram }) => watchProgram(working, client.backend));
+  const watchdog = import("./processes/watchdog.js").then(({ watchProgram }) => watchProgram(working, client.backend));
   await runUntilSignal(
     client,
     working,

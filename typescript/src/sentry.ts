@@ -1,8 +1,8 @@
 // Gives each attempt a Sentry scope of its own, and sends the failures that end a task.
 
 import type { Context } from "./context.js";
-import { baseName } from "./names.js";
-import type { Failure } from "./wire.js";
+import type { Failure } from "./transport/wire.js";
+import { baseName } from "./values/names.js";
 
 interface Scope {
   setTags(tags: Record<string, string>): unknown;

@@ -1,18 +1,18 @@
 // Plain consumption of a topic, with explicit acks.
 
-import type { Backend } from "./backend.js";
-import { checkDataType, type DataType, shortened } from "./codec.js";
-import { Consumer } from "./consumer.js";
-import { type Duration, millis, type Time, unixMs } from "./duration.js";
 import { DanubeError, TimeoutError } from "./errors.js";
-import type { IntegerReader } from "./json.js";
-import type { Lease } from "./lease.js";
 import { StoredMessage } from "./message.js";
-import { uniqueName } from "./names.js";
-import { checkNames, checkWhole, choice, type Optional } from "./options.js";
-import type { Feed, Receiver } from "./puller.js";
-import { REASON_LEN_MAX } from "./wire.js";
+import type { Backend } from "./messaging/backend.js";
+import { Consumer } from "./messaging/consumer.js";
+import { REASON_LEN_MAX } from "./transport/wire.js";
+import { checkDataType, type DataType, shortened } from "./values/codec.js";
+import { type Duration, millis, type Time, unixMs } from "./values/duration.js";
+import type { IntegerReader } from "./values/json.js";
+import { uniqueName } from "./values/names.js";
+import { checkNames, checkWhole, choice, type Optional } from "./values/options.js";
 import { LEASES_MAX } from "./worker.js";
+import type { Lease } from "./workers/lease.js";
+import type { Feed, Receiver } from "./workers/puller.js";
 
 export type SubscribeOptions<T = unknown> = Optional<{
   /** The default is "shared". */

@@ -1,10 +1,10 @@
 // The state, history and result of a task, as the broker reports them.
 
-import { bytesOf, decode } from "./codec.js";
 import { ResultExpired, type TaskError, TaskFailed } from "./errors.js";
-import type { IntegerReader } from "./json.js";
-import { reasonOf, REFUSALS, REQUEST_FAILED } from "./outcome.js";
-import type { Content, Task } from "./wire.js";
+import type { Content, Task } from "./transport/wire.js";
+import { bytesOf, decode } from "./values/codec.js";
+import type { IntegerReader } from "./values/json.js";
+import { reasonOf, REFUSALS, REQUEST_FAILED } from "./workers/outcome.js";
 
 const UNFINISHED = ["running", "parked", "retrying", "waiting", "delayed"] as const;
 

@@ -1,18 +1,18 @@
 // A context for calling a handler in a unit test, without a broker.
 
 import type { Client, ScheduleOptions } from "./client.js";
-import { convert, decode, encode, encodeLabelled, toBase64 } from "./codec.js";
 import { bounded, checkpointOf, Context } from "./context.js";
-import { type Duration, millis } from "./duration.js";
 import { asError, LeaseLost, NoResponder } from "./errors.js";
-import { type IntegerReader, integerReader, parseJson } from "./json.js";
-import { topicName } from "./names.js";
-import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./options.js";
+import type { RequestOptions } from "./messaging/requests.js";
+import { type StepEntry, stepEntryOf } from "./messaging/task-steps.js";
 import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
-import type { RequestOptions } from "./requests.js";
-import { Simulation, type TestTask } from "./simulation.js";
-import type { Submitted } from "./step-host.js";
-import { type StepEntry, stepEntryOf } from "./task-steps.js";
+import { Simulation, type TestTask } from "./steps/simulation.js";
+import type { Submitted } from "./steps/store.js";
+import { convert, decode, encode, encodeLabelled, toBase64 } from "./values/codec.js";
+import { type Duration, millis } from "./values/duration.js";
+import { type IntegerReader, integerReader, parseJson } from "./values/json.js";
+import { topicName } from "./values/names.js";
+import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./values/options.js";
 import type { Worker } from "./worker.js";
 
 export type { Submitted };

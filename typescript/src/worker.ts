@@ -1,11 +1,11 @@
 // The definition of a worker: a handler, its queue and its options.
 
-import { checkDataType, type DataType } from "./codec.js";
 import type { Context } from "./context.js";
-import { type Duration, millis } from "./duration.js";
-import { topicName } from "./names.js";
-import { checkNames, checkWhole, type Optional } from "./options.js";
 import { DEFAULT_SUBSCRIPTION, type Given, Queue } from "./queue.js";
+import { checkDataType, type DataType } from "./values/codec.js";
+import { type Duration, millis } from "./values/duration.js";
+import { topicName } from "./values/names.js";
+import { checkNames, checkWhole, type Optional } from "./values/options.js";
 
 /** The broker's limit on the leases of a subscription. */
 export const LEASES_MAX = 10_000;

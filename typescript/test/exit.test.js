@@ -7,7 +7,7 @@ import { launch } from "./support.js";
 test("a thread ends a first process, which ignores SIGKILL, while its main thread is blocked", async (t) => {
   const inThread = `
     Object.defineProperties(process, { pid: { value: 1 }, kill: { value() {} } });
-    import("./node_modules/danube-tasks/dist/exit.js").then(({ killProcess }) => killProcess());`;
+    import("./node_modules/danube-tasks/dist/processes/exit.js").then(({ killProcess }) => killProcess());`;
   const program = `
     new (require("node:worker_threads").Worker)(${JSON.stringify(inThread)}, { eval: true });
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 60_000);`;

@@ -108,9 +108,9 @@ test("a Sentry SDK that cannot fork its scope keeps that unchanged, and gets the
 
 test("the package imports no other package, which a bundler might not find", () => {
   const dist = "node_modules/danube-tasks/dist";
-  const source = readdirSync(dist)
+  const source = readdirSync(dist, { recursive: true })
     .filter((name) => /\.(js|ts)$/.test(name))
     .map((name) => readFileSync(`${dist}/${name}`, "utf8"))
     .join("\n");
-  assert.equal(source.match(/(^(import|export) .* from |\b(import|require)\()"(?!\.\/|node:).*/gm), null);
+  assert.equal(source.match(/(^(import|export) .* from |\b(import|require)\()"(?!\.\.?\/|node:).*/gm), null);
 });

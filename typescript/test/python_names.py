@@ -45,6 +45,7 @@ def exports(module: Any) -> list[str]:
 
 
 if __name__ == "__main__":
-    source = "".join(file.read_text() for file in Path(danube_tasks.__file__).parent.glob("*.py"))
+    package = Path(danube_tasks.__file__).parent
+    source = "".join(file.read_text() for file in [*package.glob("*.py"), *package.glob("_*/*.py")])
     variables = sorted(set(re.findall(r'"(DANUBE_\w+)"', source)))
     print(json.dumps({"index": exports(danube_tasks), "testing": exports(testing), "variables": variables}))

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ABANDONED_MS } from "./node_modules/danube-tasks/dist/isolation.js";
-import { KEEP_ALIVE_MS, KEEP_MS, Slots } from "./node_modules/danube-tasks/dist/slots.js";
+import { ABANDONED_MS } from "./node_modules/danube-tasks/dist/workers/isolation.js";
+import { KEEP_ALIVE_MS, KEEP_MS, Slots } from "./node_modules/danube-tasks/dist/workers/scheduler.js";
 
 const range = (length) => Array.from({ length }, (_, index) => index);
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { aroundHandler, aroundSubmit, worker } from "danube-tasks";
-import { OutputBuffer } from "./node_modules/danube-tasks/dist/output-buffer.js";
+import { OutputBuffer } from "./node_modules/danube-tasks/dist/steps/output-buffer.js";
 import { connect, range, sharedBroker, until, untilState } from "./support.js";
 
 const broker = await sharedBroker();

@@ -1,0 +1,48 @@
+// Takes whatever a client sends through the middleware, and adds the trace context.
+
+import { Refused } from "../errors.js";
+import { type Submission, submitMiddleware } from "../middleware.js";
+import type { Attributes, Options } from "../values/options.js";
+import { registeredSdk } from "./opentelemetry.js";
+import { inherited, inSendSpan, withoutInherited } from "./tracing.js";
+
+type Send<T> = (attributes: Attributes) => Promise<T>;
+
+/** Calls `send` with the final options. It does so at once, unless a middleware waits, so that calls keep their order. */
+export function sending<T>(
+  method: Submission["method"],
+  topic: string,
+  data: unknown,
+  given: Options,
+  send: (options: Options) => Promise<T>,
+): Promise<T> {
+  if (submitMiddleware.isEmpty && !registeredSdk() && !inherited()) return send(given);
+  const { attributes, ...options } = given;
+  const submission: Submission = Object.freeze({ method, topic, data, options, attributes: { ...attributes } });
+  return submitMiddleware.run(submission, () => traced(submission, (final) => send({ ...options, attributes: final })));
+}
+
+function traced<T>({ method, topic, options, attributes }: Submission, send: Send<T>): Promise<T> {
+  const given = { ...attributes, ...options.attributes };
+  // Each firing begins a trace of its own.
+  if (method === "schedule") return send(withoutInherited(given));
+  const sdk = registeredSdk();
+  if (!sdk) return "traceparent" in given ? send(given) : ifItFits({ ...inherited(), ...given }, given, send);
+  return inSendSpan(sdk, topic, given, async (span, withContext) => {
+    const result = await ifItFits(withContext, given, send);
+    // A spawned child has no id yet.
+    if (method !== "request" && result !== undefined) span.setAttribute("messaging.message.id", String(result));
+    return result;
+  });
+}
+
+/** Leaves out the trace context if the message is too large with it. */
+async function ifItFits<T>(withContext: Attributes, given: Attributes, send: Send<T>): Promise<T> {
+  try {
+    return await send(withContext);
+  } catch (error) {
+    const isTooLarge = error instanceof Refused && /max_message_size| attributes; at most /.test(error.message);
+    if (!isTooLarge || Object.entries(withContext).every(([name, value]) => given[name] === value)) throw error;
+    return send(given);
+  }
+}

@@ -1,0 +1,111 @@
+// Follows a task's output as server-sent events, and makes the URL at which a browser can do that.
+
+import { Unavailable } from "../errors.js";
+import { backoffMs, sleep } from "../transport/async.js";
+import { fieldsOf } from "../transport/events.js";
+import { errorOf, type Transport } from "../transport/transport.js";
+import type { Fault } from "../transport/wire.js";
+import { type Duration, millis } from "../values/duration.js";
+import { parseJson } from "../values/json.js";
+import { taskPath } from "../values/names.js";
+import { checkNames, type Optional } from "../values/options.js";
+import { explainOldBroker, queryOf } from "./task-steps.js";
+
+const KINDS = ["begin", "chunks", "gap", "end"] as const;
+
+/** The fields that an event's kind does not have are empty. */
+export interface OutputEvent<Chunk = unknown> {
+  /** Can be passed as `after`. */
+  id: string;
+  /**
+   * - `begin`: discard what you have of `part`.
+   * - `chunks`: `data` continues `part`.
+   * - `gap`: earlier output is lost or has expired.
+   * - `end`: the task is finished or blocked, as `state` says.
+   */
+  kind: "begin" | "chunks" | "gap" | "end";
+  part: string;
+  data: Chunk[];
+  state: string;
+  errorType: string;
+}
+
+export type OutputOptions = Optional<{
+  /** The id of the last event that the reader has. */
+  after: string;
+  subscription: string;
+  /** Ends the iteration. It does not cancel the task. */
+  signal: AbortSignal;
+}>;
+
+export type OutputUrlOptions = Optional<{
+  /** The default is 15 minutes, and the limit 24 hours. */
+  ttl: Duration;
+  /** Whether the URL's token can also cancel the task. */
+  mayCancel: boolean;
+  /** The broker's address as a browser reaches it. The default is the client's first one. */
+  baseUrl: string;
+}>;
+
+interface EventData<Chunk> {
+  part?: string;
+  chunks?: Chunk[];
+  state?: string;
+  error_type?: string;
+}
+
+export async function* output<Chunk>(
+  transport: Transport,
+  task: string,
+  options: OutputOptions,
+): AsyncGenerator<OutputEvent<Chunk>, void> {
+  checkNames(options, ["after", "subscription", "signal"]);
+  const { signal, subscription } = options;
+  const isStopped = () => transport.closed.aborted || signal?.aborted;
+  let { after } = options;
+  for (let failures = 0; !isStopped();) {
+    try {
+      const path = taskPath(task, "output") + queryOf({ after, subscription });
+      const response = await transport
+        .exchange(path, undefined, { signal }, (response) => response)
+        .catch(explainOldBroker);
+      if (response.status === 204) return;
+      for await (const { id = "", event = "chunks", data } of fieldsOf(response, [signal, transport.closed])) {
+        if (isStopped()) return;
+        if (!data) continue;
+        if (event === "error") {
+          const { error } = JSON.parse(data) as { error: Fault };
+          // The token has expired. The next request has a renewed one, or is refused.
+          if (error.kind === "unauthenticated") break;
+          throw errorOf(error);
+        }
+        failures = 0;
+        after = id;
+        const kind = KINDS.find((known) => known === event);
+        if (!kind) continue;
+        const {
+          part = "",
+          chunks = [],
+          state = "",
+          error_type = "",
+        } = parseJson(data, transport.readInteger) as EventData<Chunk>;
+        yield { id, kind, part, data: chunks, state, errorType: error_type };
+        if (kind === "end") return;
+      }
+    } catch (error) {
+      if (isStopped()) return;
+      if (!(error instanceof Unavailable)) throw error;
+      if (failures === 1) transport.logger.warn(`cannot follow the output of ${task}, retrying: ${error.message}`);
+    }
+    await sleep(backoffMs(failures++), signal);
+  }
+}
+
+export async function outputUrl(transport: Transport, task: string, options: OutputUrlOptions): Promise<string> {
+  checkNames(options, ["ttl", "mayCancel", "baseUrl"]);
+  const { ttl = "15 min", mayCancel = false, baseUrl = "" } = options;
+  // The broker takes 0 for its default.
+  const body = { ttl_ms: Math.max(1, millis(ttl)), may_cancel: mayCancel };
+  const { token } = await transport.call<{ token: string }>(taskPath(task, "token"), body).catch(explainOldBroker);
+  return baseUrl.replace(/\/$/, "") + taskPath(task, "output") + queryOf({ access_token: token });
+}

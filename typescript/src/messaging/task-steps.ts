@@ -1,0 +1,142 @@
+// Reads a task's step log, and sends signals to it.
+
+import { Refused, ResultExpired, type TaskError } from "../errors.js";
+import type { Limits, Transport } from "../transport/transport.js";
+import type { LogEntry, LogPage } from "../transport/wire.js";
+import { bytesOf, decodeEntry, encode } from "../values/codec.js";
+import type { IntegerReader } from "../values/json.js";
+import { parseTaskId, randomHex, taskPath } from "../values/names.js";
+import { checkNames, checkText, type Optional } from "../values/options.js";
+
+export const OLD_BROKER = "the broker does not know durable steps and task output; upgrade it";
+
+export type SignalOptions = Optional<{
+  /** The task ignores a signal with the name and the id of an earlier one. The default is random. */
+  id: string;
+  /** The default is all. */
+  subscription: string;
+}>;
+
+/** An entry of a step log. The fields that its kind does not have are empty. */
+export interface StepEntry {
+  /** From 1. */
+  position: number;
+  /** `step` and `spawn` come from a worker, `signal` from a client, and the others from the broker. */
+  kind: "step" | "spawn" | "signal" | "spawned" | "outcome";
+  /** The call that has recorded the entry, such as `step`, `sleep` or `wait`. */
+  tag: string;
+  name: string;
+  at: Date;
+  /** The payload, decoded by its content type, or its bytes if they do not fit that. */
+  readonly value: unknown;
+  readonly payload: Uint8Array;
+  contentType: string;
+  isFailure: boolean;
+  /** How long a step has run, in seconds. */
+  ran: number;
+  attempt: number;
+  /** The id of a signal, and who has sent it. */
+  id: string;
+  principal: string;
+  /** The queue of a spawn, and the number of its children. */
+  topic: string;
+  count: number;
+  /** The ids of the children in a `spawned`. That of a refused child is empty. */
+  children: string[];
+  /** For an outcome: the child's number in its spawn, its id, its state, and why it has not succeeded. */
+  child: number;
+  task: string;
+  state: string;
+  error: TaskError | undefined;
+}
+
+/** Says so if the error is that of a broker that does not have the route. */
+export function explainOldBroker(error: unknown): never {
+  const isOld =
+    error instanceof Refused && /:(steps|output)` is not a task|takes GET|unknown query parameter/.test(error.message);
+  throw isOld ? new Refused(OLD_BROKER, "unsupported") : error;
+}
+
+/** Returns the query for the parameters that are not empty. */
+export function queryOf(parameters: Record<string, string | undefined>): string {
+  const given = Object.entries(parameters).flatMap(([name, value]) =>
+    value ? `${name}=${encodeURIComponent(value)}` : [],
+  );
+  return given.length ? `?${given.join("&")}` : "";
+}
+
+export function readPage(
+  transport: Transport,
+  task: string,
+  subscription: string,
+  after: number,
+  limits?: Limits,
+): Promise<LogPage> {
+  const path = taskPath(task, "steps") + queryOf({ after: String(after), subscription });
+  return transport.call<LogPage>(path, undefined, limits).catch(explainOldBroker);
+}
+
+export async function readSteps(transport: Transport, task: string, subscription: string): Promise<StepEntry[]> {
+  const all: StepEntry[] = [];
+  for (;;) {
+    const { entries, len, is_expired } = await readPage(transport, task, subscription, all.length);
+    if (is_expired)
+      throw new ResultExpired(
+        `the steps of task ${parseTaskId(task).id} are no longer kept; raise the queue's \`keep_finished\``,
+      );
+    all.push(...entries.map((entry) => stepEntryOf(entry, transport.readInteger)));
+    if (all.length >= len || !entries.length) return all;
+  }
+}
+
+export async function sendSignal(
+  transport: Transport,
+  task: string,
+  name: string,
+  value: unknown,
+  options: SignalOptions,
+): Promise<void> {
+  checkNames(options, ["id", "subscription"]);
+  const { subscription } = options;
+  // With an id, a request that is repeated after an outage is harmless.
+  const id = options.id || randomHex(16);
+  checkText("the name of a signal", name);
+  checkText("id", id);
+  await transport
+    .call(taskPath(task, "signal"), { name, value: encode(value), id, subscription })
+    .catch(explainOldBroker);
+}
+
+export function stepEntryOf(entry: LogEntry, readInteger: IntegerReader): StepEntry {
+  const { position, name, value, error } = entry;
+  return {
+    position,
+    kind: entry.kind as StepEntry["kind"],
+    tag: entry.tag ?? "",
+    name,
+    at: new Date(entry.at),
+    get value() {
+      try {
+        return decodeEntry(value, readInteger);
+      } catch {
+        return bytesOf(value ?? {});
+      }
+    },
+    get payload() {
+      return bytesOf(value ?? {});
+    },
+    contentType: value?.content_type ?? "",
+    isFailure: entry.is_failure,
+    ran: (entry.ran_ms ?? 0) / 1000,
+    attempt: entry.attempt ?? 0,
+    id: entry.id ?? "",
+    principal: entry.principal ?? "",
+    topic: entry.topic ?? "",
+    count: entry.count ?? 0,
+    children: entry.children ?? [],
+    child: entry.child ?? 0,
+    task: entry.task ?? "",
+    state: entry.state ?? "",
+    error: error && { type: error.type, message: error.message, traceback: error.traceback },
+  };
+}

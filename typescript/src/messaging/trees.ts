@@ -1,0 +1,58 @@
+// Finds and cancels the tasks of a tree, on whichever topics they are.
+
+import { Refused } from "../errors.js";
+import type { Transport } from "../transport/transport.js";
+import type { TaskList } from "../transport/wire.js";
+import { baseName, parseTaskId, topicPath } from "../values/names.js";
+
+export function listTasks(transport: Transport, query: Record<string, string>): Promise<TaskList> {
+  const given = Object.entries(query).filter(([, value]) => value);
+  return transport.call(`/v1/tasks?${new URLSearchParams(given).toString()}`);
+}
+
+/** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
+export async function fullRoot(transport: Transport, root: string, topics: string[] = []): Promise<string> {
+  if (!/^[^/].*@\d{1,15}$/.test(root)) return root;
+  const { id, partition } = parseTaskId(root);
+  try {
+    for (const name of [root, id]) if ((await topicsOf(transport, name)).length) return name;
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error;
+  }
+  return topics.includes(baseName(partition)) ? id : root;
+}
+
+export async function cancelTree(
+  transport: Transport,
+  given: string,
+  topics: string[],
+  reason: string,
+): Promise<number> {
+  if (!given) throw new Refused("name the task or the tree to cancel");
+  const root = await fullRoot(transport, given, topics);
+  const cancelled = new Set<string>();
+  let interrupted = 0;
+  // Until it is interrupted, a task may submit another to a topic that had none.
+  for (let before = -1; before < cancelled.size;) {
+    before = cancelled.size;
+    for (const topic of topics.length ? topics : await topicsOf(transport, root)) {
+      if (cancelled.has(topic)) continue;
+      cancelled.add(topic);
+      const path = topicPath(topic, "cancel");
+      const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, { root, reason });
+      interrupted += answer.interrupted;
+      if (answer.is_incomplete) {
+        const cause = "not all could be found, or this client may not cancel them";
+        transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);
+      }
+    }
+  }
+  if (cancelled.size) return interrupted;
+  throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
+}
+
+async function topicsOf(transport: Transport, root: string): Promise<string[]> {
+  const { topics, gaps } = await listTasks(transport, { root, limit: "1" });
+  for (const gap of gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
+  return topics.map(baseName);
+}

@@ -1,0 +1,49 @@
+// Ends the process where `process.exit` cannot.
+
+import { writeFileSync, writeSync } from "node:fs";
+import { setFlagsFromString } from "node:v8";
+import { runInThisContext } from "node:vm";
+import { sleep } from "../transport/async.js";
+
+/** The time that a file operation has to end. It passes in ticks, so that a pause of the whole process uses up only one. */
+const TICK_MS = 50;
+const TICKS = 60;
+
+/** Exits, or kills the process if a file operation hangs. `process.exit` would wait for that without a limit. */
+export async function exitProcess(): Promise<void> {
+  let pending = fileRequests();
+  for (let tick = 0; pending.length && tick < TICKS; tick++) {
+    await sleep(TICK_MS);
+    const active = new Set(fileRequests());
+    pending = pending.filter((request) => active.has(request));
+  }
+  if (pending.length) {
+    writeSync(2, "danube-tasks: killing the process, because a file operation does not end\n");
+    killProcess();
+  }
+  process.exit();
+}
+
+/** Ends the process at once, from any thread. */
+export function killProcess(): void {
+  process.kill(process.pid, "SIGKILL");
+  if (process.pid !== 1) return;
+  // Linux discards that signal for the first process of a container, but not one that the processor raises.
+  try {
+    writeFileSync("/proc/self/coredump_filter", "0");
+  } catch {
+    // A core dump, if there is one, then has the whole memory.
+  }
+  // `process.abort` is not available in a thread. This function of V8 executes a breakpoint instruction.
+  setFlagsFromString("--allow-natives-syntax");
+  runInThisContext("%SystemBreak()");
+}
+
+/**
+ * The documented `getActiveResourcesInfo` cannot tell one request that hangs from a series of short ones.
+ * The watchdog evaluates this function's source, so it may use only globals.
+ */
+export function fileRequests(): object[] {
+  const requests = (process as { _getActiveRequests?: () => object[] })._getActiveRequests?.() ?? [];
+  return requests.filter((request) => request.constructor.name.startsWith("FSReq"));
+}

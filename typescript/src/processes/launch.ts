@@ -1,0 +1,97 @@
+// How this process was started: how to start another like it, and whether its launcher still runs.
+
+import { readFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
+import { type ChildProcess, spawn, type StdioOptions } from "node:child_process";
+
+/** Windows has no process groups. Node.js ends its children there when it exits, unless they are detached. */
+export const HAS_GROUPS = process.platform !== "win32";
+
+/** Whether the process of `--reload` has started this one. What a handler starts must not inherit the variable. */
+export const isReloaded = process.env.DANUBE_TASKS_RELOADED !== undefined;
+delete process.env.DANUBE_TASKS_RELOADED;
+
+export interface Launch {
+  nodeOptions: string[];
+  args: string[];
+  cwd: string;
+  env: NodeJS.ProcessEnv;
+}
+
+/** The processes with which this one must end. */
+export interface Launcher {
+  parent: number;
+  /** Known if the parent is only the shell through which npm runs a command. */
+  grandparent: number | undefined;
+}
+
+export function currentLaunch(): Launch {
+  return {
+    nodeOptions: [...process.execArgv],
+    args: process.argv.slice(2),
+    cwd: process.cwd(),
+    env: { ...process.env },
+  };
+}
+
+/** Runs a module, named relative to this folder, in a process group of its own, which a terminal's Ctrl-C does not reach. */
+export function spawnModule(name: string, { nodeOptions, args, cwd, env }: Launch, stdio: StdioOptions): ChildProcess {
+  const file = fileURLToPath(new URL(name, import.meta.url));
+  return spawn(process.execPath, [...nodeOptions, file, ...args], { cwd, env, stdio, detached: HAS_GROUPS });
+}
+
+/** Kills a process of `spawnModule`, with what it has started. */
+export function killGroup(pid: number): void {
+  try {
+    process.kill(HAS_GROUPS ? -pid : pid, "SIGKILL");
+  } catch {
+    // The group is empty.
+  }
+}
+
+/** Returns the launcher if it may end without passing on a signal. npm signals only its shell, which then exits. */
+export function findLauncher(): Launcher | undefined {
+  const parent = process.ppid;
+  if (isReloaded) return { parent, grandparent: undefined };
+  const script = process.env.npm_lifecycle_script ?? "";
+  const isInBackground = /(?<![&>])&(?![&>])|\b(nohup|setsid)\b/.test(script);
+  if (!script.includes("danube-tasks") || isInBackground) return undefined;
+  // The variable is inherited, also through a program that starts a worker in order to leave it running.
+  const [, flag, command] = readProc(parent, "cmdline").split("\0");
+  return flag === "-c" && command?.startsWith(script) ? { parent, grandparent: parentOf(parent) } : undefined;
+}
+
+export function hasEnded({ parent, grandparent }: Launcher): boolean {
+  if (process.ppid !== parent) return true;
+  // A file that cannot be read proves nothing.
+  if (grandparent !== undefined) return (parentOf(parent) ?? grandparent) !== grandparent;
+  // On Windows, an orphan keeps the id of its parent.
+  return !HAS_GROUPS && !exists(parent);
+}
+
+/** Returns the resident memory of a process, on Linux. */
+export function residentBytes(pid: number): number | undefined {
+  const kibibytes = /^VmRSS:\s*(\d+)/m.exec(readProc(pid, "status"))?.[1];
+  return kibibytes === undefined ? undefined : 1024 * Number(kibibytes);
+}
+
+function parentOf(pid: number): number | undefined {
+  const parent = /^PPid:\s*(\d+)/m.exec(readProc(pid, "status"))?.[1];
+  return parent === undefined ? undefined : Number(parent);
+}
+
+function readProc(pid: number, name: string): string {
+  try {
+    return readFileSync(`/proc/${pid}/${name}`, "utf8");
+  } catch {
+    return "";
+  }
+}
+
+function exists(pid: number): boolean {
+  try {
+    return process.kill(pid, 0);
+  } catch (error) {
+    return (error as NodeJS.ErrnoException).code !== "ESRCH";
+  }
+}

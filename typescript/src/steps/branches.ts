@@ -1,0 +1,246 @@
+// One run of a handler over its step log: reads the log, tracks the calls under way, and parks when all of them wait.
+//
+// A call that parks is never settled. A rejection would run the handler's `catch` blocks as if the wait had failed, and
+// would be unhandled in each branch that the handler is not awaiting yet.
+
+import { asError, LeaseLost, Parked, Refused, StepRefused } from "../errors.js";
+import { Condition, Deferred, nextTurn } from "../transport/async.js";
+import { type LogPage, type NewStep, REASON_LEN_MAX } from "../transport/wire.js";
+import { shortened } from "../values/codec.js";
+import { StepWriter } from "./log.js";
+import { type Decision, type Moment, type Need, StepLog } from "./replay.js";
+import type { StepHost } from "./store.js";
+import { Turns } from "./turns.js";
+
+/** How often the log is read for a waiting branch while another one is running. */
+const POLL_MS = 1_000;
+const REFUSAL_TYPES: Record<string, string> = {
+  unsupported: "Unsupported",
+  denied: "PermissionDenied",
+  invalid: "Invalid",
+  precondition: "Invalid",
+};
+
+/** The context's side of a run. */
+export interface RunOwner {
+  signal: AbortSignal;
+  /** Whether the log had entries when the task was delivered. */
+  hasLog: boolean;
+  /** Whether a call such as `progress` or `submit` is under way. */
+  isBusy(): boolean;
+  /** Ends the attempt. Returns false if the handler was called directly, and so cannot be left. */
+  leave(parked: Parked): boolean;
+}
+
+interface Waiter {
+  need: Need;
+  /** Continues the call if the log now allows that. */
+  retry(): void;
+  reject(error: Error): void;
+}
+
+export class StepRun {
+  readonly log = new StepLog();
+  readonly writer: StepWriter;
+  /** Whether the handler has ended or is parked. */
+  hasEnded = false;
+  readonly #changed = new Condition();
+  readonly #waiters = new Set<Waiter>();
+  readonly #turns = new Turns((end) => this.#catchUp(end));
+  /** The calls that neither wait nor have ended. */
+  #running = 0;
+  /** Counts the calls that have begun or continued. */
+  #starts = 0;
+  #isWatching = false;
+  #loaded: Promise<void> | undefined;
+  #readFailure: Error | undefined;
+
+  constructor(
+    readonly host: StepHost,
+    private readonly owner: RunOwner,
+  ) {
+    this.writer = new StepWriter(host, this.log);
+  }
+
+  /** Runs `work` once the log is read. The task does not park or end meanwhile, unless `work` is in `until`. */
+  async call<T>(step: string, work: () => Promise<T>): Promise<T> {
+    this.#start();
+    try {
+      this.#check();
+      if (this.owner.hasLog) {
+        await (this.#loaded ??= this.#read()).catch((error: unknown) => {
+          throw this.#explain(step, error);
+        });
+      }
+      return await work();
+    } finally {
+      this.#stop();
+    }
+  }
+
+  async record(step: NewStep): Promise<void> {
+    this.#check();
+    await this.writer.record(step);
+    if (this.host.simulation?.restarts) await this.until(() => ({ need: { step: step.name } }));
+  }
+
+  /** Blocks a call until `decide` has a value for it. */
+  async until<T>(decide: () => Decision<T>): Promise<T> {
+    const first = decide();
+    if (!first.need) return first.value;
+    const decided = new Deferred<T>();
+    const waiter: Waiter = {
+      need: first.need,
+      retry: () => {
+        const decision = decide();
+        if (decision.need) waiter.need = decision.need;
+        else decided.resolve(decision.value);
+      },
+      reject: (error) => decided.reject(error),
+    };
+    decided.onEnd(() => {
+      this.#waiters.delete(waiter);
+      this.#start();
+    });
+    this.#waiters.add(waiter);
+    this.#stop();
+    void this.#watch();
+    return decided.promise;
+  }
+
+  /** Blocks a call that has ended until those that have ended before it have returned. */
+  async takeTurn(step: string, end: Moment): Promise<void> {
+    const isAlone = this.#running === 1 && !this.#waiters.size;
+    if (isAlone && !this.log.hasRead(end[0])) return;
+    await this.#turns.take(end).catch((error: unknown) => {
+      throw this.#explain(step, error);
+    });
+  }
+
+  /** Does the same for a sleep. An entry that is being written may have a time before its end. */
+  async takeTurnAfterSleep(step: string): Promise<void> {
+    if (!this.log.hasRead(this.log.endOfSleep(step)[0] + 1)) {
+      await this.#turns.hold(async () => {
+        await this.writer.lastWrite?.catch(() => undefined);
+        if (this.log.hasRead(this.log.nextIndex)) return;
+        await this.#refresh().catch((error: unknown) => {
+          throw this.#explain(step, error);
+        });
+      });
+    }
+    await this.takeTurn(step, this.log.endOfSleep(step));
+  }
+
+  /** Forgets the calls that the handler has left behind, so that they cannot park the task while middleware runs. */
+  dropWaiters(): void {
+    this.#waiters.clear();
+  }
+
+  /** Notes that a call of the owner has ended. */
+  notify(): void {
+    this.#changed.notify();
+  }
+
+  /** Waits for the running steps, and sends the output. Throws if the log is in doubt, whatever the handler has caught. */
+  async finish(): Promise<void> {
+    this.hasEnded = true;
+    this.#changed.notify();
+    await this.#changed.until(() => !this.#running);
+    await this.writer.flush();
+    this.#check();
+  }
+
+  #check(): void {
+    this.owner.signal.throwIfAborted();
+    const failure = this.writer.failure ?? this.#readFailure;
+    if (failure) throw failure;
+  }
+
+  #start(): void {
+    this.#running++;
+    this.#starts++;
+  }
+
+  #stop(): void {
+    this.#running--;
+    this.#changed.notify();
+  }
+
+  #isIdle(): boolean {
+    return !this.#running && !this.owner.isBusy();
+  }
+
+  async #watch(): Promise<void> {
+    if (this.#isWatching) return;
+    this.#isWatching = true;
+    while (this.#waiters.size && (await this.#nextRead())) {
+      try {
+        await this.#continueOrPark();
+      } catch (error) {
+        if (this.hasEnded) break;
+        for (const waiter of this.#waiters) waiter.reject(this.#explain(waiter.need.step, error));
+      }
+    }
+    this.#isWatching = false;
+  }
+
+  /** Waits until all calls wait, or it is time to poll. Returns false if the handler has ended. */
+  async #nextRead(): Promise<boolean> {
+    const pollAt = performance.now() + POLL_MS;
+    const isDue = () => this.hasEnded || this.#isIdle() || performance.now() >= pollAt;
+    do {
+      await this.#changed.until(isDue, pollAt - performance.now());
+      // A branch whose call has just ended makes its next one.
+      await nextTurn();
+    } while (!isDue());
+    return !this.hasEnded;
+  }
+
+  async #continueOrPark(): Promise<void> {
+    // A park needs a read that has begun after the last write, because only a read tells the time of a timer.
+    const idleAt = this.#isIdle() ? this.#starts : undefined;
+    this.#check();
+    await this.#refresh();
+    if (this.hasEnded) return;
+    if (idleAt !== this.#starts || !this.#isIdle() || !this.#waiters.size) return;
+    const { reason, timeoutMs, wait } = this.log.park([...this.#waiters].map(({ need }) => need));
+    const parked = new Parked(shortened(reason, REASON_LEN_MAX), timeoutMs, new Uint8Array());
+    parked.wait = wait;
+    if (this.owner.leave(parked)) this.hasEnded = true;
+    else if (this.host.simulation) await this.host.simulation.wait(parked);
+    else throw parked;
+  }
+
+  /** A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own. */
+  #catchUp([entries]: Moment): Promise<void> | undefined {
+    if (this.hasEnded || this.log.hasRead(entries)) return undefined;
+    const mayHaveEnded = [...this.#waiters].some(({ need }) => !need.signals);
+    return mayHaveEnded ? this.#refresh() : undefined;
+  }
+
+  async #refresh(): Promise<void> {
+    await this.#read();
+    if (!this.hasEnded) for (const waiter of this.#waiters) waiter.retry();
+  }
+
+  /** Adds all pages at once, because a decision on a part of the log could run a recorded step again. */
+  async #read(): Promise<void> {
+    const pages: LogPage[] = [];
+    for (let seen = this.log.seen; ;) {
+      const page = await this.host.read(seen, this.owner.signal);
+      pages.push(page);
+      seen = page.entries.at(-1)?.position ?? seen;
+      if (page.is_expired || (seen < page.len && !page.entries.length))
+        throw (this.#readFailure = new LeaseLost("the step log of the task is no longer kept"));
+      if (seen >= page.len) break;
+    }
+    for (const page of pages) this.log.addPage(page);
+  }
+
+  /** Returns the error of a call for which the log could not be read. */
+  #explain(step: string, error: unknown): Error {
+    if (!(error instanceof Refused)) return asError(error);
+    const type = REFUSAL_TYPES[error.kind];
+    return type ? new StepRefused(step, type, error.message) : (this.#readFailure = error);
+  }
+}

@@ -1,0 +1,188 @@
+// Writes the entries and the output of one delivery in order, with one request under way.
+//
+// Invariant: an entry is sent with or after all output that was emitted before it.
+// Invariant: a step or a handler whose chunks were dropped gets an error, from `emit` or else at its end.
+
+import { asError, OutputTooLarge, StepRefused } from "../errors.js";
+import { after, Condition, Deferred } from "../transport/async.js";
+import type { NewStep, Refusal } from "../transport/wire.js";
+import { byteLength } from "../values/codec.js";
+import {
+  type BufferedRecord,
+  type Emitter,
+  OUTPUT_LEN_MAX,
+  OUTPUT_RECORDS_MAX,
+  OutputBuffer,
+} from "./output-buffer.js";
+import type { StepLog } from "./replay.js";
+import type { StepHost } from "./store.js";
+
+/** The shortest interval between requests that have only output. */
+const OUTPUT_INTERVAL_MS = 50;
+/** Below the broker's limit on an entry, and the 1 MiB that nginx accepts by default. */
+export const REQUEST_LEN_MAX = 900_000;
+const REQUEST_ENTRIES_MAX = 256;
+const OUTPUT_IS_FULL: Refusal = {
+  type: "OutputTooLarge",
+  message: `the task's output would exceed ${OUTPUT_RECORDS_MAX} records or ${OUTPUT_LEN_MAX >> 20} MiB`,
+};
+
+interface WaitingStep {
+  step: NewStep;
+  length: number;
+  written: Deferred<undefined>;
+}
+
+export class StepWriter {
+  /** Set once a request has failed that may have been stored. The next index is unknown from then on. */
+  failure: Error | undefined;
+  hasRecorded = false;
+  /** Settles once all entries that were handed in so far are stored or refused. */
+  lastWrite: Promise<undefined> | undefined;
+  readonly #steps: WaitingStep[] = [];
+  readonly #output = new OutputBuffer();
+  readonly #changed = new Condition();
+  #outputIndex = 0;
+  /** Once set, `emit` takes no chunk, so that no reader gets a part with a hole. */
+  #outputError: Error | undefined;
+  /** The emitters of the chunks that were dropped since the broker has refused one, and those for which `emit` has thrown. */
+  readonly #dropped = new Set<Emitter>();
+  readonly #informed = new Set<Emitter>();
+  #outputDueAt = 0;
+  #cancelTimer: (() => void) | undefined;
+  #isSending = false;
+  #isFlushing = false;
+
+  constructor(
+    private readonly host: StepHost,
+    private readonly log: StepLog,
+  ) {}
+
+  /** Resolves once the entry is durable, and in the log. Throws `StepRefused`, or a step's `unreportedLoss`. */
+  record(step: NewStep): Promise<undefined> {
+    const written = new Deferred<undefined>();
+    this.#steps.push({ step, length: byteLength(JSON.stringify(step)), written });
+    void this.#drain();
+    return (this.lastWrite = written.promise);
+  }
+
+  /** Buffers a chunk at once, and then waits while the buffer is full. */
+  async emit(part: string, chunk: string, emitter: Emitter): Promise<void> {
+    if (this.failure) throw this.failure;
+    if (this.#outputError || !this.#output.add(part, chunk, emitter)) {
+      this.#informed.add(emitter);
+      throw this.#endOutput(part, OUTPUT_IS_FULL);
+    }
+    void this.#drain();
+    if (this.host.simulation) await this.flush();
+    else await this.#changed.until(() => !this.#output.isFull);
+  }
+
+  /** Sends what is buffered, and all later output, without a delay. */
+  async flush(): Promise<void> {
+    this.#isFlushing = true;
+    void this.#drain();
+    await this.#changed.until(() => !this.#isSending);
+  }
+
+  /** Returns the error for chunks that were dropped without `emit` having thrown. They must have been flushed. */
+  unreportedLoss(emitter: Emitter): Error | undefined {
+    return this.#dropped.has(emitter) && !this.#informed.has(emitter) ? this.#outputError : undefined;
+  }
+
+  async #drain(): Promise<void> {
+    if (this.#isSending) return;
+    this.#isSending = true;
+    while (this.#steps.length || this.#isOutputDue()) {
+      this.#cancelTimer?.();
+      this.#cancelTimer = undefined;
+      await this.#sendNext();
+      this.#changed.notify();
+    }
+    this.#isSending = false;
+    this.#changed.notify();
+    if (this.#output.isEmpty) return;
+    this.#cancelTimer ??= after(this.#outputDueAt - performance.now(), () => {
+      this.#outputDueAt = 0;
+      void this.#drain();
+    });
+  }
+
+  #isOutputDue(): boolean {
+    return !this.#output.isEmpty && (this.#isFlushing || this.#output.isFull || this.#outputDueAt <= performance.now());
+  }
+
+  async #sendNext(): Promise<void> {
+    const outputs: BufferedRecord[] = [];
+    const steps: WaitingStep[] = [];
+    let total = 0;
+    const fits = (length: number) => {
+      const count = outputs.length + steps.length;
+      total += length;
+      return !count || (count < REQUEST_ENTRIES_MAX && total <= REQUEST_LEN_MAX);
+    };
+    for (let output; (output = this.#output.take(fits));) outputs.push(output);
+    if (outputs.length) this.#outputDueAt = performance.now() + OUTPUT_INTERVAL_MS;
+    while (this.#output.isEmpty && this.#steps[0] && fits(this.#steps[0].length))
+      steps.push(...this.#steps.splice(0, 1));
+    try {
+      if (this.failure) throw this.failure;
+      await this.#send(outputs, steps);
+    } catch (error) {
+      this.failure = asError(error);
+      this.#output.clear();
+      for (const { written } of steps) written.reject(error);
+    }
+  }
+
+  async #send(outputs: BufferedRecord[], waiting: WaitingStep[]): Promise<void> {
+    const steps = this.#dropped.size ? waiting.filter((step) => !this.#failsForItsOutput(step)) : waiting;
+    if (!outputs.length && !steps.length) return;
+    const refusal = await this.host.append({
+      emit: outputs.map(({ output }, offset) => ({ ...output, index: this.#outputIndex + offset })),
+      record: steps.map(({ step }, offset) => ({ ...step, index: this.log.nextIndex + offset })),
+    });
+    if (!refusal) {
+      this.#outputIndex += outputs.length;
+      for (const { step, written } of steps) {
+        this.hasRecorded = true;
+        this.log.addWritten(step);
+        written.resolve(undefined);
+      }
+    } else if (outputs.length + steps.length > 1) {
+      // A refusal does not say which entry has caused it.
+      for (const output of outputs) {
+        if (this.#dropped.size) this.#drop([output]);
+        else await this.#send([output], []);
+      }
+      for (const step of steps) await this.#send([], [step]);
+    } else {
+      for (const record of outputs) {
+        this.#endOutput(record.output.part, refusal);
+        this.#drop([record, ...this.#output.clear()]);
+      }
+      for (const { step, written } of steps) written.reject(new StepRefused(step.name, refusal.type, refusal.message));
+    }
+  }
+
+  #failsForItsOutput({ step, written }: WaitingStep): boolean {
+    const loss = step.tag === "step" && !step.is_failure && this.unreportedLoss(step.name);
+    if (loss) written.reject(loss);
+    return !!loss;
+  }
+
+  #drop(records: BufferedRecord[]): void {
+    for (const { emitters } of records) for (const emitter of emitters) this.#dropped.add(emitter);
+  }
+
+  /** Returns the error of the first refusal. */
+  #endOutput(part: string, { type, message }: Refusal): Error {
+    if (this.#outputError) return this.#outputError;
+    this.#outputError =
+      type === "OutputTooLarge"
+        ? new OutputTooLarge(`the output of part ${JSON.stringify(part)} was refused: ${message}`)
+        : new StepRefused(part, type, message);
+    this.host.warn(`the task can emit no further output: ${JSON.stringify(this.#outputError.message)}`);
+    return this.#outputError;
+  }
+}

@@ -1,0 +1,86 @@
+// Combines the chunks that a handler emits into records.
+
+import type { NewOutput } from "../transport/wire.js";
+import { byteLength } from "../values/codec.js";
+
+/** The limit of a record, and so of a chunk. */
+export const RECORD_LEN_MAX = 256 << 10;
+const BUFFERED_LEN_MAX = 1 << 20;
+/** The broker's limits on the whole output of a task. */
+export const OUTPUT_LEN_MAX = 64 << 20;
+export const OUTPUT_RECORDS_MAX = 100_000;
+/** The most that the broker counts for a chunk beyond its text, and for a record beyond its part and chunks. */
+const CHUNK_FRAMING = 4;
+const RECORD_FRAMING = 9;
+
+/** The numbered name of the step that has emitted a chunk, or nothing for the handler. */
+export type Emitter = string | undefined;
+
+export interface BufferedRecord {
+  output: NewOutput;
+  length: number;
+  emitters: Set<Emitter>;
+}
+
+export class OutputBuffer {
+  readonly #records: BufferedRecord[] = [];
+  /** The record that takes the next chunk of each part. */
+  readonly #open = new Map<string, BufferedRecord>();
+  readonly #begun = new Set<string>();
+  #length = 0;
+  /** What the task's limits leave. The broker also counts the output of earlier deliveries. */
+  #lengthLeft = OUTPUT_LEN_MAX;
+  #recordsLeft = OUTPUT_RECORDS_MAX;
+
+  get isEmpty(): boolean {
+    return !this.#records.length;
+  }
+
+  get isFull(): boolean {
+    return this.#length >= BUFFERED_LEN_MAX;
+  }
+
+  /**
+   * Adds a JSON text, unless it would exceed the task's limits.
+   * A delivery's first record of a part replaces what earlier deliveries have emitted there.
+   */
+  add(part: string, chunk: string, emitter: Emitter): boolean {
+    const bytes = byteLength(chunk);
+    // The separator counts, so that tiny chunks cannot make a request much larger than their sum.
+    const length = bytes + 1;
+    let record = this.#open.get(part);
+    if (record && record.length + length > RECORD_LEN_MAX) record = undefined;
+    const storedLength = bytes + CHUNK_FRAMING + (record ? 0 : byteLength(part) + RECORD_FRAMING);
+    if (storedLength > this.#lengthLeft || (!record && !this.#recordsLeft)) return false;
+    if (!record) {
+      record = { output: { part, begin: !this.#begun.has(part), chunks: [] }, length: 0, emitters: new Set() };
+      this.#records.push(record);
+      this.#open.set(part, record);
+      this.#begun.add(part);
+      this.#recordsLeft--;
+    }
+    record.output.chunks.push(chunk);
+    record.emitters.add(emitter);
+    record.length += length;
+    this.#length += length;
+    this.#lengthLeft -= storedLength;
+    return true;
+  }
+
+  /** Removes the oldest record if `fits` accepts its length. */
+  take(fits: (length: number) => boolean): BufferedRecord | undefined {
+    const [record] = this.#records;
+    if (!record || !fits(record.length)) return undefined;
+    this.#records.shift();
+    this.#length -= record.length;
+    if (this.#open.get(record.output.part) === record) this.#open.delete(record.output.part);
+    return record;
+  }
+
+  /** Removes all records, and returns them. */
+  clear(): BufferedRecord[] {
+    this.#open.clear();
+    this.#length = 0;
+    return this.#records.splice(0);
+  }
+}

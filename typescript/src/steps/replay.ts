@@ -1,0 +1,260 @@
+// Decides from a task's step log what a call returns, or what it waits for. It has no clock and does no I/O.
+//
+// The tags, names and values of the entries are those of the Python package, so either can continue the other's task.
+
+import type { LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
+import { decode, JSON_TYPE } from "../values/codec.js";
+
+export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit";
+
+/** A worker's entry. One that this run has written has no time until it is read back. */
+export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & {
+  index: number;
+  at?: number;
+  position?: number;
+};
+
+/** The value of a `wait` entry. Signals of one name are numbered from 1. */
+export type WaitEnd = { signal: string; number: number } | { timed_out: true };
+
+/** What a blocked call waits for. */
+export interface Need {
+  step: string;
+  signals?: readonly string[];
+  /** The number of missing outcomes. */
+  children?: number;
+  deadline?: number | undefined;
+}
+
+export type Decision<T> = { value: T; need?: undefined } | { need: Need };
+
+/** A child's place in the log. */
+export interface ChildPlace {
+  name: string;
+  number: number;
+}
+
+export const ENTRIES_MAX = 10_000;
+export const SPAWN_CHILDREN_MAX = 1_000;
+
+/** When a call has ended: the number of the workers' entries up to then, and for ties a time and a position. */
+export type Moment = readonly [entries: number, at: number, position: number];
+
+export function compareMoments(a: Moment, b: Moment): number {
+  return a[0] - b[0] || a[1] - b[1] || a[2] - b[2];
+}
+
+/** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
+const PARK_MS_MAX = 365 * 86_400_000;
+
+export class StepLog {
+  /** The position of the last entry that was read. */
+  seen = 0;
+  /** The index of the workers' next entry. */
+  nextIndex = 0;
+  /** The broker's time at the last read. */
+  #now = 0;
+  #children = 0;
+  readonly #recorded = new Map<string, Recorded>();
+  readonly #signals = new Map<string, LogEntry[]>();
+  readonly #signalIds = new Set<string>();
+  readonly #takenSignals = new Set<string>();
+  readonly #outcomes = new Map<string, LogEntry>();
+  readonly #outcomeEnds = new Map<LogEntry, Moment>();
+  /** The times of the workers' entries that were read. They never decrease. */
+  readonly #times: number[] = [];
+
+  addPage({ entries, now }: LogPage): void {
+    this.#now = Math.max(this.#now, now);
+    for (const entry of entries) {
+      // Two reads can overlap.
+      if (entry.position <= this.seen) continue;
+      this.seen = entry.position;
+      if (entry.kind === "signal") this.#addSignal(entry);
+      else if (entry.kind === "outcome") this.#addOutcome(entry);
+      else if (entry.kind === "step" || entry.kind === "spawn") {
+        this.#add(entry.tag, entry.name, entry as Recorded);
+        this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
+      }
+    }
+  }
+
+  /** Adds the entry that the broker has confirmed at `nextIndex`. */
+  addWritten({ tag, name, value, is_failure = false, spawn }: NewStep): void {
+    const entry = { index: this.nextIndex, is_failure, ...(value && { value }) };
+    this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
+  }
+
+  find(tag: Tag, name: string): Recorded | undefined {
+    return this.#recorded.get(keyOf(tag, name));
+  }
+
+  signal(name: string, number: number): LogEntry | undefined {
+    return this.#signals.get(name)?.[number - 1];
+  }
+
+  /** Returns when an entry was recorded, or the beginning if there is none. */
+  endOf(tag: Tag, name: string): Moment {
+    return [(this.find(tag, name)?.index ?? -1) + 1, 0, 0];
+  }
+
+  /** A sleep ends before the entries that have its deadline as their time. */
+  endOfSleep(step: string): Moment {
+    const deadline = this.#deadline("sleep", step) ?? 0;
+    let [entries] = this.endOf("sleep", step);
+    while ((this.#times[entries] ?? Infinity) < deadline) entries++;
+    return [entries, deadline, this.find("sleep", step)?.position ?? 0];
+  }
+
+  /** `failed` names the entry that the join has recorded, if any. */
+  endOfJoin(outcomes: readonly LogEntry[], failed: string | undefined): Moment {
+    const recorded: Moment = failed === undefined ? [0, 0, 0] : this.endOf("join", failed);
+    const ends = outcomes.map((outcome) => this.#outcomeEnds.get(outcome) ?? recorded);
+    return ends.reduce((a, b) => (compareMoments(a, b) < 0 ? b : a), recorded);
+  }
+
+  /** Whether that many of the workers' entries were read, with all that came before them. */
+  hasRead(entries: number): boolean {
+    return entries <= this.#times.length;
+  }
+
+  /** Ends a recorded sleep once its time has come. */
+  decideSleep(step: string): Decision<undefined> {
+    const deadline = this.#deadline("sleep", step);
+    return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline } };
+  }
+
+  /** Takes the earliest signal that no other wait has taken, if it came in time. */
+  decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
+    const deadline = this.#deadline("timer", step);
+    const [first] = signals
+      .flatMap((name) => this.#firstFree(name))
+      .sort((a, b) => a.entry.position - b.entry.position);
+    if (first && first.entry.at <= (deadline ?? Infinity)) {
+      this.#takenSignals.add(keyOf(first.entry.name, first.number));
+      return { value: { signal: first.entry.name, number: first.number } };
+    }
+    return this.#hasPassed(deadline) ? { value: { timed_out: true } } : { need: { step, signals, deadline } };
+  }
+
+  /** Returns the children's outcomes, once each has one. */
+  decideJoin(children: readonly ChildPlace[]): Decision<LogEntry[]> {
+    const keys = children.map(({ name, number }) => keyOf(this.find("spawn", name)?.index, number));
+    const missing = keys.map((key) => !this.#outcomes.has(key));
+    const first = children[missing.indexOf(true)];
+    if (!first) return { value: keys.flatMap((key) => this.#outcomes.get(key) ?? []) };
+    const count = new Set(keys.filter((_, index) => missing[index])).size;
+    return { need: { step: this.#spawnOf(first.name), children: count } };
+  }
+
+  /** Returns an upper bound. A child takes one entry, and a spawn two. */
+  roomForChildren(): number {
+    const free = Math.max(0, ENTRIES_MAX - this.nextIndex - this.#children);
+    return Math.max(0, free - 2 * Math.ceil(free / (SPAWN_CHILDREN_MAX + 2)));
+  }
+
+  /** Merges the needs of all branches into a park that ends as soon as one of them may be met. */
+  park(needs: readonly Need[]): { reason: string; timeoutMs: number; wait: StepWait } {
+    const deadline = least(needs.map((need) => need.deadline));
+    return {
+      reason: reasonOf(needs),
+      timeoutMs: deadline === undefined ? 0 : Math.min(PARK_MS_MAX, Math.max(1, deadline - this.#now)),
+      wait: { seen: this.seen, outcomes: least(needs.map(({ children }) => children)) ?? 0 },
+    };
+  }
+
+  #add(tag: string | undefined, name: string, entry: Recorded): void {
+    this.#recorded.set(keyOf(tag, name), entry);
+    if (entry.index >= this.nextIndex) {
+      this.#children += entry.count ?? 0;
+      this.nextIndex = entry.index + 1;
+    }
+    if (tag === "timer" && fieldsOf(entry).expired) this.#recorded.delete(keyOf("timer", name));
+    if (tag !== "wait") return;
+    const end = fieldsOf(entry);
+    this.#takenSignals.add(keyOf(end.signal, end.number));
+  }
+
+  #addOutcome(entry: LogEntry): void {
+    this.#outcomes.set(keyOf(entry.index, entry.child), entry);
+    this.#outcomeEnds.set(entry, [this.#times.length, entry.at, entry.position]);
+  }
+
+  #addSignal(entry: LogEntry): void {
+    const key = keyOf(entry.name, entry.id);
+    if (entry.id && this.#signalIds.has(key)) return;
+    this.#signalIds.add(key);
+    const earlier = this.#signals.get(entry.name);
+    if (earlier) earlier.push(entry);
+    else this.#signals.set(entry.name, [entry]);
+  }
+
+  /** Returns the name that the handler has given, also for the further entries of a large fan-out. */
+  #spawnOf(entry: string): string {
+    const name = entry.replace(/\/\d+$/, "");
+    return this.find("spawn", name) ? name : entry;
+  }
+
+  #firstFree(name: string): { entry: LogEntry; number: number }[] {
+    let number = 1;
+    while (this.#takenSignals.has(keyOf(name, number))) number++;
+    const entry = this.signal(name, number);
+    return entry ? [{ entry, number }] : [];
+  }
+
+  /** Returns nothing for a timer that has not been read back, since all that was read came before it. */
+  #deadline(tag: "sleep" | "timer", step: string): number | undefined {
+    const entry = this.find(tag, step);
+    return entry?.at === undefined ? undefined : entry.at + (Number(fieldsOf(entry).ms) || 0);
+  }
+
+  #hasPassed(deadline: number | undefined): boolean {
+    return deadline !== undefined && deadline <= this.#now;
+  }
+}
+
+/** Numbers the uses of each name in one run of a handler. */
+export class StepNames {
+  readonly #uses = new Map<string, number>();
+  /** Each call's tag and numbered name, such as `step "plan"`. */
+  readonly taken = new Set<string>();
+
+  next(tag: Tag, name: string): string {
+    for (let use = (this.#uses.get(keyOf(tag, name)) ?? 0) + 1; ; use++) {
+      const numbered = use === 1 ? name : `${name}#${use}`;
+      const call = `${tag} ${JSON.stringify(numbered)}`;
+      if (this.taken.has(call)) continue;
+      this.taken.add(call);
+      this.#uses.set(keyOf(tag, name), use);
+      return numbered;
+    }
+  }
+}
+
+/** Returns the fields of a value that a library has recorded for itself. */
+export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unknown> {
+  try {
+    return Object(value && decode(value, JSON_TYPE, Number)) as Record<string, unknown>;
+  } catch {
+    // A worker on the HTTP API may use the same tag in another way.
+    return {};
+  }
+}
+
+/** The console offers a form for the signals that it finds in this text. */
+function reasonOf(needs: readonly Need[]): string {
+  const signals = new Set(needs.flatMap((need) => need.signals ?? []));
+  if (signals.size) return `waiting for signal ${[...signals].map((name) => JSON.stringify(name)).join(" or ")}`;
+  const { step, children } = needs.find((need) => need.children) ?? needs[0] ?? {};
+  if (!children) return `sleeping in ${JSON.stringify(step)}`;
+  return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
+}
+
+function least(numbers: (number | undefined)[]): number | undefined {
+  const given = numbers.filter((number) => number !== undefined);
+  return given.length ? given.reduce((a, b) => Math.min(a, b)) : undefined;
+}
+
+function keyOf(first: unknown, second: unknown): string {
+  return JSON.stringify([first, second]);
+}

@@ -1,0 +1,251 @@
+// Runs a task and its children for a test context, one delivery at a time and in virtual time.
+
+import type { Client } from "../client.js";
+import { Context, type Delivery } from "../context.js";
+import { runAsTask } from "../current.js";
+import { NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
+import type { Entries, Indexed, LogEntry, NewMessage, NewStep, Refusal } from "../transport/wire.js";
+import { encodeLabelled } from "../values/codec.js";
+import { millis, unixMs } from "../values/duration.js";
+import type { IntegerReader } from "../values/json.js";
+import { topicName } from "../values/names.js";
+import { attributesOf, type Options, PREFIX } from "../values/options.js";
+import { isWorker, type Worker } from "../worker.js";
+import { failureOf, storedResult } from "../workers/outcome.js";
+import type { StepHost, Submitted } from "./store.js";
+import { SimulatedTask } from "./test-store.js";
+
+export type Handler<R> = (ctx: never) => R | PromiseLike<R>;
+
+/** A task with what its handler has done so far. */
+export interface TestTask {
+  log: SimulatedTask;
+  message: Delivery["message"];
+  statuses: string[];
+  submitted: Submitted[];
+  deliveries: number;
+  /** The calls that the last delivery has reached. */
+  namedCalls: ReadonlySet<string>;
+}
+
+interface TestChild extends TestTask {
+  topic: string;
+  parent: SimulatedTask;
+  place: Pick<LogEntry, "name"> & { index: number; child: number };
+}
+
+export interface Surroundings {
+  client: Client;
+  readInteger: IntegerReader;
+  workers: readonly Worker[];
+  replies: Map<string, unknown>;
+  /** Replaces the calls of a new context that would need a broker. */
+  stub(ctx: Context, task: TestTask): void;
+}
+
+/** How a delivery has ended, unless it has failed. */
+type Ending<R> = { value: R; parked?: undefined } | { parked: Parked };
+
+export class Simulation {
+  readonly began = Date.now();
+  now = this.began;
+  #workers: readonly Worker[];
+  #restarts = false;
+  #childCount = 0;
+  readonly #children = new Set<TestChild>();
+  #timers: { at: number; fire(): void }[] = [];
+  readonly #origins = new WeakMap<NewMessage, Submitted>();
+
+  constructor(private readonly surroundings: Surroundings) {
+    this.#workers = surroundings.workers;
+  }
+
+  newTask(message: Delivery["message"]): TestTask {
+    // A signal may come at any time, so the log is always read.
+    return {
+      log: new SimulatedTask(this),
+      message: { ...message, steps: 1 },
+      statuses: [],
+      submitted: [],
+      deliveries: 0,
+      namedCalls: new Set(),
+    };
+  }
+
+  after(ms: number, fire: () => void): void {
+    if (ms) this.#timers.push({ at: this.now + ms, fire });
+    else fire();
+  }
+
+  deliveryOf(task: TestTask): Delivery {
+    const host: StepHost = {
+      append: (entries) => Promise.resolve(this.#append(task, entries)),
+      read: (after) => Promise.resolve(task.log.read(after)),
+      encodeChild: (origin, options) => Promise.resolve(this.#encodeChild(origin, options)),
+      warn: () => undefined,
+      simulation: { restarts: this.#restarts, wait: (parked) => this.#wait(task, parked) },
+    };
+    const report: Delivery["report"] = ({ status, checkpoint }) => {
+      if (status !== undefined) task.statuses.push(status);
+      if (checkpoint !== undefined) task.message = { ...task.message, checkpoint };
+      return Promise.resolve();
+    };
+    return { message: task.message, report, host };
+  }
+
+  /** Delivers a task until its handler ends. After a failure, the next call is the next attempt. */
+  async run<R>(task: TestTask, handler: Handler<R>, restarts: boolean): Promise<R> {
+    this.#restarts = restarts;
+    this.#workers = isWorker(handler) ? [...this.surroundings.workers, handler] : this.surroundings.workers;
+    for (;;) {
+      const ending = await this.#deliver(task, handler);
+      if (!ending.parked) return ending.value;
+      if (!ending.parked.wait) throw ending.parked;
+      await this.#wait(task, ending.parked);
+    }
+  }
+
+  async #deliver<R>(task: TestTask, handler: Handler<R>): Promise<Ending<R>> {
+    for (;;) {
+      const ctx = new Context(this.surroundings.client, this.deliveryOf(task), this.surroundings.readInteger);
+      this.surroundings.stub(ctx, task);
+      task.deliveries++;
+      const { recorded } = task.log;
+      try {
+        const value = await runAsTask(ctx, () => ctx.drive("", async () => handler(ctx as never)));
+        if (ctx.parked) return { parked: ctx.parked };
+        this.#checkReplay(task, ctx);
+        const record = ctx.entriesWithAck() ?? [];
+        const refusal = this.#append(task, { emit: [], record });
+        if (refusal) throw new StepRefused(record[0]?.name ?? "", refusal.type, refusal.message);
+        return { value };
+      } catch (error) {
+        if (!ctx.parked) {
+          task.message = { ...task.message, attempt: task.message.attempt + 1 };
+          task.namedCalls = new Set();
+          throw error;
+        }
+        this.#checkReplay(task, ctx);
+        if (!(this.#restarts && ctx.parked.wait && task.log.recorded > recorded)) return { parked: ctx.parked };
+      }
+    }
+  }
+
+  /** Only a checkpoint lets a delivery skip the calls of the one before. */
+  #checkReplay(task: TestTask, ctx: Context): void {
+    if (!this.#restarts || ctx.checkpointBytes) return;
+    const missed = [...task.namedCalls].find((call) => !ctx.namedCalls.has(call));
+    task.namedCalls = ctx.namedCalls;
+    if (!missed) return;
+    const advice = "names and branches may depend only on the task's data and on recorded values";
+    throw new PermanentError(`the handler is not replay-safe: a replay did not reach the ${missed}; ${advice}`);
+  }
+
+  /** Runs children and advances the time until the task can continue. Throws if nothing will continue it. */
+  async #wait(task: TestTask, parked: Parked): Promise<void> {
+    task.log.park(parked);
+    while (task.log.readyAt > this.now) {
+      const child = this.#readyChild();
+      if (child) await this.#runChild(child);
+      else if (!this.#advance(task)) throw parked;
+    }
+  }
+
+  #readyChild(): TestChild | undefined {
+    for (const child of this.#children) if (child.log.readyAt <= this.now && this.#isServed(child)) return child;
+    return undefined;
+  }
+
+  #isServed({ topic }: TestChild): boolean {
+    return this.surroundings.replies.has(topic) || this.#workers.some((worker) => serves(worker, topic));
+  }
+
+  /** Moves to the next time at which something happens. Returns false if there is none. */
+  #advance(task: TestTask): boolean {
+    const children = [...this.#children];
+    const unserved = children.find((child) => !this.#isServed(child));
+    const isJoining = [task, ...children].some(({ log }) => log === unserved?.parent && log.isJoining);
+    if (unserved && isJoining)
+      throw new NoResponder(`the test context has no entry for "${unserved.topic}" in \`workers\` or \`replies\``);
+    const waiting = [task, ...children.filter((child) => this.#isServed(child))];
+    const times = [...waiting.map(({ log }) => log.readyAt), ...this.#timers.map(({ at }) => at)];
+    const next = times.reduce((a, b) => Math.min(a, b));
+    if (next === Infinity) return false;
+    this.now = next;
+    const due = this.#timers.filter(({ at }) => at <= next);
+    this.#timers = this.#timers.filter(({ at }) => at > next);
+    for (const timer of due) timer.fire();
+    return true;
+  }
+
+  async #runChild(child: TestChild): Promise<void> {
+    const { replies } = this.surroundings;
+    const worker = replies.has(child.topic) ? undefined : this.#workers.find((each) => serves(each, child.topic));
+    const reply = () => {
+      const value = replies.get(child.topic);
+      if (value instanceof Error) throw value;
+      return value;
+    };
+    const retries = worker?.retries ?? 0;
+    const { attempt } = child.message;
+    const isLastAttempt = () => attempt - child.log.retryBase > retries;
+    child.message = { ...child.message, is_last_attempt: isLastAttempt() };
+    try {
+      const ending = await this.#deliver(child, worker ?? reply);
+      if (ending.parked) child.log.park(ending.parked);
+      else
+        this.#end(child, { state: "done", value: storedResult(worker?.storeResult === false ? null : ending.value) });
+    } catch (error) {
+      const failure = failureOf(error);
+      if (failure.permanent || isLastAttempt()) this.#end(child, { state: "dead_lettered", error: failure });
+      else child.log.readyAt = this.now + (failure.delayMs ?? 0);
+    }
+  }
+
+  #end(child: TestChild, outcome: Pick<LogEntry, "value" | "error"> & { state: string }): void {
+    this.#children.delete(child);
+    // Nothing can join them now, and a task that spawns its successor would never end.
+    if (child.log.recorded)
+      for (const other of this.#children) if (other.parent === child.log) this.#children.delete(other);
+    const is_failure = outcome.state !== "done";
+    child.parent.add({ kind: "outcome", ...child.place, task: child.message.id, is_failure, ...outcome });
+  }
+
+  #encodeChild(origin: Submitted, options: Options): NewMessage {
+    const attributes = attributesOf(options);
+    const message = {
+      ...encodeLabelled(origin.data, attributes),
+      attributes,
+      key: attributes[`${PREFIX}fairness-key`],
+    };
+    this.#origins.set(message, origin);
+    return message;
+  }
+
+  #append(task: TestTask, entries: Entries): Refusal | undefined {
+    const refusal = task.log.append(entries, task.message.attempt);
+    if (!refusal) for (const step of entries.record) this.#publish(task, step);
+    return refusal;
+  }
+
+  #publish(parent: TestTask, { index, name, spawn }: Indexed<NewStep>): void {
+    if (!spawn) return;
+    const topic = topicName(spawn.topic);
+    const children = spawn.messages.map((message, number) => {
+      const id = `${topic}@${++this.#childCount}`;
+      const task = this.newTask({ ...message, id, attempt: 1, publish_time: this.now, idempotency_key: `test:${id}` });
+      const origin = this.#origins.get(message);
+      if (origin) parent.submitted.push(origin);
+      const { delay = 0, at } = origin?.options ?? {};
+      task.log.readyAt = this.now + (at === undefined ? millis(delay) : unixMs(at) - Date.now());
+      this.#children.add({ ...task, topic, parent: parent.log, place: { index, name, child: number } });
+      return id;
+    });
+    parent.log.add({ kind: "spawned", index, name, is_failure: false, children });
+  }
+}
+
+function serves({ topic: pattern }: Worker, topic: string): boolean {
+  const parts = pattern.split("*").map((part) => part.replace(/[^\w/-]/g, "\\$&"));
+  return new RegExp(`^${parts.join("[^/]*")}$`).test(topic);
+}

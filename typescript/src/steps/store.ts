@@ -1,0 +1,58 @@
+// What the steps of a delivery need from a broker. A test context provides it without one.
+
+import type { Client } from "../client.js";
+import type { Delivery } from "../context.js";
+import { logFields } from "../current.js";
+import type { Parked } from "../errors.js";
+import { draftOf } from "../messaging/encoder.js";
+import { sending } from "../messaging/sending.js";
+import { readPage } from "../messaging/task-steps.js";
+import type { Entries, LogPage, NewMessage, Refusal } from "../transport/wire.js";
+import { topicName } from "../values/names.js";
+import { attributesOf, type Options, PREFIX } from "../values/options.js";
+
+/** A task that the handler submitted, requested or spawned. */
+export interface Submitted {
+  topic: string;
+  data: unknown;
+  options: Options;
+}
+
+export interface StepHost {
+  /** Stores all entries, or none if it returns a refusal. */
+  append(entries: Entries): Promise<Refusal | undefined>;
+  read(after: number, signal: AbortSignal): Promise<LogPage>;
+  /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
+  encodeChild(child: Submitted, options: Options): Promise<NewMessage>;
+  warn(message: string): void;
+  /** Only in tests. */
+  simulation?: {
+    /** Whether the handler is left after each entry, to be run again. */
+    restarts: boolean;
+    /** Waits in place of a park, for a handler that a test has called directly. */
+    wait(parked: Parked): Promise<void>;
+  };
+}
+
+export function brokerHost(client: Client, delivery: Delivery, subscription: string): StepHost {
+  const { transport, encoder } = client.backend;
+  const { message } = delivery;
+  return {
+    append: async (entries) => {
+      return delivery.append ? delivery.append(entries) : { type: "Unsupported", message: "the task has no lease" };
+    },
+    // An outage ends the read only through the lease.
+    read: (after, signal) => readPage(transport, message.id, subscription, after, { timeoutMs: Infinity, signal }),
+    encodeChild: async ({ topic, data }, options) => {
+      const name = topicName(topic);
+      let encoded!: NewMessage;
+      await sending("submit", name, data, options, async (final) => {
+        const attributes = attributesOf(final);
+        const draft = draftOf(data, attributes, attributes[`${PREFIX}fairness-key`], true);
+        encoded = await encoder.encode(name, draft, final.schema);
+      });
+      return encoded;
+    },
+    warn: (text) => transport.logger.warn(text, logFields(message)),
+  };
+}

@@ -1,0 +1,84 @@
+// The broker's side of one task in a unit test: its step log, its output, and what it waits for.
+
+import type { Parked } from "../errors.js";
+import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "../transport/wire.js";
+import { exceeds } from "../values/codec.js";
+import { ENTRIES_MAX } from "./replay.js";
+
+const ENTRY_LEN_MAX = 1 << 20;
+
+export class SimulatedTask {
+  readonly entries: LogEntry[] = [];
+  /** The JSON texts of each part. */
+  readonly output = new Map<string, string[]>();
+  /** The number of the workers' entries. */
+  recorded = 0;
+  /** The attempts before the last one that has recorded a step. They do not count against the retries. */
+  retryBase = 0;
+  /** When the task can run. It is infinite while it waits without a timeout. */
+  readyAt = 0;
+  /** The entries that are reserved for the children. */
+  #reserved = 0;
+  #missingOutcomes = 0;
+  #isWaiting = false;
+
+  constructor(private readonly clock: { readonly now: number }) {}
+
+  get isJoining(): boolean {
+    return this.#isWaiting && this.#missingOutcomes < Infinity;
+  }
+
+  read(after: number): LogPage {
+    return { entries: this.entries.slice(after), len: this.entries.length, now: this.clock.now, is_expired: false };
+  }
+
+  /** Appends for a worker, within the broker's limits on the size and the number of entries. */
+  append({ emit, record }: Entries, attempt: number): Refusal | undefined {
+    const refusal = this.#refusalOf(record);
+    if (refusal) return refusal;
+    for (const { part, begin, chunks } of emit) {
+      const earlier = begin ? [] : (this.output.get(part) ?? []);
+      for (const chunk of chunks) earlier.push(chunk);
+      this.output.set(part, earlier);
+    }
+    for (const { spawn, is_failure = false, ...step } of record) {
+      const children = spawn && { topic: spawn.topic, count: spawn.messages.length };
+      this.add({ ...step, kind: spawn ? "spawn" : "step", is_failure, attempt, ...children });
+      this.#reserved += spawn ? 1 + spawn.messages.length : 0;
+      this.recorded++;
+      this.retryBase = attempt - 1;
+    }
+    return undefined;
+  }
+
+  add(entry: Omit<LogEntry, "position" | "at">): void {
+    this.entries.push({ ...entry, position: this.entries.length + 1, at: this.clock.now });
+    if (entry.kind === "spawned" || entry.kind === "outcome") this.#reserved--;
+    this.#wakeFor(entry);
+  }
+
+  /** Parks the task. Without `wait`, only an answer could continue it. */
+  park({ wait, timeoutMs }: Parked): void {
+    this.readyAt = wait && timeoutMs ? this.clock.now + timeoutMs : Infinity;
+    this.#isWaiting = !!wait;
+    this.#missingOutcomes = wait?.outcomes || Infinity;
+    for (const entry of this.entries.slice(wait?.seen)) this.#wakeFor(entry);
+  }
+
+  #wakeFor({ kind }: Pick<LogEntry, "kind">): void {
+    if (!this.#isWaiting) return;
+    if (kind === "outcome") this.#missingOutcomes--;
+    if (kind !== "signal" && this.#missingOutcomes) return;
+    this.#isWaiting = false;
+    this.readyAt = this.clock.now;
+  }
+
+  #refusalOf(steps: Indexed<NewStep>[]): Refusal | undefined {
+    const needed = steps.reduce((sum, { spawn }) => sum + (spawn ? 2 + spawn.messages.length : 1), 0);
+    if (needed && this.entries.length + this.#reserved + needed > ENTRIES_MAX)
+      return { type: "StepLogFull", message: `a step log has at most ${ENTRIES_MAX} entries` };
+    if (steps.some(({ spawn }) => spawn?.messages.some((message) => exceeds(message, ENTRY_LEN_MAX))))
+      return { type: "StepTooLarge", message: `an entry has at most ${ENTRY_LEN_MAX} bytes` };
+    return undefined;
+  }
+}

@@ -1,0 +1,69 @@
+// HTTPS with a given certificate authority, which the global `fetch` cannot be told. Loaded only for `ca`.
+
+import { readFileSync } from "node:fs";
+import { createSecureContext } from "node:tls";
+import { X509Certificate } from "node:crypto";
+import type { IncomingMessage } from "node:http";
+import { Agent, request } from "node:https";
+import { asError, Refused } from "../errors.js";
+
+/** Below the usual idle timeouts of servers, so that no request meets a closing connection. */
+const IDLE_MS = 4_000;
+
+/** The part of `fetch` that the client uses. */
+export type Send = (
+  url: string,
+  init: {
+    method: string;
+    headers: Record<string, string>;
+    body: string | null;
+    redirect: "manual";
+    signal: AbortSignal;
+  },
+) => Promise<Response>;
+
+/** Returns a `fetch` that trusts only the authorities in `file`, and keeps its connections until `closed`. */
+export function fetchTrusting(file: string, closed: AbortSignal): Send {
+  const secureContext = createSecureContext({ ca: readAuthority(file) });
+  const agent = new Agent({ secureContext, keepAlive: true, timeout: IDLE_MS });
+  closed.addEventListener("abort", () => agent.destroy());
+  return async (url, init) => {
+    if (!url.startsWith("https:")) return fetch(url, init);
+    const { method, headers, body, signal } = init;
+    const incoming = await new Promise<IncomingMessage>((resolve, reject) => {
+      request(url, { agent, method, headers, signal }, resolve).on("error", reject).end(body);
+    });
+    try {
+      return new Response(bodyOf(incoming), {
+        status: incoming.statusCode ?? 500,
+        headers: Object.entries(incoming.headers).map(([name, value]): [string, string] => [name, String(value)]),
+      });
+    } catch (error) {
+      incoming.destroy();
+      throw error;
+    }
+  };
+}
+
+function bodyOf(incoming: IncomingMessage): ReadableStream<Uint8Array> {
+  const chunks = incoming[Symbol.asyncIterator]() as AsyncIterator<Uint8Array>;
+  return new ReadableStream({
+    async pull(controller) {
+      const chunk = await chunks.next();
+      if (chunk.done) controller.close();
+      else controller.enqueue(chunk.value);
+    },
+    cancel: () => void incoming.destroy(),
+  });
+}
+
+function readAuthority(file: string): string {
+  try {
+    const pem = readFileSync(file, "utf8");
+    // A secure context would ignore a malformed certificate.
+    new X509Certificate(pem);
+    return pem;
+  } catch (error) {
+    throw new Refused(`\`ca\` must name a file with a PEM certificate: ${asError(error).message}`, "invalid");
+  }
+}

@@ -1,0 +1,241 @@
+// Sends HTTP requests to any of the brokers, classifies their failures, and retries the transient ones.
+
+import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "../errors.js";
+import { type IntegerReader, integerReader } from "../values/json.js";
+import type { Optional } from "../values/options.js";
+import { answerOf, failureOf, Foreign } from "./answers.js";
+import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
+import { BatchSize } from "./batch.js";
+import { Brokers } from "./brokers.js";
+import { processHeader } from "./identity.js";
+import type { Send } from "./tls.js";
+import type { Fault } from "./wire.js";
+
+/** How long a broker may take to respond, beyond the wait that the request asks for. */
+export const RESPONSE_MS = 20_000;
+/** The shortest interval between warnings that something else has answered. */
+const WARNING_MS = 30_000;
+const TRANSIENT = ["retry", "internal"];
+
+/** `console` is one. A message about a task comes with `fields`. */
+export type Logger = Record<
+  "info" | "warn" | "error",
+  (message: string, fields?: { taskId: string; taskAttempt: number }) => void
+>;
+export type Token = string | (() => string | Promise<string>);
+export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
+/** The limits of one request, and further headers. */
+type RequestSettings = Limits & {
+  headers?: Record<string, string>;
+  /** The caller can do without the route, so a proxy that refuses it is no sign of an outage or a wrong address. */
+  isOptional?: boolean;
+};
+
+export interface Settings {
+  urls: string[];
+  discover: boolean;
+  ca: string | undefined;
+  token: Token | undefined;
+  timeoutMs: number;
+  fetch: typeof fetch | undefined;
+  logger: Logger;
+  bigints: boolean | undefined;
+}
+
+export type Route = Pick<Settings, "urls" | "discover" | "ca">;
+
+class Exhausted extends Unavailable {}
+
+export function errorOf({ kind, message, reason }: Fault): DanubeError {
+  if (kind === "exhausted") return new Exhausted(message);
+  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reason);
+}
+
+/** Returns whether a request has failed at a limit or quota. */
+export function isExhausted(error: unknown): boolean {
+  return error instanceof Exhausted || (error instanceof Unavailable && error.cause instanceof Exhausted);
+}
+
+/** Returns whether a request has failed before a broker could receive it. */
+export function isUnsent(error: unknown): boolean {
+  const { code } = (asError(error).cause ?? {}) as { code?: string };
+  return code === "ECONNREFUSED" || code === "ENOTFOUND";
+}
+
+export class Transport {
+  readonly logger: Logger;
+  readonly timeoutMs: number;
+  readonly readInteger: IntegerReader;
+  /** The last transient failure, which a timeout reports as its cause. */
+  lastFailure: Error | undefined;
+  /** Is told the token of each request. */
+  onToken: ((token: string) => void) | undefined;
+  readonly batchSize = new BatchSize();
+  readonly #settings: Settings;
+  readonly #closing = new AbortController();
+  readonly closed: AbortSignal = this.#closing.signal;
+  readonly #brokers: Brokers;
+  #trusting: Send | undefined;
+  #nextWarningAt = 0;
+  #hasReachedBroker = false;
+  #firstForeignAt: number | undefined;
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+    this.#brokers = new Brokers(settings.urls);
+    this.logger = settings.logger;
+    this.timeoutMs = settings.timeoutMs;
+    this.readInteger = integerReader(settings.bigints, settings.logger);
+  }
+
+  /** How another thread can reach the brokers. It cannot if the application has replaced `fetch`. */
+  get route(): Route | undefined {
+    const { urls, discover, ca, fetch } = this.#settings;
+    return fetch ? undefined : { urls, discover, ca };
+  }
+
+  close(): void {
+    this.#closing.abort(new DanubeError("the client was closed"));
+  }
+
+  /** Returns a promise that is rejected at its limits, or when the client is closed. */
+  defer<T>(doing: string, { timeoutMs = this.timeoutMs, signal }: Limits = {}): Deferred<T> {
+    const before = this.lastFailure;
+    const timedOut = () => {
+      const why = this.lastFailure && this.lastFailure !== before ? `; ${this.lastFailure.message}` : "";
+      return new TimeoutError(`${doing} has not ended after ${timeoutMs / 1000} s, and may still take effect${why}`);
+    };
+    return new Deferred<T>().limit(timeoutMs, timedOut, signal, this.closed);
+  }
+
+  /** Runs `work` within `limits`. Its signal is aborted when the returned promise is settled. */
+  within<T>(doing: string, limits: Limits, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const done = this.defer<T>(doing, limits);
+    const ended = new AbortController();
+    done.onEnd(() => ended.abort());
+    work(ended.signal).then(
+      (value) => done.resolve(value),
+      (error: unknown) => done.reject(error),
+    );
+    return done.promise;
+  }
+
+  /** Posts `body`, or else gets `path`, and retries transient failures. */
+  call<T>(path: string, body?: object, limits: Limits = {}): Promise<T> {
+    return this.within(path, limits, async (signal) => {
+      for (let failures = 0; ; failures++) {
+        try {
+          return await this.once<T>(path, body && JSON.stringify(body), { signal });
+        } catch (error) {
+          if (!(error instanceof Unavailable)) throw error;
+          await sleep(backoffMs(failures), signal);
+        }
+      }
+    });
+  }
+
+  /** Sends one request. Throws `Unavailable` if it may be retried. */
+  once<T>(path: string, body: string | undefined, limits: RequestSettings = {}): Promise<T> {
+    return this.exchange(path, body, limits, (_, answer) => answer as T);
+  }
+
+  /** Sends one request, and has `read` take a broker's successful response, with its JSON. */
+  async exchange<T>(
+    path: string,
+    body: string | undefined,
+    { timeoutMs = RESPONSE_MS, signal, headers: given, isOptional }: RequestSettings,
+    read: (response: Response, answer: unknown) => T,
+  ): Promise<T> {
+    const { ca, discover } = this.#settings;
+    const url = this.#brokers.current;
+    const request = new AbortController();
+    const abort = (reason: Error) => request.abort(reason);
+    const cleanups = [
+      onAbort(signal, abort),
+      onAbort(this.closed, abort),
+      afterReading(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
+    ];
+    try {
+      request.signal.throwIfAborted();
+      const headers = {
+        ...(await this.#headers(body !== undefined, request.signal)),
+        ...processHeader(path),
+        ...given,
+      };
+      const send = ca ? (this.#trusting ?? (await this.#trust(ca))) : (this.#settings.fetch ?? fetch);
+      const method = body === undefined ? "GET" : "POST";
+      const response = await send(url + path, {
+        method,
+        headers,
+        body: body ?? null,
+        redirect: "manual",
+        signal: request.signal,
+      });
+      if (!response.ok) {
+        const failure = await failureOf(url, body, response);
+        if (failure instanceof DanubeError) throw failure;
+        this.#hasReachedBroker = true;
+        throw errorOf(failure);
+      }
+      const answer = await answerOf(path, response);
+      this.#hasReachedBroker = true;
+      if (discover) this.#brokers.learn(url, response.headers.get("x-danube-brokers"));
+      return read(response, answer);
+    } catch (thrown) {
+      signal?.throwIfAborted();
+      this.closed.throwIfAborted();
+      if (thrown instanceof Refused) throw thrown;
+      if (isOptional && thrown instanceof Foreign && thrown.status < 500) throw thrown;
+      this.#brokers.leave(url);
+      const cause = asError(asError(thrown).cause ?? thrown);
+      this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
+      if (this.#isWrongAddress(cause)) throw new Refused(this.lastFailure.message);
+      if (cause instanceof Foreign && cause.status < 500) this.#warn(this.lastFailure);
+      throw this.lastFailure;
+    } finally {
+      for (const cleanup of cleanups) cleanup();
+    }
+  }
+
+  /** Gives a proxy half the client's timeout to forward to a broker for the first time. */
+  #isWrongAddress(cause: Error): boolean {
+    if (this.#hasReachedBroker || !(cause instanceof Foreign && cause.isFinal)) return false;
+    this.#firstForeignAt ??= performance.now();
+    return performance.now() - this.#firstForeignAt >= this.timeoutMs / 2;
+  }
+
+  /** Reports what may be a wrong address, which a call would otherwise do only at its time limit. */
+  #warn({ message }: Error): void {
+    if (performance.now() < this.#nextWarningAt) return;
+    this.#nextWarningAt = performance.now() + WARNING_MS;
+    this.logger.warn(message);
+  }
+
+  async #trust(ca: string): Promise<Send> {
+    const { fetchTrusting } = await import("./tls.js");
+    return (this.#trusting ??= fetchTrusting(ca, this.closed));
+  }
+
+  async #headers(hasBody: boolean, signal: AbortSignal): Promise<Record<string, string>> {
+    const headers: Record<string, string> = hasBody ? { "content-type": "application/json" } : {};
+    let { token } = this.#settings;
+    try {
+      token = (typeof token === "function" ? await unlessAborted(token(), signal) : token)?.trim();
+    } catch (cause) {
+      throw new Unavailable(`the token function failed: ${asError(cause).message}`);
+    }
+    if (!token) return headers;
+    // The error of `fetch` would quote the token.
+    if (/[^!-~]/.test(token)) throw new Refused("the token has spaces or unprintable characters", "unauthenticated");
+    this.onToken?.(token);
+    return { ...headers, authorization: `Bearer ${token}` };
+  }
+}
+
+function explain({ message }: Error): string {
+  if (message.includes("wrong version number")) return "it does not use TLS; begin its address with http://";
+  if (message.includes("HTTP/1")) return `${message}; is this the broker's HTTP address?`;
+  if (/self.signed|unable to (verify|get).* certificate/.test(message))
+    return `${message}; name the certificate of its authority with \`ca\` or --ca`;
+  return message || "cannot connect";
+}

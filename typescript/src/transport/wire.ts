@@ -1,0 +1,173 @@
+// The JSON of the HTTP API, as far as this package uses it.
+
+import type { TaskError } from "../errors.js";
+import type { Attributes } from "../values/options.js";
+
+export const REASON_LEN_MAX = 1024;
+
+export interface Body {
+  text?: string;
+  base64?: string;
+}
+
+export interface Content extends Body {
+  content_type: string;
+}
+
+export interface Fault {
+  kind: string;
+  message: string;
+  reason?: string;
+}
+
+export interface SchemaTag {
+  schema_id?: number;
+  schema_version?: number;
+}
+
+export interface TopicSchema extends Required<SchemaTag> {
+  type: string;
+  /** Absent if the lookup named a subject. */
+  is_enforced?: boolean;
+}
+
+export interface NewMessage extends Body, SchemaTag {
+  key?: string | undefined;
+  attributes: Attributes;
+}
+
+export interface Stored extends NewMessage {
+  id: string;
+  publish_time: number;
+  /** Added by this package to a message that names a schema. `json` is typed JSON. */
+  decoded?: { contentType?: string; json?: string | undefined; error?: Error | undefined };
+  checkpoint?: string;
+  answer?: string;
+  idempotency_key?: string;
+  /** The length of the step log, if it has entries. */
+  steps?: number;
+}
+
+export interface Leased extends Stored {
+  receipt: string;
+  attempt: number;
+  lease_ms: number;
+  is_last_attempt?: boolean;
+  /** Marks a suspect, whose lease is on standby. */
+  runs_alone?: boolean;
+}
+
+export interface Failure extends TaskError {
+  permanent: boolean;
+  /** The delay of a `Retry`, or 0 for the backoff. This and the next are not sent as part of the error. */
+  delayMs?: number;
+  /** Whether the handler threw nothing but `Retry`. */
+  isRetry?: boolean;
+}
+
+/** A worker's entry for the step log. */
+export interface NewStep {
+  tag: string;
+  name: string;
+  value?: Content;
+  is_failure?: boolean;
+  ran_ms?: number;
+  spawn?: { topic: string; messages: NewMessage[] };
+}
+
+export interface NewOutput {
+  part: string;
+  begin: boolean;
+  /** JSON texts, which are sent as values. */
+  chunks: string[];
+}
+
+export type Indexed<T> = T & { index: number };
+
+/** What a task appends in one request. */
+export interface Entries {
+  emit: Indexed<NewOutput>[];
+  record: Indexed<NewStep>[];
+}
+
+/** Why nothing that a request asks for a task has happened. */
+export interface Refusal {
+  type: string;
+  message: string;
+}
+
+/** What ends a park for the step log: a signal after position `seen`, or that many later outcomes. */
+export interface StepWait {
+  seen: number;
+  outcomes: number;
+}
+
+/** Which of the optional fields an entry has depends on its kind. */
+export interface LogEntry {
+  position: number;
+  kind: string;
+  at: number;
+  name: string;
+  is_failure: boolean;
+  index?: number;
+  value?: Content;
+  tag?: string;
+  ran_ms?: number;
+  attempt?: number;
+  id?: string;
+  principal?: string;
+  topic?: string;
+  count?: number;
+  children?: string[];
+  child?: number;
+  task?: string;
+  state?: string;
+  error?: TaskError;
+}
+
+export interface LogPage {
+  entries: LogEntry[];
+  len: number;
+  now: number;
+  is_expired: boolean;
+}
+
+/** The fields of each kind of settlement, without the receipt. */
+export interface Actions {
+  /** `record` is stored atomically with the ack. */
+  ack: { result?: Content | undefined; record?: Indexed<NewStep>[] };
+  nack: { reason: string; delay_ms?: number; error?: Failure };
+  extend: { lease_ms: number; status?: string | undefined; checkpoint?: string | undefined };
+  park: { reason: string; timeout_ms: number } & ({ default_answer: string; yes_or_no?: boolean } | StepWait);
+  append: Entries;
+  start: object;
+  standby: object;
+}
+
+export interface Task {
+  id: string;
+  subscription: string;
+  state: string;
+  detail: string;
+  worker: string;
+  attempts: number;
+  status: string;
+  root: string;
+  parent: string;
+  /** A broker of an earlier release sends neither of these two. */
+  retried_as?: string;
+  retry_of?: string;
+  error?: TaskError;
+  result?: Content;
+  history: { number: number; worker: string; started: number; ended: number; error?: TaskError }[];
+  events?: { kind: string; at: number; principal: string; detail: string; worker: string; started: number }[];
+  yes_or_no?: boolean;
+  duplicate_of?: string;
+  is_expired: boolean;
+}
+
+export interface TaskList {
+  tasks: Task[];
+  topics: string[];
+  gaps: string[];
+}

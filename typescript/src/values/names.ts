@@ -1,0 +1,52 @@
+// Expands the short forms of topic names and task ids, and builds their URL paths.
+
+import { Refused } from "../errors.js";
+
+/** Expands `jobs` to `/default/jobs`, as the command line does. */
+export function topicName(topic: unknown): string {
+  if (typeof topic !== "string") throw new TypeError("a topic is named by text; for a worker, pass its `topic`");
+  const name = topic.startsWith("/") ? topic : topic.includes("/") ? `/${topic}` : `/default/${topic}`;
+  // In a URL, `.` and `..` would select another topic or route.
+  if (/\/\.{0,2}(\/|$)|\p{Surrogate}/u.test(name)) throw new Refused(`${JSON.stringify(topic)} is not a topic name`);
+  return name;
+}
+
+export function randomHex(bytes: number): string {
+  return Array.from(crypto.getRandomValues(new Uint8Array(bytes)), (byte) => byte.toString(16).padStart(2, "0")).join(
+    "",
+  );
+}
+
+/** Returns a consumer name: the host and the process id, where the runtime tells them, and a random part. */
+export function uniqueName(): string {
+  const runtime: Partial<NodeJS.Process> = typeof process === "object" ? process : {};
+  const host = runtime.getBuiltinModule?.("node:os").hostname() ?? "js";
+  return `${host.replace(/[^A-Za-z0-9-]/g, "-")}-${runtime.pid ?? 0}-${randomHex(3)}`;
+}
+
+export function baseName(partition: string): string {
+  return partition.replace(/-part-\d+$/, "");
+}
+
+export interface TaskId {
+  id: string;
+  partition: string;
+  offset: number;
+}
+
+export function parseTaskId(task: unknown): TaskId {
+  const [, topic, digits] = /^(.+)@(\d{1,15})$/.exec(String(task).trim()) ?? [];
+  if (!topic) throw new Refused(`"${String(task)}" is not a task id, such as jobs@17 or /default/jobs@17`);
+  const partition = topicName(topic);
+  const offset = Number(digits);
+  return { id: `${partition}@${offset}`, partition, offset };
+}
+
+export function topicPath(topic: string, action: string): string {
+  return `/v1/topics${topicName(topic).split("/").map(encodeURIComponent).join("/")}:${action}`;
+}
+
+export function taskPath(task: string, action: string): string {
+  const { partition, offset } = parseTaskId(task);
+  return `/v1/tasks${partition.split("/").map(encodeURIComponent).join("/")}@${offset}:${action}`;
+}

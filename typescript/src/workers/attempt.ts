@@ -1,0 +1,70 @@
+// Runs one attempt in this process, which is a worker without `--processes` or a child of one.
+
+import type { Context } from "../context.js";
+import { logFields, runAsTask } from "../current.js";
+import { asError, type Parked } from "../errors.js";
+import type { Outcome } from "../messaging/requests.js";
+import type { Logger } from "../transport/transport.js";
+import type { Actions } from "../transport/wire.js";
+import { toBase64 } from "../values/codec.js";
+import type { Worker } from "../worker.js";
+import { callHandler, reportFailure } from "./call.js";
+import { failureOf, reasonOf } from "./outcome.js";
+import { onStrayError } from "./strays.js";
+
+/** How an attempt is to be settled. `park` overrides the outcome. A failure has been reported already. */
+export type Verdict = Outcome & { park?: Actions["park"] | undefined; record?: Actions["ack"]["record"] | undefined };
+
+/**
+ * Calls a handler. Resolves to nothing if the attempt was interrupted, because the interrupter settles it.
+ *
+ * A stray error ends the attempt at once, and aborts its signal: the handler may wait for the callback that has thrown.
+ */
+export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<Verdict | undefined> {
+  return new Promise((resolve) => {
+    let hasEnded = false;
+    const end = (outcome: Outcome) => {
+      hasEnded = true;
+      const park = ctx.parked && parkFields(ctx.parked);
+      const record = park || outcome.failure ? undefined : ctx.entriesWithAck();
+      resolve(ctx.cancelled ? undefined : { ...outcome, park, record });
+    };
+    const fail = (error: unknown) => {
+      const failure = failureOf(error);
+      if (!hasEnded && !ctx.cancelled && !ctx.parked) reportFailure(logger, ctx, failure, error);
+      end({ failure });
+    };
+    onStrayError(ctx, (error) => {
+      // The signal of a handler that was left at a wait has stopped its other work.
+      if (ctx.parked?.wait && [error, (Object(error) as Error).cause].includes(ctx.parked)) return;
+      if (hasEnded || ctx.cancelled || ctx.parked) logLateError(logger, ctx, error);
+      if (hasEnded) return;
+      fail(error);
+      interrupt(ctx, asError(error));
+    });
+    callHandler(worker, ctx).then((value) => end({ value }), fail);
+  });
+}
+
+/** Aborts a task's signal. What its listeners throw belongs to that task, whichever code interrupts it. */
+export function interrupt(ctx: Context, reason: Error): void {
+  runAsTask(ctx, () => ctx.abort(reason));
+}
+
+function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait }: Parked): Actions["park"] {
+  if (wait) return { reason, timeout_ms: timeoutMs, ...wait };
+  // An older broker refuses the field, so it is sent only if it is needed.
+  const question = yesOrNo && { yes_or_no: true };
+  return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };
+}
+
+function logLateError(logger: Logger, ctx: Context, error: unknown): void {
+  const failure = failureOf(error);
+  // The message may quote a task's data, so it is escaped.
+  const frames = failure.traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "";
+  const reason = JSON.stringify(reasonOf(failure));
+  logger.error(
+    `task ${ctx.id} left an unhandled error after attempt ${ctx.attempt} had ended: ${reason}${frames}`,
+    logFields(ctx),
+  );
+}

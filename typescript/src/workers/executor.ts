@@ -1,0 +1,28 @@
+// What a runner needs from the child processes that run its handlers.
+
+import type { Context } from "../context.js";
+import type { Worker } from "../worker.js";
+import type { Verdict } from "./attempt.js";
+import type { Lease } from "./lease.js";
+
+export interface Job {
+  worker: Worker;
+  /** Stands for the child's context. Aborting its signal stops the handler. */
+  ctx: Context;
+  lease: Lease;
+  /** Called when a child has taken the task, and its time limit begins. */
+  onStart(): void;
+}
+
+export interface Executor {
+  /** The tasks that run at a time, over all workers. */
+  readonly size: number;
+  /** Calls `listener` with the number of idle processes, whenever that changes. */
+  onIdle(listener: (count: number) => void): void;
+  /** Resolves when the handler has ended for certain, to nothing if the job's signal was aborted. */
+  run(job: Job): Promise<Verdict | undefined>;
+  /** Starts no more jobs, and returns those that wait to their queue. */
+  stop(): void;
+  /** Resolves when the processes have ended. */
+  close(): Promise<void>;
+}

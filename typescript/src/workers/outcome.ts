@@ -1,0 +1,82 @@
+// Converts whatever leaves a handler to a stored result or an error, in the forms of the Python package.
+
+import { isPermanent, type TaskError } from "../errors.js";
+import { Retry } from "../retry.js";
+import type { Actions, Content, Failure } from "../transport/wire.js";
+import { encode, exceeds, shortened } from "../values/codec.js";
+
+const RESULT_LEN_MAX = 1 << 20;
+const UNENCODABLE = "text/plain; charset=utf-8; error=unencodable";
+const TOO_LARGE = "text/plain; charset=utf-8; error=too-large";
+/** The content types of results that explain why a return value was refused, and the error that each stands for. */
+export const REFUSALS = new Map([
+  [UNENCODABLE, "TypeError"],
+  [TOO_LARGE, "ResultTooLarge"],
+]);
+/** The content type of the result of a request whose handler failed. */
+export const REQUEST_FAILED = "application/json; error=request-failed";
+
+/** Encodes a return value. If that fails, the work is still done, and only a caller that wants the result gets an error. */
+export function storedResult(value: unknown): Content {
+  try {
+    const content = encode(value);
+    if (!exceeds(content, RESULT_LEN_MAX)) return content;
+    return { text: `its result has more than ${RESULT_LEN_MAX} bytes; return a reference`, content_type: TOO_LARGE };
+  } catch (error) {
+    return { text: `its result cannot be encoded: ${failureOf(error).message}`, content_type: UNENCODABLE };
+  }
+}
+
+/** Returns what is stored in place of a result that a proxy has refused. */
+export function refusedResult({ message }: Error): Content {
+  return { text: `its result cannot be stored: ${message}`, content_type: TOO_LARGE };
+}
+
+export function storedFailure({ type, message, traceback }: TaskError): Content {
+  return { ...encode({ error: { type, message, traceback } }), content_type: REQUEST_FAILED };
+}
+
+export function nackOf(failure: Failure): Actions["nack"] {
+  const { type, message, traceback, permanent, delayMs } = failure;
+  const error = { type, message, traceback, permanent };
+  return { reason: reasonOf(failure), error, ...(!!delayMs && { delay_ms: delayMs }) };
+}
+
+export function reasonOf({ type, message }: TaskError): string {
+  return shortened([type, message].filter(Boolean).join(": "), 1024);
+}
+
+/** Describes any thrown value. An `AggregateError` is permanent if one of its errors is, and has their longest delay. */
+export function failureOf(thrown: unknown): Failure {
+  try {
+    const error = Object(thrown) as Partial<Error>;
+    const errors: unknown[] = thrown instanceof AggregateError ? thrown.errors : [thrown];
+    const retries = errors.filter((each) => each instanceof Retry);
+    // A subclass inherits its parent's `name` unless it sets one.
+    const isUnnamed = thrown instanceof Error && ["Error", "PermanentError", "Retry"].includes(thrown.name);
+    return {
+      type: shortened((isUnnamed ? thrown.constructor.name : error.name) || "Error", 256),
+      message: shortened(messageOf(thrown), 4096),
+      traceback: shortened(stacksOf(error).join("\nCaused by: "), 16_384),
+      permanent: isPermanent(thrown),
+      ...(retries.length > 0 && {
+        delayMs: Math.max(...retries.map(({ delay }) => (delay === undefined ? 0 : Math.round(1000 * delay) || 1))),
+        isRetry: retries.length === errors.length,
+      }),
+    };
+  } catch {
+    return { type: "Error", message: "the thrown value cannot be converted to text", traceback: "", permanent: false };
+  }
+}
+
+function messageOf(thrown: unknown): string {
+  // Node.js reports a failed connection in this way.
+  if (thrown instanceof AggregateError && !thrown.message) return thrown.errors.map(messageOf).join("; ");
+  const { message } = Object(thrown) as { message?: unknown };
+  if (typeof message === "string") return message;
+  return typeof thrown === "object" ? JSON.stringify(thrown) : shortened(thrown, Infinity);
+}
+
+function stacksOf({ stack = "", cause }: Partial<Error>, causesMax = 8): string[] {
+  return [stack, ...(cause instanceof Error && causesMax ? stacksOf(cause, causesMax - 1) : [])];
+}

@@ -1,0 +1,250 @@
+// Pulls from one subscription when its intake allows, through outages, and owns the leases.
+
+import { asError, Refused, Unavailable } from "../errors.js";
+import { decodeTagged } from "../messaging/registry.js";
+import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
+import { BATCH_MAX } from "../transport/batch.js";
+import { RESPONSE_MS, type Transport } from "../transport/transport.js";
+import type { Leased } from "../transport/wire.js";
+import { topicPath } from "../values/names.js";
+import type { Optional } from "../values/options.js";
+import { Lease } from "./lease.js";
+import type { Answer, Call } from "./scheduler.js";
+import type { Settler } from "./settler.js";
+
+export const WAIT_MS = 20_000;
+/** A younger pull is not aborted: its response may be under way, and those messages would wait for their lease. */
+const ABORT_AGE_MS = 500;
+/** How long a stopping worker waits for its interrupted pull, before it aborts that. */
+const STOP_MS = 2_000;
+/** An interrupt can overtake its pull, so it is repeated after this time, and then at growing intervals. */
+const INTERRUPT_AGAIN_MS = 50;
+/** How long the peek lasts with which a worker on a pattern leaves. */
+const LAST_PEEK_MS = 100;
+/** How long closing waits for the last settlements. */
+export const CLOSE_MS = 5_000;
+const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
+
+export interface Receiver {
+  /** Returns how many messages it can take. Notify `changed` when that grows. */
+  capacity(): number;
+  deliver(lease: Lease): void;
+  /** Reports the error that has ended the pulls. */
+  fail(error: Error): void;
+}
+
+/** Tells a puller when to call the broker, and takes what that brings. */
+export interface Intake extends Omit<Receiver, "capacity"> {
+  /** Asks for one `Puller.call`. */
+  ready(): void;
+  answered(answer: Answer): void;
+}
+
+interface Pulled {
+  messages: Leased[];
+  ready?: boolean;
+  warning?: string;
+}
+
+/** Brings the messages of a subscription to a receiver. */
+export interface Feed {
+  readonly leases: ReadonlySet<Lease>;
+  readonly changed: Condition;
+  /** Resolves once the subscription exists, or the feed has ended. */
+  start(): Promise<void>;
+  /** Delivers no more messages. */
+  stop(): void;
+  /** Stops, and releases the messages that are not settled. */
+  close(): Promise<void>;
+}
+
+export type Source = { topic: string; subscription: string; worker: string } & Optional<{
+  lease_ms: number;
+  retries: number;
+  backoff_ms: number;
+}>;
+
+export class Puller implements Feed {
+  readonly leases = new Set<Lease>();
+  readonly changed = new Condition();
+  readonly #abort = new AbortController();
+  #isStopped = false;
+  #hasJoined = false;
+  #hasSetPolicy = false;
+  /** Whether the broker knows peeks and interrupts. It is presumed to, until a response shows otherwise. */
+  #isExact = true;
+  #next: Call | undefined;
+  #request: { sentAt: number; waits: boolean; isInterrupted: boolean } | undefined;
+  #warning: string | undefined;
+  #pulling: Promise<void> | undefined;
+
+  constructor(
+    private readonly transport: Transport,
+    private readonly settler: Settler,
+    private readonly source: Source,
+    private readonly intake: Intake,
+  ) {}
+
+  async start(): Promise<void> {
+    this.#pulling = this.#run().catch((error: unknown) => {
+      if (!this.#isStopped) this.intake.fail(asError(error));
+      this.stop();
+    });
+    await this.changed.until(() => this.#hasJoined || this.#isStopped);
+  }
+
+  call(call: Call): void {
+    this.#next = call;
+    this.changed.notify();
+  }
+
+  /** Ends the wait of the current call. Unlike an abort, that cannot lose a response with leases. */
+  interrupt(): void {
+    if (this.#next) this.#next = { ...this.#next, waits: false };
+    const request = this.#request;
+    if (!request?.waits || request.isInterrupted || !this.#isExact) return;
+    request.isInterrupted = true;
+    void (async () => {
+      for (let delayMs = INTERRUPT_AGAIN_MS; this.#request === request; delayMs = Math.min(1000, 2 * delayMs)) {
+        void this.#notify({ interrupt: true }, this.#abort.signal);
+        await this.changed.until(() => this.#request !== request, delayMs);
+      }
+    })();
+  }
+
+  stop(): void {
+    if (this.#isStopped) return;
+    this.#isStopped = true;
+    this.interrupt();
+    this.changed.notify();
+    const abortAt = (this.#request?.sentAt ?? -Infinity) + ABORT_AGE_MS;
+    const delayMs = this.#request && this.#isExact ? STOP_MS : abortAt - performance.now();
+    const cancel = after(delayMs, () => this.#abort.abort());
+    void this.#pulling?.finally(cancel);
+  }
+
+  async close(): Promise<void> {
+    this.stop();
+    // A pull that is still waiting would take the released messages again.
+    await this.#pulling;
+    this.#abort.abort();
+    for (const lease of this.leases) lease.release();
+    await Promise.all([this.#leave(), this.changed.until(() => !this.leases.size, CLOSE_MS)]);
+    for (const lease of this.leases) lease.end();
+  }
+
+  /** Lets requests fail with `NoResponder` at once. Otherwise the broker counts this worker for another 30 s. */
+  async #leave(): Promise<void> {
+    if (!this.#hasJoined) return;
+    if (!this.source.topic.includes("*")) await this.#notify({ leave: true });
+    // A pattern takes no `leave`, but a disconnect has the same effect.
+    else if (this.#isExact) await this.#notify({ peek: true, wait_ms: WAIT_MS }, AbortSignal.timeout(LAST_PEEK_MS));
+  }
+
+  /** Sends a request that leases nothing, and ignores its outcome. */
+  async #notify(fields: object, signal?: AbortSignal): Promise<void> {
+    const { topic, subscription, worker } = this.source;
+    const body = JSON.stringify({ subscription, worker, must_exist: true, ...fields });
+    await this.transport.once(topicPath(topic, "pull"), body, { timeoutMs: CLOSE_MS, signal }).catch(() => undefined);
+  }
+
+  async #run(): Promise<void> {
+    const { logger } = this.transport;
+    for (let failures = 0; ;) {
+      this.intake.ready();
+      await this.changed.until(() => this.#isStopped || !!this.#next);
+      // The settlements of this turn go first, so that the new leases can share their write.
+      await nextTurn();
+      const call = this.#next;
+      this.#next = undefined;
+      if (!call) return;
+      if (this.#isStopped) {
+        this.intake.answered({ hasMore: false, isExact: this.#isExact });
+        return;
+      }
+      try {
+        await this.#perform({ max: Math.min(BATCH_MAX, call.max), waits: call.waits && this.#hasJoined && !failures });
+        if (failures) logger.info(`pulling from ${this.source.topic} again`);
+        failures = 0;
+      } catch (error) {
+        if (!(error instanceof Unavailable)) throw error;
+        if (!failures) logger.warn(`cannot pull from ${this.source.topic}, retrying: ${error.message}`);
+        await sleep(backoffMs(failures++), this.#abort.signal);
+      }
+    }
+  }
+
+  async #perform(call: Call): Promise<void> {
+    let hasMore = false;
+    try {
+      const { messages, ready = false } = await this.#post(call);
+      hasMore = call.max ? messages.length >= call.max : ready;
+      await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
+    } catch (error) {
+      if (error instanceof Refused) this.#isExact = false;
+      // An older broker knows no peeks. Any other refusal comes again for the pull.
+      if (call.max || !(error instanceof Refused)) throw error;
+    } finally {
+      this.intake.answered({ hasMore, isExact: this.#isExact });
+    }
+  }
+
+  async #post({ max, waits }: Call): Promise<Pulled> {
+    const { topic, subscription, worker, lease_ms, retries, backoff_ms } = this.source;
+    const wait_ms = waits ? WAIT_MS : 0;
+    // Workers with different retry policies would overwrite each other at every pull.
+    const policy = (max ? this.#hasSetPolicy : this.#hasJoined) ? {} : { retries, backoff_ms };
+    const wanted = max ? { max, lease_ms } : { peek: true };
+    this.#request = { sentAt: performance.now(), waits, isInterrupted: false };
+    try {
+      const pulled = await this.transport.exchange(
+        topicPath(topic, "pull"),
+        JSON.stringify({ subscription, worker, must_exist: this.#hasJoined, wait_ms, ...wanted, ...policy }),
+        { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: ISOLATES_SUSPECTS },
+        (response, answer) => {
+          this.#isExact = response.headers.get("x-danube-pull-options")?.includes("interrupt") ?? false;
+          return answer as Pulled;
+        },
+      );
+      if (pulled.warning && !this.#warning) this.transport.logger.warn((this.#warning = pulled.warning));
+      // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
+      if (max) this.#hasSetPolicy = pulled.messages[0]?.id.startsWith(`${topic}@`) ?? false;
+      this.#hasJoined = true;
+      return pulled;
+    } finally {
+      this.#request = undefined;
+      this.changed.notify();
+    }
+  }
+
+  /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */
+  async #deliver(batch: Lease[]): Promise<void> {
+    for (const lease of batch) this.leases.add(lease);
+    const messages = batch.map(({ message }) => message);
+    await decodeTagged(this.transport, messages, this.#abort.signal);
+    // A suspect comes first, so that it need not wait for the rest of its batch.
+    batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));
+    let pausedAt = performance.now();
+    for (const lease of batch) {
+      if (!lease.hasEnded) this.intake.deliver(lease);
+      if (performance.now() - pausedAt > BLOCKED_MS) {
+        await this.#catchUp();
+        pausedAt = performance.now();
+      }
+    }
+    this.changed.notify();
+  }
+
+  /** Waits for the settlements and renewals that are due. */
+  async #catchUp(): Promise<void> {
+    await sleep(0);
+    const done = new AbortController();
+    void Promise.allSettled([...this.leases].map(({ flushed }) => flushed)).then(() => done.abort());
+    await sleep(CATCH_UP_MS, done.signal);
+  }
+
+  readonly #ended = (lease: Lease): void => {
+    this.leases.delete(lease);
+    this.changed.notify();
+  };
+}

@@ -1,0 +1,254 @@
+// Runs one worker: calls its handler for each delivery, enforces the time limit, and settles the outcome.
+//
+// Invariant: every attempt whose lease is still held is settled exactly once.
+
+import type { Client } from "../client.js";
+import { Context } from "../context.js";
+import { logFields } from "../current.js";
+import { asError, Refused, StepRefused, TimeoutError } from "../errors.js";
+import type { Backend } from "../messaging/backend.js";
+import { Consumer } from "../messaging/consumer.js";
+import { isRequest, reply, REPLY_AS_RESULT } from "../messaging/requests.js";
+import { TooLarge } from "../transport/answers.js";
+import { after } from "../transport/async.js";
+import type { Logger } from "../transport/transport.js";
+import type { Actions, Content } from "../transport/wire.js";
+import { millis } from "../values/duration.js";
+import { uniqueName } from "../values/names.js";
+import type { Worker } from "../worker.js";
+import { attempt, interrupt, type Verdict } from "./attempt.js";
+import { reportFailure } from "./call.js";
+import { addWorker, capacity, removeWorker, ScheduledTask, type ScheduledWorker, update } from "./dispatcher.js";
+import type { Executor } from "./executor.js";
+import type { Lease } from "./lease.js";
+import { failureOf, nackOf, REFUSALS, refusedResult, storedFailure, storedResult } from "./outcome.js";
+import { OwnWaits } from "./own-waits.js";
+import { type Feed, type Intake, Puller, type Receiver, type Source } from "./puller.js";
+import { type Answer, type Call, OVERDUE_MAX } from "./scheduler.js";
+
+/** How long closing waits for aborted handlers to clean up. */
+const CLEANUP_MS = 1_000;
+/** The time limit of a paused handler is extended in steps of at least this. */
+const EXTENSION_MS_MIN = 100;
+
+export class Runner implements Intake, Receiver, ScheduledWorker {
+  readonly source: Source;
+  readonly concurrency: number;
+  readonly #puller: Puller;
+  #feed: Feed;
+  #fallback: Feed | undefined;
+  readonly #logger: Logger;
+  readonly #timeoutMs: number;
+  #running = 0;
+  #isInterrupted = false;
+  readonly #ownWaits: OwnWaits;
+
+  constructor(
+    private readonly client: Client,
+    private readonly backend: Backend,
+    readonly worker: Worker,
+    private readonly onFailure: (error: Error) => void,
+    private readonly executor?: Executor,
+  ) {
+    const { concurrency, subscription, retries, backoff, timeout, lease } = worker;
+    const [backoff_ms, lease_ms, timeoutMs] = [backoff, lease, timeout].map((given) =>
+      given === undefined ? undefined : millis(given),
+    );
+    this.#logger = backend.transport.logger;
+    this.concurrency = executor ? Math.min(executor.size, worker.options.concurrency ?? Infinity) : concurrency;
+    this.#timeoutMs = timeoutMs ?? Infinity;
+    this.#ownWaits = new OwnWaits(this.concurrency, this.#logger);
+    const name = uniqueName();
+    const target = { topic: worker.topic, subscription, consumer: name, type: "shared" };
+    this.#fallback = new Consumer(backend.transport, backend.settler, target, this);
+    this.source = { topic: worker.topic, subscription, worker: name, retries, backoff_ms, lease_ms };
+    this.#puller = new Puller(backend.transport, backend.settler, this.source, this);
+    this.#feed = this.#puller;
+    addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
+  }
+
+  async start(): Promise<void> {
+    await this.#feed.start();
+    if (this.#feed === this.#fallback) await this.#feed.start();
+    this.#fallback = undefined;
+  }
+
+  fail(error: Error): void {
+    // A topic that stores nothing has no leases to pull.
+    const storesNothing = error instanceof Refused && error.reason === "non_reliable";
+    if (storesNothing && this.#fallback && this.#feed !== this.#fallback) this.#feed = this.#fallback;
+    else this.onFailure(error);
+  }
+
+  /** Starts no more tasks, waits up to `graceMs` for the running ones, and returns the rest to the queue. */
+  async close(graceMs: number): Promise<void> {
+    const { changed, leases } = this.#feed;
+    update().stop(this);
+    this.#feed.stop();
+    await changed.until(() => !leases.size || this.#isInterrupted, graceMs);
+    await this.#feed.close();
+    await changed.until(() => !this.#running, CLEANUP_MS);
+    removeWorker(this);
+  }
+
+  /** Ends the grace period. */
+  interrupt(): void {
+    this.#isInterrupted = true;
+    this.#feed.changed.notify();
+  }
+
+  capacity(): number {
+    return capacity(this);
+  }
+
+  ready(): void {
+    update().ready(this);
+  }
+
+  call(call: Call): void {
+    this.#puller.call(call);
+  }
+
+  interruptCall(): void {
+    this.#puller.interrupt();
+  }
+
+  answered(answer: Answer): void {
+    update().answered(this, answer, performance.now());
+  }
+
+  wake(): void {
+    if (this.#feed !== this.#puller) this.#feed.changed.notify();
+  }
+
+  deliver(lease: Lease): void {
+    const { message } = lease;
+    // A broker that sends no idempotency key does not mark the last attempt either.
+    if (!message.idempotency_key) message.is_last_attempt ??= message.attempt > (this.worker.retries ?? Infinity);
+    message.is_last_attempt ||= isRequest(message.attributes) || !message.receipt;
+    const task = new ScheduledTask(new Context(this.client, lease), lease, this.#runSuspect);
+    if (update().admit(this, task, !!message.runs_alone)) void this.#run(task);
+  }
+
+  readonly #runSuspect = (task: ScheduledTask): void => {
+    const { ctx, lease } = task;
+    if (lease.hasEnded || lease.isFinishing) {
+      update().handlerEnded(task);
+      return;
+    }
+    this.#logger.warn(`task ${ctx.id} runs alone, because a worker has died`, logFields(ctx));
+    void this.#run(task);
+  };
+
+  async #run(task: ScheduledTask): Promise<void> {
+    const { ctx, lease } = task;
+    this.#running++;
+    lease.onOwnWait = this.#ownWaits.update;
+    lease.onLost = (error) => {
+      this.#logger.warn(error.message, logFields(ctx));
+      interrupt(ctx, error);
+    };
+    const verdict = await (this.executor ? this.#runInChild(this.executor, ctx, lease) : this.#runHere(task));
+    if (verdict) void this.#settle(ctx, lease, verdict);
+    this.#running--;
+    lease.onOwnWait = undefined;
+    if (lease.ownWaits) this.#ownWaits.remove(lease);
+    update().handlerEnded(task);
+    this.#feed.changed.notify();
+  }
+
+  /** A handler in this process cannot be stopped, so its attempt fails as soon as its time is up. */
+  async #runHere(task: ScheduledTask): Promise<Verdict | undefined> {
+    const { ctx, lease } = task;
+    let excusedMs = 0;
+    const expire = () => {
+      const { pausedMs } = task;
+      if (pausedMs > excusedMs) {
+        cancelTimer = after(Math.max(EXTENSION_MS_MIN, pausedMs - excusedMs), expire);
+        excusedMs = pausedMs;
+        return;
+      }
+      const timedOut = this.#timeOut(ctx);
+      if (timedOut) void this.#settle(ctx, lease, timedOut);
+      if (update().overdue(task)) return;
+      const cause = `${OVERDUE_MAX} timed-out handlers are still running`;
+      this.#logger.error(`task ${ctx.id} keeps its slot, because ${cause}`, logFields(ctx));
+    };
+    let cancelTimer = after(this.#timeoutMs, expire);
+    const verdict = await attempt(this.worker, ctx, this.#logger);
+    cancelTimer();
+    return verdict;
+  }
+
+  /** A timed-out attempt fails only when its process has ended, so it cannot overlap its retry. */
+  async #runInChild(executor: Executor, ctx: Context, lease: Lease): Promise<Verdict | undefined> {
+    let cancelTimer: (() => void) | undefined;
+    let timedOut: Verdict | undefined;
+    const onStart = () => {
+      cancelTimer = after(this.#timeoutMs, () => (timedOut = this.#timeOut(ctx)));
+    };
+    const verdict = await executor.run({ worker: this.worker, ctx, lease, onStart });
+    cancelTimer?.();
+    return timedOut ?? verdict;
+  }
+
+  /** Returns nothing if the attempt has ended otherwise. */
+  #timeOut(ctx: Context): Verdict | undefined {
+    if (ctx.cancelled) return undefined;
+    const error = new TimeoutError(`the handler exceeded its time limit of ${this.#timeoutMs / 1000} s`);
+    interrupt(ctx, error);
+    const failure = { ...failureOf(error), traceback: "" };
+    reportFailure(this.#logger, ctx, failure);
+    return { failure };
+  }
+
+  async #settle(ctx: Context, lease: Lease, verdict: Verdict): Promise<void> {
+    lease.onLost = undefined;
+    try {
+      if (!(await this.#finish(ctx, lease, verdict))) {
+        this.#logger.warn(
+          `the lease of task ${lease.message.id} ended before its outcome was confirmed; it may run again`,
+          logFields(ctx),
+        );
+      }
+    } catch (error) {
+      this.#logger.error(`cannot settle task ${lease.message.id}: ${asError(error).message}`, logFields(ctx));
+      lease.end();
+    }
+  }
+
+  /** Fails the attempt if its park, or the entries of its ack, are refused. */
+  #finish(ctx: Context, lease: Lease, verdict: Verdict): Promise<boolean> {
+    const { park, record } = verdict;
+    const finished = park ? lease.finish("park", park) : this.#complete(lease, verdict);
+    if (!park && !record) return finished;
+    return finished.catch((error: unknown) => {
+      if (!park && !(error instanceof StepRefused)) throw error;
+      const failure = failureOf(error);
+      reportFailure(this.#logger, ctx, failure, error);
+      return this.#complete(lease, { failure });
+    });
+  }
+
+  async #complete(lease: Lease, outcome: Verdict): Promise<boolean> {
+    const { attributes } = lease.message;
+    const { value, failure, record } = outcome;
+    const entries = record ? { record } : {};
+    // A failed request is acknowledged too, because its caller decides about a retry.
+    if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
+    else if (failure) return lease.finish("nack", nackOf(failure));
+    const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
+    if (!isStored || (!failure && value == null)) return lease.finish("ack", entries);
+    return this.#ack(lease, failure ? storedFailure(failure) : storedResult(value), entries).catch((error: unknown) => {
+      if (error instanceof TooLarge) return this.#ack(lease, refusedResult(error), entries);
+      throw error;
+    });
+  }
+
+  #ack(lease: Lease, result: Content, entries: Actions["ack"]): Promise<boolean> {
+    const { id } = lease.message;
+    if (REFUSALS.has(result.content_type))
+      this.#logger.warn(`task ${id} is done, but ${JSON.stringify(result.text)}`, logFields(lease.message));
+    return lease.finish("ack", { ...entries, result });
+  }
+}

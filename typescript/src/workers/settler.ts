@@ -1,0 +1,142 @@
+// Sends the settlements of one turn of the event loop together, and retries them through outages.
+
+import { Refused, Unavailable } from "../errors.js";
+import { OLD_BROKER } from "../messaging/task-steps.js";
+import { TooLarge } from "../transport/answers.js";
+import { backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
+import { groupBy, jsonArray } from "../transport/batch.js";
+import type { Transport } from "../transport/transport.js";
+import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
+import { parseTaskId } from "../values/names.js";
+
+const FIRST_RESPONSE_MS_MAX = 5_000;
+
+export interface Settled {
+  isStale: boolean;
+  /** The duration that an extension was granted. */
+  leaseMs?: number | undefined;
+  refusal?: Refusal | undefined;
+}
+
+interface Holder {
+  message: Leased;
+  hasEnded: boolean;
+}
+
+/** An element of one of the lists of a request. */
+interface Item {
+  action: string;
+  json: string;
+}
+
+interface Entry extends Item {
+  holder: Holder;
+  /** Set if the settlement has several items, which must be in one request. `json` then only gives their size. */
+  items?: Item[];
+  count?: number;
+  /** Whether it is the nack of a `Retry`. A header says so for a whole request. */
+  hasExactDelay: boolean;
+  settled: Deferred<Settled>;
+}
+
+interface Answer {
+  stale: string[];
+  extended?: { receipt: string; lease_ms: number }[];
+  refused?: (Refusal & { receipt: string })[];
+}
+
+export interface LeaseChange {
+  receipt: string;
+  isHeld: boolean;
+}
+
+export class Settler {
+  /** Called when a lease of this client begins or ends. */
+  onLease: ((change: LeaseChange) => void) | undefined;
+  readonly #waiting: Entry[] = [];
+
+  constructor(readonly transport: Transport) {}
+
+  /** Sends a settlement until it is confirmed or its lease has ended. A lease may have only one under way. */
+  send<A extends keyof Actions>(holder: Holder, action: A, fields: Actions[A]): Promise<Settled> {
+    const settled = new Deferred<Settled>();
+    const { receipt } = holder.message;
+    const hasExactDelay = "error" in fields && "delay_ms" in fields;
+    const entry: Entry = { holder, action, json: "", hasExactDelay, settled };
+    if ("record" in fields) {
+      entry.items = itemsOf(receipt, action, fields);
+      entry.count = entry.items.length;
+      entry.json = jsonArray(entry.items);
+    } else entry.json = JSON.stringify(action === "start" || action === "standby" ? receipt : { receipt, ...fields });
+    if (this.#waiting.push(entry) === 1) void this.#flush();
+    return settled.promise;
+  }
+
+  async #flush(): Promise<void> {
+    await nextTurn();
+    for (const group of groupBy(this.#waiting.splice(0), ({ hasExactDelay }) => String(hasExactDelay)).values()) {
+      while (group.length) void this.#deliver(this.transport.batchSize.take(group), 0);
+    }
+  }
+
+  async #deliver(entries: Entry[], failures: number): Promise<void> {
+    for (const { holder, settled } of entries) if (holder.hasEnded) settled.resolve({ isStale: true });
+    const batch = entries.filter(({ settled }) => !settled.isDone);
+    try {
+      if (batch.length) await this.#post(batch, responseMs(batch, failures));
+    } catch (error) {
+      if (error instanceof Unavailable) {
+        await sleep(backoffMs(failures), this.transport.closed);
+        // An unavailable partition must not hold up the others.
+        const groups = groupBy(batch, ({ holder }) => parseTaskId(holder.message.id).partition);
+        for (const group of groups.values()) void this.#deliver(group, failures + 1);
+      } else if (error instanceof Refused && batch.length > 1) {
+        if (error instanceof TooLarge) this.transport.batchSize.shrink(batch);
+        // One bad settlement fails the whole request.
+        await this.#deliver(batch.splice(0, batch.length >> 1), failures);
+        await this.#deliver(batch, failures);
+      } else for (const entry of batch) fail(entry, error);
+    }
+  }
+
+  async #post(batch: Entry[], timeoutMs: number): Promise<void> {
+    const all = batch.flatMap((entry): Item | Item[] => entry.items ?? entry);
+    const lists = [...groupBy(all, ({ action }) => action)].map(([action, items]) => `"${action}":${jsonArray(items)}`);
+    const answer = await this.transport.once<Answer>("/v1/settle", `{${lists.join()}}`, {
+      timeoutMs,
+      headers: batch[0]?.hasExactDelay ? { "x-danube-exact-delays": "true" } : {},
+    });
+    const stale = new Set(answer.stale);
+    const granted = new Map(answer.extended?.map(({ receipt, lease_ms }) => [receipt, lease_ms]));
+    const refused = new Map(answer.refused?.map(({ receipt, type, message }) => [receipt, { type, message }]));
+    for (const { holder, settled } of batch) {
+      const { receipt } = holder.message;
+      settled.resolve({ isStale: stale.has(receipt), leaseMs: granted.get(receipt), refusal: refused.get(receipt) });
+    }
+  }
+}
+
+function itemsOf(receipt: string, action: string, { emit = [], record = [], ...rest }: Partial<Entries>): Item[] {
+  const outputs = emit.map(({ chunks, ...fields }) => ({
+    action: "emit",
+    json: `${JSON.stringify({ receipt, ...fields }).slice(0, -1)},"chunks":[${chunks.join()}]}`,
+  }));
+  const steps = record.map((step) => ({ action: "record", json: JSON.stringify({ receipt, ...step }) }));
+  const last = action === "append" ? [] : [{ action, json: JSON.stringify({ receipt, ...rest }) }];
+  return [...outputs, ...steps, ...last];
+}
+
+/** Entries for which a whole request is invalid count as refused, because no repeat of it can have stored them. */
+function fail({ items, settled }: Entry, error: unknown): void {
+  const refuse = (type: string, message: string) => settled.resolve({ isStale: false, refusal: { type, message } });
+  if (!items || !(error instanceof Refused && error.kind === "invalid")) settled.reject(error);
+  else if (error instanceof TooLarge) refuse("StepTooLarge", error.message);
+  else if (/unknown field `(record|emit)`/.test(error.message)) refuse("Unsupported", OLD_BROKER);
+  else refuse("Invalid", error.message);
+}
+
+/** Returns a request's timeout. The first leaves time to retry within every lease, if a broker or a partition stalls. */
+function responseMs(batch: Entry[], failures: number): number {
+  const first = Math.min(FIRST_RESPONSE_MS_MAX, ...batch.map(({ holder }) => Math.ceil(holder.message.lease_ms / 4)));
+  return first * Math.min(4, 1 + failures);
+}
