@@ -18,6 +18,8 @@ pub const RESULTS_LEVEL: u32 = 18;
 pub const TASK_EVENTS_LEVEL: u32 = 20;
 /// The format level of durable steps and task output.
 pub const STEPS_LEVEL: u32 = 20;
+/// The format level from which tasks can be held, can defer tasks, and can be workflows.
+pub const WORKFLOWS_LEVEL: u32 = 21;
 /// How long the history of a queue without `keep_finished` is kept.
 pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
 /// How long a dead letter is kept by default.

@@ -82,7 +82,7 @@ pub use broker::{
 pub use cancellations::OUTCOMES_LEVEL;
 pub use companions::{
     Companion, DEAD_LETTERS_KEPT_MS, KEPT_BY_DEFAULT_MS, RESULTS_LEVEL, STEPS_LEVEL,
-    TASK_EVENTS_LEVEL, finished_kept_ms, history_topic, is_companion_topic,
+    TASK_EVENTS_LEVEL, WORKFLOWS_LEVEL, finished_kept_ms, history_topic, is_companion_topic,
 };
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};

@@ -7,7 +7,7 @@ use crate::shared_read::SharedRead;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Change, Command, FENCE_LEVEL, Fence, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
-use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic};
+use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic, WORKFLOWS_LEVEL};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::Meta;
 use parking_lot::Mutex;
@@ -253,6 +253,21 @@ impl CatalogClient {
         Err(Fault::new(
             FaultKind::Unsupported,
             "steps, signals and task output work only once the cluster's upgrade is complete: \
+             danube ctl cluster finalize-upgrade",
+        ))
+    }
+
+    /// Checks that every broker knows workflows, held tasks and deferred tasks.
+    ///
+    /// # Errors
+    /// `Unsupported` if the cluster is still at an earlier format level.
+    pub fn check_workflows(&self) -> Result<(), Fault> {
+        if self.view().accepts_level(WORKFLOWS_LEVEL) {
+            return Ok(());
+        }
+        Err(Fault::new(
+            FaultKind::Unsupported,
+            "workflows and deferred tasks work only once the cluster's upgrade is complete: \
              danube ctl cluster finalize-upgrade",
         ))
     }

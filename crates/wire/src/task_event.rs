@@ -7,6 +7,7 @@ use crate::proto::task::TaskEvent;
 use crate::record::{self, Record};
 use bytes::Bytes;
 use danube_core::ProducerId;
+use danube_core::delivery::task_log::ENTRY_NAME_LEN_MAX;
 use danube_core::task::RESULT_LEN_MAX;
 use prost::Message;
 
@@ -57,6 +58,7 @@ pub fn encode(event: &TaskEvent) -> Bytes {
 /// Shortens an error to the limits. A traceback keeps its end, which names the cause.
 pub fn shorten(mut error: TaskError) -> TaskError {
     error.r#type.truncate(error.r#type.floor_char_boundary(TYPE_LEN_MAX));
+    error.step.truncate(error.step.floor_char_boundary(ENTRY_NAME_LEN_MAX));
     error.message.truncate(error.message.floor_char_boundary(ERROR_MESSAGE_LEN_MAX));
     let excess = error.traceback.len().saturating_sub(TRACEBACK_LEN_MAX);
     error.traceback.drain(..error.traceback.ceil_char_boundary(excess));
@@ -82,6 +84,7 @@ pub fn check_result(result: &TaskResult) -> Result<(), TaskError> {
         r#type: "ResultTooLarge".to_owned(),
         message,
         traceback: String::new(),
+        step: String::new(),
         is_permanent: true,
     })
 }
@@ -132,6 +135,7 @@ mod tests {
         let error = shorten(TaskError {
             r#type: long.clone(),
             message: long.clone(),
+            step: long.clone(),
             traceback: long,
             is_permanent: false,
         });
@@ -139,6 +143,7 @@ mod tests {
             (error.r#type.len(), error.message.len(), error.traceback.len()),
             (255, 4_095, 16_382)
         );
+        assert_eq!(error.step.len(), 255);
         assert!(error.traceback.ends_with("cause"));
         let check = |len| check_result(&event(0, vec![0; len]).result.unwrap());
         assert!(

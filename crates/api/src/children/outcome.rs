@@ -78,6 +78,7 @@ pub(super) fn error(kind: &str, message: &str) -> TaskError {
         r#type: kind.to_owned(),
         message: message.to_owned(),
         traceback: String::new(),
+        step: String::new(),
         is_permanent: true,
     }
 }

@@ -44,6 +44,11 @@ impl Entry {
     }
 }
 
+/// Returns whether a broker that does not know workflows would mistreat the step.
+pub(crate) fn needs_workflows(step: &Step) -> bool {
+    step.is_workflow || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty())
+}
+
 /// The worker that sends entries, and the parts of the broker that check them.
 pub(crate) struct EntryAdmission<'a> {
     pub catalog: &'a CatalogClient,
@@ -74,6 +79,12 @@ impl EntryAdmission<'_> {
         let principal = self.auth.principal();
         let mut dispositions = Vec::with_capacity(entries.len());
         for entry in entries {
+            if matches!(&entry, Entry::Step(step) if needs_workflows(step))
+                && let Err(fault) = self.catalog.check_workflows()
+            {
+                dispositions.push(refusal(fault));
+                continue;
+            }
             dispositions.push(match entry {
                 Entry::Step(step) if step.spawn.is_some() => self.spawn(step, &principal).await,
                 Entry::Step(step) => topic::record(step, &principal),

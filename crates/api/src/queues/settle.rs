@@ -10,7 +10,7 @@ use super::{
 };
 use crate::CallError;
 use crate::dispatch::CallFuture;
-use crate::entries::{AdmittedEntries, Entry, EntryAdmission};
+use crate::entries::{AdmittedEntries, Entry, EntryAdmission, needs_workflows};
 use danube_broker_access::guard::{CallContext, Caller, is_authenticated, may_forward};
 use danube_broker_topics::LeaseIssuer;
 use danube_broker_topics::topic::{ClientDisposition, SETTLED_LEN_MAX, park, shared_reason};
@@ -43,7 +43,12 @@ pub(super) async fn call(
     if settlements.iter().any(|settlement| uses_log(&settlement.action))
         && let Err(fault) = this.deps.catalog.check_steps()
     {
-        return Box::pin(without_logs(this, context, settlements, fault.message)).await;
+        return Box::pin(refusing(this, context, settlements, uses_log, fault.message)).await;
+    }
+    if settlements.iter().any(|settlement| uses_workflows(&settlement.action))
+        && let Err(fault) = this.deps.catalog.check_workflows()
+    {
+        return Box::pin(refusing(this, context, settlements, uses_workflows, fault.message)).await;
     }
     at_owners(this, context, settlements).await
 }
@@ -52,16 +57,25 @@ fn uses_log(action: &Action) -> bool {
     matches!(action, Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }))
 }
 
-/// Refuses the tasks that use a log as unsupported, and settles the others.
-async fn without_logs(
+fn uses_workflows(action: &Action) -> bool {
+    match action {
+        Action::Record(step) => needs_workflows(step),
+        Action::Park(park) => park.is_hold,
+        _ => false,
+    }
+}
+
+/// Refuses the tasks that have an unsupported action, and settles the others.
+async fn refusing(
     this: &QueueService,
     context: &CallContext,
     settlements: Vec<Settlement>,
+    is_unsupported: fn(&Action) -> bool,
     why: String,
 ) -> Result<Vec<Settled>, CallError> {
     let task_of = |receipt: &LeaseReceipt| (receipt.topic, receipt.subscription, receipt.offset);
-    let with_logs = settlements.iter().filter(|settlement| uses_log(&settlement.action));
-    let refused: BTreeSet<_> = with_logs.map(|settlement| task_of(&settlement.receipt)).collect();
+    let unsupported = settlements.iter().filter(|settlement| is_unsupported(&settlement.action));
+    let refused: BTreeSet<_> = unsupported.map(|settlement| task_of(&settlement.receipt)).collect();
     let mut refusals = Vec::with_capacity(settlements.len());
     let mut others = Vec::new();
     for settlement in settlements {

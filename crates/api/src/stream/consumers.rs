@@ -114,6 +114,7 @@ pub(super) struct JoinedTopic {
     pub(super) warning: Option<String>,
     /// Set for a worker.
     pub(super) key_seed: Option<KeySeed>,
+    pub(super) knows_workflows: bool,
 }
 
 /// Attaches a consumer to a topic. A new subscription begins at `start` if given, otherwise at the
@@ -187,6 +188,7 @@ pub(super) async fn join(
         cursor,
         warning,
         key_seed,
+        knows_workflows: deps.catalog.check_workflows().is_ok(),
     })
 }
 

@@ -172,8 +172,9 @@ fn parse_settlements(
         add(range, false, ClientDisposition::Extend { by_ms });
     }
     for parked in request.parks {
-        let proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait } = parked;
-        let options = Park { reason, timeout_ms, default_answer, yes_or_no, wait };
+        let proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait, is_hold } =
+            parked;
+        let options = Park { reason, timeout_ms, default_answer, yes_or_no, wait, is_hold };
         add(range, true, park(options, &auth.principal()));
     }
     add(

@@ -255,6 +255,14 @@ impl Tasks for TaskService {
         "Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed
     );
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
+    grpc_method!(
+        accept_change, proto::AcceptChangeRequest => proto::AcceptChangeResponse,
+        |_this, _context, _request| { Err(tonic::Status::unimplemented("not supported")) }
+    );
+    grpc_method!(
+        export_tasks, proto::ExportTasksRequest => proto::ExportTasksResponse,
+        |_this, _context, _request| { Err(tonic::Status::unimplemented("not supported")) }
+    );
     adapter!(read_steps, proto::ReadStepsRequest => proto::ReadStepsResponse);
     adapter!(read_output, proto::ReadOutputRequest => proto::ReadOutputResponse);
     adapter!(issue_task_token, proto::IssueTaskTokenRequest => proto::IssueTaskTokenResponse);

@@ -25,7 +25,7 @@ pub(super) async fn park(
         yes_or_no,
     } = request;
     check_duration("timeout_ms", timeout_ms)?;
-    let options = Park { reason, timeout_ms, default_answer, yes_or_no, wait: None };
+    let options = Park { reason, timeout_ms, default_answer, yes_or_no, ..Park::default() };
     let disposition = topic::park(options, &caller.principal());
     let why_not = "is finished, or has no subscription yet";
     let changed = apply_disposition(deps, &task, &subscription, disposition, why_not).await?;

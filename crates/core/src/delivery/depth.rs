@@ -33,6 +33,8 @@ pub struct Depth {
     pub retrying: u64,
     /// The part of `parked` that waits only for a time or for children.
     pub self_resuming: u64,
+    /// The part of `parked` whose replay has left its recorded path.
+    pub held: u64,
     /// The part of `ready` whose subscription has no consumer and no running message.
     pub unattended: u64,
     /// The longest time for which one of the ready messages has been ready.
@@ -68,6 +70,7 @@ impl Add for Depth {
             paused: self.paused + other.paused,
             retrying: self.retrying + other.retrying,
             self_resuming: self.self_resuming + other.self_resuming,
+            held: self.held + other.held,
             unattended: self.unattended + other.unattended,
             oldest_ready_ms: self.oldest_ready_ms.max(other.oldest_ready_ms),
             is_estimate: self.is_estimate || other.is_estimate,

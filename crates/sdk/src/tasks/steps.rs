@@ -33,7 +33,8 @@ impl Step {
         children: impl IntoIterator<Item = NewMessage>,
     ) -> Step {
         let messages = children.into_iter().map(child).collect();
-        let spawn = stream::Spawn { topic: qualified(topic).into_owned(), messages };
+        let spawn =
+            stream::Spawn { topic: qualified(topic).into_owned(), messages, on: Vec::new() };
         Step(stream::Step { name: name.into(), spawn: Some(spawn), ..Default::default() })
     }
 

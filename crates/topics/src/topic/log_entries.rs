@@ -3,8 +3,8 @@
 use super::settlement::ClientDisposition;
 use danube_core::Fault;
 use danube_core::delivery::task_log::{
-    ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, LogRefusal, OUTPUT_RECORD_BYTES_MAX,
-    RefusalKind, SPAWN_CHILDREN_MAX,
+    ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, FINGERPRINT_LEN_MAX, LogRefusal,
+    OUTPUT_RECORD_BYTES_MAX, RefusalKind, SPAWN_CHILDREN_MAX,
 };
 use danube_core::text::truncate;
 use danube_wire::proto::stream::{Output, Step};
@@ -15,7 +15,19 @@ use danube_wire::unary::Message;
 /// Builds the disposition with which the principal `by` records a step. The caller must have
 /// authorized its spawn and checked the messages.
 pub fn record(step: Step, by: &str) -> ClientDisposition {
-    let Step { index, name, value, content_type, is_failure, tag, ran_ms, spawn } = step;
+    let Step {
+        index,
+        name,
+        value,
+        content_type,
+        is_failure,
+        tag,
+        ran_ms,
+        spawn,
+        fingerprint,
+        is_workflow,
+        is_inserted,
+    } = step;
     let kind = kind::STEP.to_owned();
     let mut stored = StoredStep::of(StepEntry {
         kind,
@@ -26,6 +38,9 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         is_failure,
         tag,
         ran_ms,
+        fingerprint,
+        is_workflow,
+        is_inserted,
         ..StepEntry::default()
     });
     if let Some(spawn) = spawn {
@@ -91,6 +106,7 @@ fn check(step: &StoredStep) -> Result<(), LogRefusal> {
     check_len("its id", &entry.id, ENTRY_NAME_LEN_MAX)?;
     check_len("its content type", &entry.content_type, ENTRY_NAME_LEN_MAX)?;
     check_len("its tag", &entry.tag, ENTRY_TAG_LEN_MAX)?;
+    check_len("its fingerprint", &entry.fingerprint, FINGERPRINT_LEN_MAX)?;
     if entry.kind == kind::SPAWN {
         if !entry.value.is_empty() {
             return invalid("it has both a value and children".to_owned());

@@ -18,6 +18,8 @@ pub(super) struct Depth {
     delayed: u64,
     /// Tasks that wait for an answer.
     parked: u64,
+    /// The part of `parked` whose replay has left its recorded path.
+    held: u64,
     /// The longest time for which one of the ready tasks has been ready; 0 if there is none.
     oldest_ready_ms: u64,
     /// Tasks that have no retries left.
@@ -49,6 +51,7 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
         running: depth.running,
         delayed: depth.delayed,
         parked: depth.parked,
+        held: depth.held,
         oldest_ready_ms: depth.oldest_ready_ms,
         blocked: depth.blocked,
         paused: depth.paused,

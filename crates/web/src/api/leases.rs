@@ -9,7 +9,7 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use danube_broker_api::queues::{self, Lease, Operation, Pull, PullCreates, PullSource};
 use danube_catalog::change::RetryPolicy;
-use danube_catalog::{Catalog, STEPS_LEVEL};
+use danube_catalog::{Catalog, STEPS_LEVEL, WORKFLOWS_LEVEL};
 use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, FaultKind, SubscriptionName, TopicName};
 
@@ -20,6 +20,8 @@ pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 const PULL_OPTIONS: &str = "x-danube-pull-options";
 /// The response header that says that every broker accepts steps and output.
 const KNOWS_STEPS: &str = "x-danube-steps";
+/// The response header that says that every broker accepts workflows, holds and deferred tasks.
+const KNOWS_WORKFLOWS: &str = "x-danube-knows-workflows";
 
 /// Handles the HTTP route `:pull`. The pull RPC must run in this future, which the server drops
 /// when the caller disconnects. In a spawned task, the RPC would lease messages to a caller that
@@ -53,6 +55,9 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     }
     if view.accepts_level(STEPS_LEVEL) {
         response.headers_mut().insert(KNOWS_STEPS, HeaderValue::from_static("true"));
+    }
+    if view.accepts_level(WORKFLOWS_LEVEL) {
+        response.headers_mut().insert(KNOWS_WORKFLOWS, HeaderValue::from_static("true"));
     }
     Ok(response)
 }

@@ -102,13 +102,23 @@ pub(super) fn settlements(
             message: error.message.unwrap_or_default(),
             traceback: error.traceback.unwrap_or_default(),
             is_permanent: error.permanent.unwrap_or(false),
+            step: error.step.unwrap_or_default(),
         });
         let delay_ms = delay_ms.unwrap_or(0);
         let reason = reason.unwrap_or_default();
         add(receipt, Action::Nack(queues::Nack { delay_ms, reason, error, is_delay_exact }));
     }
     for park in request.park.unwrap_or_default() {
-        let Park { receipt, reason, timeout_ms, default_answer, yes_or_no, seen, outcomes } = park;
+        let Park {
+            receipt,
+            reason,
+            timeout_ms,
+            default_answer,
+            yes_or_no,
+            seen,
+            outcomes,
+            is_hold,
+        } = park;
         if seen.is_none() && outcomes.is_some() {
             return Err(Fault::invalid("a park with `outcomes` needs `seen`"));
         }
@@ -118,6 +128,7 @@ pub(super) fn settlements(
             default_answer: default_answer.unwrap_or_default().0,
             yes_or_no: yes_or_no.unwrap_or(false),
             wait: seen.map(|seen| StepWait { seen, outcomes: outcomes.unwrap_or(0) }),
+            is_hold: is_hold.unwrap_or(false),
         };
         add(receipt, Action::Park(park));
     }
@@ -133,7 +144,7 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
     let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();
     let children = |Spawn { topic, messages }| {
         let messages = NewMessage::parse_all(messages, format_args!("{place}.spawn.messages"));
-        messages.map(|messages| stream::Spawn { topic, messages })
+        messages.map(|messages| stream::Spawn { topic, messages, on: Vec::new() })
     };
     Ok(Step {
         index,
@@ -144,5 +155,8 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
         tag: tag.unwrap_or_default(),
         ran_ms: ran_ms.unwrap_or(0),
         spawn: spawn.map(children).transpose()?,
+        fingerprint: record.fingerprint.unwrap_or_default(),
+        is_workflow: record.is_workflow.unwrap_or(false),
+        is_inserted: record.is_inserted.unwrap_or(false),
     })
 }

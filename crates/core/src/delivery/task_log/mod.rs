@@ -29,6 +29,8 @@ pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 pub const ENTRY_NAME_LEN_MAX: usize = 256;
 /// Maximum length of the tag of a step, in bytes.
 pub const ENTRY_TAG_LEN_MAX: usize = 32;
+/// Maximum length of the fingerprint of a step, in bytes.
+pub const FINGERPRINT_LEN_MAX: usize = 64;
 /// Maximum number of children of one spawn.
 pub const SPAWN_CHILDREN_MAX: usize = 1_000;
 /// Maximum size of the chunks of one record of output, in bytes.

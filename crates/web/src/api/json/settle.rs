@@ -69,6 +69,12 @@ pub(crate) struct Record {
     pub ran_ms: Option<u64>,
     /// Children that the broker publishes once the entry is durable. Excludes `value`.
     pub spawn: Option<Spawn>,
+    /// A hash of the call's arguments, by which a replay notices confused calls. At most 64 bytes.
+    pub fingerprint: Option<String>,
+    /// The rules of workflows apply to the entry's children, and to a retry of the task.
+    pub is_workflow: Option<bool>,
+    /// The call comes before calls that were recorded earlier, as after an accepted change.
+    pub is_inserted: Option<bool>,
 }
 
 /// The children of a task. The worker needs `Produce` on their topic.
@@ -163,6 +169,8 @@ pub(crate) struct NewError {
     /// If true, the message is not retried. The subscription's poison policy applies at once: the
     /// message is dead-lettered, blocked or dropped.
     pub permanent: Option<bool>,
+    /// The name of the step that has raised the error.
+    pub step: Option<String>,
 }
 
 /// A lease extension, which renews the lease on a message and can report the worker's progress.
@@ -197,6 +205,9 @@ pub(crate) struct Park {
     pub seen: Option<u32>,
     /// With `seen`, this number of later outcomes of children ends the park too, unless it is 0.
     pub outcomes: Option<u32>,
+    /// If true, the task is held, because its replay has left the recorded path. It is delivered
+    /// again at growing intervals. Needs `reason` and `seen`, and excludes `timeout_ms`.
+    pub is_hold: Option<bool>,
 }
 
 #[derive(Default, Serialize, JsonSchema)]

@@ -46,7 +46,7 @@ impl From<proto::ReadStepsResponse> for StepsResponse {
 
 /// An entry of a task's step log. It has only the fields of its kind.
 #[derive(Serialize, JsonSchema)]
-struct StepEntry {
+pub(crate) struct StepEntry {
     /// The entry's number in the log, from 1.
     position: u32,
     /// From a worker: `step` or `spawn`. From a client: `signal`. From the broker: `spawned`, when
@@ -70,6 +70,15 @@ struct StepEntry {
     tag: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ran_ms: Option<u64>,
+    /// As it was recorded. Absent if it is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fingerprint: Option<String>,
+    /// As it was recorded. Absent if it is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_workflow: Option<bool>,
+    /// As it was recorded. Absent if it is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_inserted: Option<bool>,
     /// The attempt that has recorded a `step` or a `spawn`.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<u32>,
@@ -119,8 +128,11 @@ impl From<proto::StepEntry> for StepEntry {
             value: has_value.then(|| TaskResult::new(entry.value, entry.content_type)),
             cut_from: Some(entry.cut_from).filter(|len| *len > 0),
             is_failure: entry.is_failure,
-            tag: is_recorded.then_some(entry.tag),
+            tag: (is_recorded || !entry.tag.is_empty()).then_some(entry.tag),
             ran_ms: is_recorded.then_some(entry.ran_ms),
+            fingerprint: Some(entry.fingerprint).filter(|text| !text.is_empty()),
+            is_workflow: entry.is_workflow.then_some(true),
+            is_inserted: entry.is_inserted.then_some(true),
             attempt: is_recorded.then_some(entry.attempt),
             id: is_signal.then_some(entry.id),
             principal: is_signal.then_some(entry.principal),

@@ -77,6 +77,12 @@ pub(crate) struct Task {
     /// The number of records in the task's output. Absent if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     output_records: Option<u32>,
+    /// What a task that is parked on its step log waits for: `signal`, `children`, `time` or `code`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaits: Option<String>,
+    /// Since when the task is held, because its replay has left the recorded path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held_since: Option<u64>,
 }
 
 impl From<proto::Task> for Task {
@@ -114,6 +120,8 @@ impl From<proto::Task> for Task {
             yes_or_no: task.yes_or_no,
             steps: Some(task.steps).filter(|len| *len > 0),
             output_records: Some(task.output_records).filter(|len| *len > 0),
+            awaits: Some(task.awaits).filter(|awaits| !awaits.is_empty()),
+            held_since: Some(task.held_since).filter(|at| *at > 0),
         }
     }
 }
@@ -139,12 +147,16 @@ pub(super) struct TaskError {
     message: String,
     traceback: String,
     is_permanent: bool,
+    /// The name of the step that has raised the error, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step: Option<String>,
 }
 
 impl From<stream::TaskError> for TaskError {
     fn from(error: stream::TaskError) -> TaskError {
-        let stream::TaskError { r#type, message, traceback, is_permanent } = error;
-        TaskError { r#type, message, traceback, is_permanent }
+        let stream::TaskError { r#type, message, traceback, is_permanent, step } = error;
+        let step = Some(step).filter(|name| !name.is_empty());
+        TaskError { r#type, message, traceback, is_permanent, step }
     }
 }
 

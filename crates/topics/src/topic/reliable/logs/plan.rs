@@ -98,6 +98,7 @@ fn without_room(outcome: &StoredStep) -> StoredStep {
             TASK_LOG_BYTES_MAX >> 20
         ),
         traceback: String::new(),
+        step: String::new(),
         is_permanent: true,
     };
     let mut failure = outcome.clone();

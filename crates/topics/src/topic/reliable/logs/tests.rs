@@ -274,7 +274,7 @@ fn step(index: u32, name: &str) -> ClientDisposition {
 
 fn spawn(children: usize) -> ClientDisposition {
     let messages = vec![Message::default(); children];
-    let spawn = Some(Spawn { topic: "/default/jobs".into(), messages });
+    let spawn = Some(Spawn { topic: "/default/jobs".into(), messages, on: Vec::new() });
     record(Step { name: "ask".into(), spawn, ..Step::default() }, "")
 }
 
