@@ -25,13 +25,14 @@ from ._queue import Queue
 from ._retry import Retry
 from ._run import run
 from ._sentry import report_to_sentry
+from ._step import step
 from ._step_errors import ChildFailed, OutputTooLarge, StepFailed, StepRefused, WaitTimeout
-from ._step_types import Child, OutputEvent, Signal, StepEntry
+from ._step_types import Child, OutputEvent, ParentEnd, Signal, StepEntry, Winner
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._sync import SyncClient, SyncMessage, SyncSubscription
 from ._task import Attempt, TaskError, TaskEvent, TaskInfo
 from ._task_id import TaskId
-from ._worker import Worker, worker
+from ._worker import Worker, worker, workflow
 
 __all__ = [
     "Attempt",
@@ -48,6 +49,7 @@ __all__ = [
     "Options",
     "OutputEvent",
     "OutputTooLarge",
+    "ParentEnd",
     "PermanentError",
     "Queue",
     "Refused",
@@ -72,11 +74,14 @@ __all__ = [
     "TaskId",
     "TaskInfo",
     "WaitTimeout",
+    "Winner",
     "Worker",
     "around_handler",
     "around_submit",
     "current_task",
     "report_to_sentry",
     "run",
+    "step",
     "worker",
+    "workflow",
 ]

@@ -1,5 +1,6 @@
 """What a handler sees of its task."""
 
+import asyncio
 import base64
 import hashlib
 import struct
@@ -13,20 +14,39 @@ from ._errors import LeaseLost, Refused
 from ._lease import Lease
 from ._message import PREFIX, Options, decode, topic_name
 from ._messaging.blocking import blocking, blocking_overloaded
-from ._messaging.signatures import D, Join, R, Request, RequestOptions, Spawn, SpawnMany, Submit, SubmitWithAck, V, Wait, WaitAny
+from ._messaging.signatures import (
+    D,
+    Defer,
+    DeferOptions,
+    Ending,
+    Join,
+    R,
+    Request,
+    RequestOptions,
+    Spawn,
+    SpawnMany,
+    Submit,
+    SubmitWithAck,
+    V,
+    Wait,
+    WaitAny,
+)
 from ._queue import Data, Declaration, Target, name_of, resolve
 from ._step_errors import ChildFailed
-from ._step_types import Child, Returned, Signal
+from ._step_types import Child, ParentEnd, Returned, Signal, Winner
 from ._steps.calls import NO_DEFAULT, Steps
-from ._steps.children import child_message
-from ._steps.function import call_step_function, return_type
+from ._steps.children import checked_endings, child_message
+from ._steps.function import call_step_function, call_untyped, fingerprint_for, policy_for, return_type
+from ._steps.policy import StepPolicy
+from ._steps.race import race
 from ._steps.store import BrokerStore, StepStore
 from ._task_id import UNTYPED, TaskId
 from ._transport.io import block, on_io
 from ._values import codec
+from ._values.attributes import InheritedKey
 from ._values.duration import Duration, millis
 from ._values.schema import Schema
-from ._workers.outcome import Parked, encodable
+from ._workers.outcome import Failure, Parked, encodable
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -52,6 +72,7 @@ _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
     "x-delivery-steps",
+    *(PREFIX + name for name in ("deferred-by", "parent-end")),
 )
 
 
@@ -75,6 +96,8 @@ class Context(Generic[T]):
     _ticket: "Ticket | None" = None
     _trace_context: Any = None
     _steps: Steps | None = None
+    # The defaults for the steps of a workflow, or None for a plain worker.
+    _policy: StepPolicy | None = None
     _subscription = ""
     # The asyncio task or the thread in which the handler was called.
     _main_branch = 0
@@ -89,6 +112,18 @@ class Context(Generic[T]):
         """Whether a failure now ends the task. It does for a request, which is never retried."""
         self.payload: bytes = lease.message.payload
         self.attributes: Mapping[str, str] = lease.message.attributes
+
+    @property
+    def client(self) -> "Client":
+        """The worker's client."""
+        if self._steps:
+            self._steps.check_not_held()
+        client: Client = vars(self)["client"]
+        return client
+
+    @client.setter
+    def client(self, client: "Client") -> None:
+        vars(self)["client"] = client
 
     @cached_property
     def data(self) -> T:
@@ -140,12 +175,19 @@ class Context(Generic[T]):
         return self.attributes.get(PREFIX + "root-msg-id", self.id)
 
     @property
+    def parent_end(self) -> ParentEnd | None:
+        """For a deferred task, which task has deferred it and how that has ended."""
+        parent = self.attributes.get(PREFIX + "deferred-by")
+        return ParentEnd(parent, self.attributes.get(PREFIX + "parent-end", "")) if parent else None
+
+    @property
     def cancelled(self) -> bool:
         """Whether it is this worker's no more. The function gets `asyncio.CancelledError` then; threads can ask here."""
         return self._lease.is_lost or self._has_timed_out
 
     async def progress(self, status: str | None = None, *, checkpoint: Any = None) -> None:
         """Says how far it has come, and leaves up to 64 KiB for the next attempt. Returns once that is as durable as the task."""
+        self._check_may_act()
         # A handler may set the key 17 in a checkpoint that it has read back with "17".
         saved = None if checkpoint is None else _bounded(checkpoint, merges_keys=True)
         await self._report(None if status is None else encodable(str(status))[:1024], saved)
@@ -185,6 +227,8 @@ class Context(Generic[T]):
     async def submit(self, topic: Target[None, R], **options: Unpack[Options]) -> TaskId[R]: ...
     async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> str:
         """Submits a task below this one, in its tree."""
+        if self._policy:
+            options = self._with_tenant(options)
         task: str = await self._send_below(data, options, lambda below: self.client.submit(topic, data, **below))
         return task
 
@@ -214,8 +258,11 @@ class Context(Generic[T]):
         """Calls `fn` and records its value, unless an earlier run of the handler has recorded it.
 
         The value is decoded by the return annotation of `fn`, the first time too. A `PermanentError` is recorded, and raised as
-        `StepFailed`. A plain `def` runs on a thread."""
-        value: R = await self._durable().step(name, return_type(fn), partial(call_step_function, fn, args, kwargs))
+        `StepFailed`. In a workflow, so is any error once the step's retries are used up. A plain `def` runs on a thread."""
+        steps = self._durable()
+        kind = return_type(fn)
+        call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_step_function, fn, args, kwargs)
+        value: R = await steps.step(name, kind, call, fingerprint_for(fn, args, kwargs), policy_for(fn, self._policy))
         return value
 
     @property
@@ -224,7 +271,45 @@ class Context(Generic[T]):
         name = self._steps.current if self._steps else None
         if name is None:
             raise _OutsideStep("`step_key` exists only inside a step; elsewhere use `idempotency_key`")
+        name = self._own_steps().log.replay.key_name(name)
         return hashlib.sha256(f"{self.idempotency_key}:{name}".encode()).hexdigest()[:32]
+
+    async def patched(self, id: str) -> bool:
+        """Returns False if the task has passed this place before the call was added, and else True. The answer is recorded."""
+        return await self._durable().patched(id)
+
+    @overload
+    async def race(self, first: Awaitable[R], second: Awaitable[V], /) -> Winner[R | V]: ...
+    @overload
+    async def race(self, *calls: Awaitable[Any]) -> Winner[Any]: ...
+    async def race(self, *calls: Awaitable[Any]) -> Winner[Any]:
+        """Returns the index and the value of the call that ends first, or raises its error. A replay has the same winner.
+
+        The others are cancelled. A wait that loses leaves its signal to the next one."""
+        self._durable().returns_signals = True
+        return await race(calls)
+
+    @overload
+    async def defer(self, name: str, topic: str, data: Any = None, **options: Unpack[DeferOptions]) -> None: ...
+    @overload
+    async def defer(self, name: str, topic: Target[D, object], data: Data[D], **options: Unpack[DeferOptions]) -> None: ...
+    @overload
+    async def defer(self, name: str, topic: Target[None, object], **options: Unpack[DeferOptions]) -> None: ...
+    async def defer(
+        self,
+        name: str,
+        topic: Any,
+        data: Any = None,
+        *,
+        on: Ending | Iterable[Ending] = ("done", "failed", "cancelled"),
+        **options: Unpack[Options],
+    ) -> None:
+        """Records a task that the broker publishes once, when this one ends in one of the ways in `on`.
+
+        Call it before the step that it undoes. The task is outside this one's tree, so a cancellation does not reach it."""
+        endings = checked_endings(on, options)
+        build = partial(self._child_messages, topic, options)
+        await self._durable().defer(name, topic_name(name_of(topic)), data, endings, build)
 
     async def sleep(self, name: str, duration: Duration) -> None:
         """Waits without a worker, until `duration` after the first time that the task got here."""
@@ -322,13 +407,38 @@ class Context(Generic[T]):
     def _durable(self) -> Steps:
         if self.cancelled:
             raise LeaseLost(f"task {self.id} was cancelled, exceeded its time limit, or lost its lease")
+        return self._steps or self._own_steps()
+
+    def _own_steps(self) -> Steps:
         if self._steps:
             return self._steps
         # Without a cycle, a finished task's payload and log are freed at once.
-        created = Steps(self.id, self._step_store(), self._main_branch, partial(_renew_retries, weakref.ref(self)))
+        created = Steps(self.id, self._step_store(), self._main_branch, partial(_renew_retries, weakref.ref(self)), self._policy)
         # Threads of one handler may get here at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
         return steps
+
+    def _follow(self, policy: StepPolicy | None) -> None:
+        """Applies the rules of a workflow, or of a plain worker, unless the task's calls have begun under others."""
+        if not self._steps:
+            self._policy = policy
+
+    def _check_may_act(self) -> None:
+        if self._steps:
+            self._steps.check_may_act()
+
+    def _is_final(self, failure: Failure) -> bool:
+        """Returns whether a failure leaves the task for an operator's retry."""
+        return (failure.is_permanent or self.is_last_attempt) and not self._is_request and not self.cancelled
+
+    def _with_tenant(self, options: Options) -> Options:
+        """Passes on this task's priority and key, unless the options name others."""
+        attributes = dict(options.get("attributes") or {})
+        if priority := self.attributes.get(PREFIX + "priority"):
+            attributes.setdefault(PREFIX + "priority", priority)
+        if key := self.attributes.get(PREFIX + "fairness-key"):
+            attributes.setdefault(PREFIX + "fairness-key", InheritedKey(key))
+        return {**options, "attributes": attributes}
 
     def _step_store(self) -> StepStore:
         return BrokerStore(self.client, self._lease, self._subscription)
@@ -348,6 +458,7 @@ class Context(Generic[T]):
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:
         """Leaves out the list of ancestors if the child is too large with it. A cancellation also finds a child by its parent."""
+        self._check_may_act()
         below = self._below(data, options)
         with CurrentTask(self):
             try:
@@ -419,9 +530,21 @@ class SyncContext(Generic[T]):
     join: Join = blocking_overloaded(Context.join)
     submit_with_ack: SubmitWithAck = blocking_overloaded(Context.submit_with_ack)
     emit = blocking(Context.emit)
+    patched = blocking(Context.patched)
+    defer: Defer = blocking_overloaded(Context.defer)
+
+    def race(self, *calls: Callable[[Context[T]], Awaitable[Any]]) -> Winner[Any]:
+        """Like `Context.race`. Each function gets an asynchronous context: `lambda c: c.wait("approval")`."""
+        if not calls or not all(map(callable, calls)):
+            raise TypeError('in a `def`, `race` takes functions: ctx.race(lambda c: c.wait("a"), lambda c: c.sleep("b", 60))')
+
+        async def run() -> Winner[Any]:
+            return await self._inner.race(*(call(self._inner) for call in calls))
+
+        return asyncio.run(run())
 
     def step(self, name: str, fn: Callable[P, "Returned[R]"], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Like `Context.step`. `fn` runs on this thread, and an `async def` gets an event loop of its own."""
+        """Like `Context.step`. `fn` runs on this thread unless it has a timeout. An `async def` gets its own event loop."""
         return block(self._inner.step(name, fn, *args, **kwargs))
 
 

@@ -1,5 +1,6 @@
 """The task on whose behalf code runs."""
 
+from contextvars import Context as Variables
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
@@ -29,4 +30,10 @@ _current: ContextVar[CurrentTask | None] = ContextVar("danube_task", default=Non
 def current_task() -> "Context[Any] | None":
     """Returns the context of the task whose handler is running here, or None."""
     current = _current.get()
+    return current.ctx if current else None
+
+
+def task_in(variables: Variables) -> "Context[Any] | None":
+    """Returns what `current_task` would in another asyncio task."""
+    current = variables.get(_current)
     return current.ctx if current else None

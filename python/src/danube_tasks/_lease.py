@@ -45,6 +45,9 @@ class Lease:
         self.runs_alone: bool = delivered.runs_alone
         self.is_stored = bool(deliveries.lease_ms)
         self.knows_steps = queue.knows_steps
+        self.knows_workflows = queue.knows_workflows
+        # The latest deadline of a step's try, by the I/O loop's clock.
+        self.allowed_until = 0.0
         self.account = queue.account
         self.is_lost = False
         self.has_started = False
@@ -166,6 +169,10 @@ class Lease:
                 log.warning("task %s@%d cannot store steps or output, retrying: %s", self.topic, self.offset, refusal.message)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, 1.0)
+
+    async def allow(self, duration_s: float) -> None:
+        """Notes that a step begins a try with this time limit."""
+        self.allowed_until = max(self.allowed_until, asyncio.get_running_loop().time() + duration_s)
 
     async def count_own_wait(self, change: int) -> None:
         """Notes that the handler begins (1) or ends (-1) a wait for a task of its own queue."""

@@ -160,6 +160,7 @@ class Queue:
         self.key_seed: bytes = joined.key_seed
         self.knows_yes_or_no: bool = joined.knows_yes_or_no
         self.knows_steps: bool = joined.knows_steps
+        self.knows_workflows: bool = joined.knows_workflows
         self._shared: tuple[Any, Any, asyncio.Future[Any]] | None = None
 
     def settle(self, size: int = 0, shared_size: int = 0) -> tuple[Any, asyncio.Future[Any]]:

@@ -15,8 +15,10 @@ class _StepError(PermanentError):
 
 
 class StepFailed(_StepError):
-    """A step has ended with a permanent error, which is recorded. `type` and `message` describe that error."""
+    """A step has failed for good, which is recorded. `type` and `message` describe the error of its last try."""
 
+    tries = 1
+    traceback = ""
     _verb = "failed"
 
 

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from ._errors import InvalidPayload
-from ._task import TaskError
+from ._task import TaskError, error_of
 from ._task_id import UNTYPED, Expected, R_co
 from ._values.codec import decode
 from ._values.conversion import convert
@@ -25,6 +25,20 @@ class Signal(NamedTuple):
 
     name: str
     value: Any
+
+
+class Winner(NamedTuple, Generic[R_co]):
+    """The call that has won a `race`: its place among the arguments, from 0, and its value."""
+
+    index: int  # type: ignore[assignment]
+    value: R_co
+
+
+class ParentEnd(NamedTuple):
+    """The id and the final state of the task that has deferred this one."""
+
+    task: str
+    state: str
 
 
 @dataclass(frozen=True)
@@ -46,7 +60,7 @@ class StepEntry:
     kind: str
     """`step`, `spawn`, `signal`, `spawned` or `outcome`."""
     tag: str
-    """The call that has recorded it: `step`, `sleep`, `timer`, `wait`, `spawn`, `join` or `submit`."""
+    """What it records, such as `step`, `try`, `sleep`, `wait`, `spawn`, `defer` or `patch`."""
     name: str
     at: datetime
     payload: bytes
@@ -95,13 +109,12 @@ def decode_value(payload: bytes, content_type: str, kind: Any) -> Any:
 
 def entry_of(entry: Any) -> StepEntry:
     copied = "position kind tag name content_type is_failure attempt id principal topic count child task state".split()
-    error = entry.error
     return StepEntry(
         at=datetime.fromtimestamp(entry.at / 1000, UTC),
         payload=entry.value,
         ran=entry.ran_ms / 1000,
         children=tuple(entry.children),
-        error=TaskError(error.type, error.message, error.traceback) if entry.HasField("error") else None,
+        error=error_of(entry),
         **{name: getattr(entry, name) for name in copied},
     )
 

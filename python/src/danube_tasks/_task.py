@@ -21,6 +21,12 @@ class TaskError:
     message: str
     traceback: str
 
+    # Not a field, so that programs can rely on the number of fields.
+    @cached_property
+    def step(self) -> str:
+        """The name of the step that has raised it, if any."""
+        return ""
+
 
 @dataclass(frozen=True)
 class Attempt:
@@ -97,6 +103,11 @@ class TaskInfo:
         return ()
 
     @cached_property
+    def held_since(self) -> datetime | None:
+        """Since when it is held, because its replay has left the recorded path. `detail` has the reason."""
+        return None
+
+    @cached_property
     def yes_or_no(self) -> bool:
         """Whether it is parked with a yes-or-no question."""
         return False
@@ -108,11 +119,11 @@ def info_of(task: Any) -> TaskInfo:
         result = task.result.payload
         with suppress(InvalidPayload):
             result = decode(result, task.result.content_type)
-    history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), _error(past)) for past in task.history]
+    history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), error_of(past)) for past in task.history]
     copied = ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent")
     info = TaskInfo(**{name: getattr(task, name) for name in copied})
-    vars(info).update(error=stored_error or _error(task), result=result, history=tuple(history))
-    vars(info).update(events=tuple(map(_event, task.events)), yes_or_no=task.yes_or_no)
+    vars(info).update(error=stored_error or error_of(task), result=result, history=tuple(history))
+    vars(info).update(events=tuple(map(_event, task.events)), yes_or_no=task.yes_or_no, held_since=_time(task.held_since))
     vars(info).update(retried_as=task.retried_as, retry_of=task.retry_of, duplicate_of=task.duplicate_of or None)
     return info
 
@@ -155,8 +166,13 @@ def _stored_error(result: Any) -> TaskError | None:
     return None
 
 
-def _error(holder: Any) -> TaskError | None:
-    return TaskError(holder.error.type, holder.error.message, holder.error.traceback) if holder.HasField("error") else None
+def error_of(holder: Any) -> TaskError | None:
+    if not holder.HasField("error"):
+        return None
+    error = TaskError(holder.error.type, holder.error.message, holder.error.traceback)
+    if holder.error.step:
+        vars(error)["step"] = holder.error.step
+    return error
 
 
 def _event(event: Any) -> TaskEvent:

@@ -3,10 +3,12 @@
 import asyncio
 import base64
 import copy
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, Unpack
 
+from ._check.saved_log import SavedTask, read_log
 from ._context import Context
 from ._current import CurrentTask
 from ._errors import NoResponder
@@ -21,15 +23,16 @@ from ._task_id import expected_of, expecting
 from ._transport.io import block, is_blocking, unblocked
 from ._values.codec import decode, encode, encode_labelled
 from ._values.duration import Duration, millis
-from ._wire import Settle
+from ._wire import Message, Settle
 from ._wire import StepEntry as EntryMessage
 from ._worker import Worker
 from ._workers.call import run_blocking_to_end, run_to_end
-from ._workers.outcome import Failure, Outcome, Parked, Success, of_exception, of_return
+from ._workers.outcome import Failure, Held, Outcome, Parked, Success, of_exception, of_return
 
 R = TypeVar("R")
 
 _NOT_RESUMED: Any = object()
+_DEFAULT_ID = "/default/test@0"
 # Carries the delay of a child in virtual milliseconds, since its time of delivery is by the real clock.
 _DELAY = PREFIX + "test-delay-ms"
 
@@ -43,11 +46,18 @@ class Submitted:
     options: Options
 
 
+def _identity(topic: str, message: Any) -> tuple[str, bytes]:
+    return topic, message.SerializeToString(deterministic=True)
+
+
 class TestContext(Context[Any]):
     """Encodes and decodes `data` as a real delivery would, and records the handler's calls in `statuses` and `submitted`.
 
     `replies` maps a topic, worker or `Queue` to the result of `ctx.request` or of a child, or to an exception. `workers` run the
     other children. `signals` are there from the start. `client` becomes `ctx.client`.
+
+    `log` is a file with a response of the HTTP route `:unfinished` or `:steps`, whose task the test then continues.
+    `id` selects one of several tasks.
     """
 
     # Keeps pytest from collecting this class.
@@ -57,7 +67,7 @@ class TestContext(Context[Any]):
         self,
         data: Any = None,
         *,
-        id: str = "/default/test@0",
+        id: str = _DEFAULT_ID,
         attempt: int = 1,
         is_last_attempt: bool = False,
         idempotency_key: str | None = None,
@@ -69,6 +79,7 @@ class TestContext(Context[Any]):
         client: Any = None,
         signals: Mapping[str, Any] | None = None,
         workers: Iterable[Worker] = (),
+        log: str | os.PathLike[str] | None = None,
     ) -> None:
         labelled = dict(attributes or {})
         if checkpoint is not None:
@@ -87,8 +98,16 @@ class TestContext(Context[Any]):
         """How often `run` has called the handler."""
         self._workers = {worker.topic: worker for worker in workers}
         self._store = MemoryStore()
+        self._store.on_spawn = self._list_tasks
         self._with_ack: list[Submitted] = []
+        # The tasks of spawns and of `defer`, by their queue and message.
+        self._built: dict[tuple[str, bytes], Submitted] = {}
         self._has_failed = False
+        if log is not None:
+            saved = read_log(log, None if id is _DEFAULT_ID else id)
+            self._store.load(saved.entries, saved.now)
+            if saved.task:
+                self._continue_task(saved.task, data, idempotency_key)
         for name, value in (signals or {}).items():
             self.signal(name, value)
 
@@ -118,13 +137,18 @@ class TestContext(Context[Any]):
         entry = EntryMessage(kind="signal", name=name, value=payload, content_type=content_type, id=id)
         self._store.arrive(entry, self._store.now + millis(after))
 
+    def accept(self, reason: str) -> None:
+        """Accepts the change for which `run` has raised `Held` with this reason, as an operator would."""
+        self._store.arrive(EntryMessage(kind="signal", tag="accept", name="accept", value=reason.encode()), self._store.now)
+
     async def run(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
         """Calls a handler until it has ended, and skips the time of its waits. After an error, another call is the next attempt.
 
-        It raises `Parked` if nothing would end a wait. With `replay`, the handler also runs from the top after each entry.
+        It raises `Parked` if nothing would end a wait, and `Held` if a workflow leaves its recorded path.
+        With `replay`, the handler also runs from the top after each entry.
         """
         if not isinstance(worker, Worker):
-            raise TypeError("`run` takes a worker; decorate the function with @worker")
+            raise TypeError("`run` takes a worker; decorate the function with @worker or @workflow")
         self.attempt += self._has_failed
         self._has_failed, self._store.restarts, self._store.attempt = False, replay, self.attempt
         used: set[tuple[str, str]] = set()
@@ -134,15 +158,22 @@ class TestContext(Context[Any]):
                 result: R = await self._deliver(worker, delivery)
                 if replay:
                     delivery._check_replay(used)
+                self._publish_deferred("done")
                 return result
+            except Held as held:
+                if used:
+                    raise AssertionError(f"the handler is not replay-safe: it {held.reason}") from None
+                raise
             except Parked as parked:
                 if replay:
                     used = delivery._check_replay(used)
                 is_restart = replay and parked._wait and len(self._store.entries) > entries
                 if not (is_restart or await self._resume(worker, parked)):
                     raise
-            except Exception:
+            except Exception as error:
                 self._has_failed = True
+                if isinstance(failure := of_exception(error), Failure) and self._is_final(failure):
+                    self._publish_deferred("failed")
                 raise
 
     def run_sync(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
@@ -152,9 +183,12 @@ class TestContext(Context[Any]):
 
     async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
         await super().submit_with_ack(topic, data, **options)
-        self._with_ack.append(self.submitted[-1])
+        submitted = Submitted(name_of(topic), data, options)
+        self.submitted.append(submitted)
+        self._with_ack.append(submitted)
 
     async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> Any:
+        self._check_may_act()
         name, expected = resolve(topic, data, options)
         encode_labelled(data, attributes_of(options))
         self.submitted.append(Submitted(name, data, options))
@@ -181,6 +215,18 @@ class TestContext(Context[Any]):
         if status is not None:
             self.statuses.append(status)
 
+    def _continue_task(self, task: SavedTask, data: Any, idempotency_key: str | None) -> None:
+        """Takes from a saved task what the test has not given."""
+        self.id = task.id
+        self.idempotency_key = task.idempotency_key if idempotency_key is None else idempotency_key
+        given = dict(self.attributes)
+        if data is None:
+            if task.has_schema:
+                raise ValueError(f"task {task.id} has a schema, which only a broker knows; give its data to the test context")
+            self.payload = task.payload
+            given.pop("content-type", None)
+        self.attributes = {**task.attributes, **given}
+
     def _step_store(self) -> StepStore:
         return self._store
 
@@ -190,8 +236,18 @@ class TestContext(Context[Any]):
             if at := message.attributes.get(PREFIX + "deliver-at-ms"):
                 delay = options.get("delay")
                 message.attributes[_DELAY] = str(max(0, int(at) - self._store.now) if delay is None else millis(delay))
-        self.submitted += [Submitted(name_of(target), data, options) for data in items]
+        for data, message in zip(items, messages, strict=True):
+            self._built[_identity(topic_name(name_of(target)), message)] = Submitted(name_of(target), data, options)
         return messages
+
+    def _list_tasks(self, spawn: Any) -> None:
+        self.submitted.extend(self._built[_identity(spawn.topic, message)] for message in spawn.messages)
+
+    def _publish_deferred(self, ending: str) -> None:
+        while self._store.deferred:
+            spawn = self._store.deferred.pop(0)
+            if ending in spawn.on:
+                self._list_tasks(spawn)
 
     def _next_delivery(self) -> "TestContext":
         """Returns a copy, so that what an earlier run has left behind cannot act on this one."""
@@ -250,7 +306,10 @@ class TestContext(Context[Any]):
     async def _run_child(self, spawned: Spawned, workers: dict[str, Worker]) -> None:
         topic, outcome = spawned.entry.topic, None
         child = TestContext(id=spawned.id, replies=self._replies, client=self.client, workers=workers.values())
-        child.payload, child.attributes = spawned.message.payload, dict(spawned.message.attributes)
+        if spawned.message is None and topic not in self._replies:
+            raise LookupError(f"a loaded log lacks the data of its child on {topic}; add the child's result to `replies`")
+        message = spawned.message or Message()
+        child.payload, child.attributes = message.payload, dict(message.attributes)
         child._store.now = spawned.entry.at + int(child.attributes.pop(_DELAY, 0))
         if topic in self._replies:
             reply = self._replies[topic]

@@ -4,7 +4,7 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -22,8 +22,9 @@ from ._context import Context, SyncContext
 from ._message import topic_name, whole
 from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue, T_co
 from ._step_types import Returned
+from ._steps.policy import StepPolicy, policy_of
 from ._task_id import Expected, R_co
-from ._values.duration import Duration, millis
+from ._values.duration import Duration
 from ._values.hints import resolve
 from ._workers.outcome import Review
 
@@ -49,6 +50,7 @@ class Worker(Declaration[T_co, R_co]):
     _declares_concurrency: bool = field(default=True, repr=False, compare=False)
     _queue: Queue[Any, Any] | None = field(default=None, repr=False, compare=False)
     _review: Review | None = field(default=None, repr=False, compare=False)
+    is_workflow: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -61,11 +63,20 @@ class Worker(Declaration[T_co, R_co]):
     def name(self) -> str:
         return getattr(self.function, "__name__", type(self.function).__name__)
 
+    @cached_property
+    def _policy(self) -> StepPolicy | None:
+        """The defaults for the steps of a workflow."""
+        return policy_of(self.retries, self.backoff, self.timeout) if self.is_workflow else None
+
     def __call__(self, ctx: Context[Any] | SyncContext[Any]) -> Any:
         if isinstance(ctx, SyncContext):
             ctx = ctx._inner
+        if self.is_workflow and isinstance(ctx, Context):
+            ctx._follow(self._policy)
         if (kind := self.data_type()) is not Any:
             ctx.data = ctx._decode(kind)
+            if self.is_workflow:
+                ctx.data = ctx._own_steps().ordered(ctx.data)
         return self.function(SyncContext(ctx) if self.is_blocking else ctx)
 
     def _data_type(self) -> Any:
@@ -124,8 +135,48 @@ def worker(
     `retries` is the number of redeliveries, and `backoff` the delay before the first, which then doubles. An operator's failure
     policy overrides both. An attempt fails when it has run for `timeout`.
     """
+    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, is_workflow=False)
+
+
+@overload
+def workflow(topic: str, **options: Unpack[_WorkerOptions]) -> "_Decorator": ...
+@overload
+def workflow(topic: "Queue[T, R]", **options: Unpack[_WorkerOptions]) -> "Callable[[_Handler[T, R]], Worker[T, R]]": ...
+def workflow(
+    topic: str | Queue[Any, Any],
+    *,
+    concurrency: int = 1,
+    subscription: str = "workers",
+    retries: int | None = None,
+    backoff: Duration | None = None,
+    timeout: Duration | None = None,
+    store_result: bool = True,
+) -> Callable[[Function], Worker[Any, Any]]:
+    """Makes a function a `worker` whose replay does what the first run did, or holds the task and says why.
+
+    A step's exceptions do not reach the handler. When its retries are used up, it raises `StepFailed`, now and in each replay.
+
+    Args:
+        retries: The further tries of each step, and the redeliveries after an error outside steps.
+        backoff: The delay before the first of either, which then doubles.
+        timeout: The limit for each try of a step. A delivery fails when it has run this long beyond the limit of its last try.
+    """
+    return _decorator(topic, concurrency, subscription, retries, backoff, timeout, store_result, is_workflow=True)
+
+
+def _decorator(
+    topic: str | Queue[Any, Any],
+    concurrency: int,
+    subscription: str,
+    retries: int | None,
+    backoff: Duration | None,
+    timeout: Duration | None,
+    store_result: bool,
+    is_workflow: bool,
+) -> Callable[[Function], Worker[Any, Any]]:
+    kind = "workflow" if is_workflow else "worker"
     if not isinstance(topic, str | Queue):
-        raise TypeError('a worker needs the name of its queue: write @worker("queue")')
+        raise TypeError(f'a {kind} needs the name of its queue: write @{kind}("queue")')
     queue = topic if isinstance(topic, Queue) else None
     name = topic.topic if isinstance(topic, Queue) else topic_name(topic)
     if queue:
@@ -138,7 +189,7 @@ def worker(
     def make(function: Function) -> Worker[Any, Any]:
         inner = inspect.unwrap(function)
         if isinstance(function, Worker) or inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
-            raise TypeError("a handler is a `def` or `async def` without `yield`, and has one @worker")
+            raise TypeError("a handler is a `def` or `async def` without `yield`, and has one @worker or @workflow")
         try:
             inspect.signature(function, follow_wrapped=False).bind(None)
         except TypeError:
@@ -148,7 +199,8 @@ def worker(
         data_type = cache(partial(_data_type, function, local_names, queue))
         result_type = queue._result_type if queue else cache(partial(_result_type, function, local_names))
         options = (slots, subscription, retries, backoff, timeout, store_result)
-        return Worker(function, name, *options, is_blocking, data_type, result_type, not isinstance(concurrency, _Default), queue)
+        is_declared = not isinstance(concurrency, _Default)
+        return Worker(function, name, *options, is_blocking, data_type, result_type, is_declared, queue, is_workflow=is_workflow)
 
     return make
 
@@ -158,16 +210,13 @@ class _Default(int):
 
 
 worker.__kwdefaults__ = {**(worker.__kwdefaults__ or {}), "concurrency": _Default(1)}
+workflow.__kwdefaults__ = dict(worker.__kwdefaults__)
 
 
 def _check_options(concurrency: int, retries: int | None, backoff: Duration | None, timeout: Duration | None) -> None:
     if not hasattr(concurrency, "__index__") or concurrency < 1:
         raise ValueError(f"concurrency is {concurrency!r}; a worker runs 1 task at a time, or a larger whole number")
-    if retries is not None and (type(retries) is not int or not 0 <= retries < 1 << 32):
-        raise ValueError(f"retries is {retries!r}; it counts redeliveries, so it is a whole number from 0")
-    for name, duration in (("backoff", backoff), ("timeout", timeout)):
-        if duration is not None and millis(duration) == 0 and (name == "timeout" or str(duration).startswith("-")):
-            raise ValueError(f"{name} is {duration!r}; give a positive duration, or None")
+    policy_of(retries, backoff, timeout)
 
 
 def _data_type(function: Function, local_names: dict[str, Any], queue: Queue[Any, Any] | None) -> Any:

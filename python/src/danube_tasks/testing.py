@@ -14,10 +14,10 @@ from subprocess import DEVNULL, PIPE
 
 from ._messaging.blocking import in_background
 from ._errors import DanubeError
-from ._workers.outcome import Parked
+from ._workers.outcome import Held, Parked
 from ._test_context import Submitted, TestContext
 
-__all__ = ["LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "TestContext", "local_broker", "sync_local_broker"]
+__all__ = ["Held", "LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "TestContext", "local_broker", "sync_local_broker"]
 
 
 class LocalBroker:

@@ -11,6 +11,7 @@ from .._errors import DanubeError, Refused
 from .._message import PREFIX
 from .._producer import Entry, Producer, Purpose
 from .._transport.io import Promise, log, spawn
+from .._values.attributes import InheritedKey
 from .._values.codec import CONTENT_TYPE, PAYLOAD_TYPE
 from .._values.schema import Schema
 from .._wire import Message
@@ -31,6 +32,8 @@ def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str
 
 def new_message(payload: bytes, attributes: dict[str, str], key: str | None = None) -> Any:
     key = key or attributes.get(PREFIX + "fairness-key")
+    if isinstance(key, InheritedKey):
+        key = None
     return Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
 
 

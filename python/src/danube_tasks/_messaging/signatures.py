@@ -20,6 +20,13 @@ class RequestOptions(Options, total=False):
     reply_topic: str | None
 
 
+Ending = Literal["done", "failed", "cancelled", "expired", "purged"]
+
+
+class DeferOptions(Options, total=False):
+    on: Ending | Iterable[Ending]
+
+
 class ScheduleOptions(Options, total=False):
     cron: str | None
     timezone: str | None
@@ -116,3 +123,12 @@ class SubmitWithAck(Protocol):
     def __call__(self, topic: Target[D, object], data: Data[D], **options: Unpack[Options]) -> None: ...
     @overload
     def __call__(self, topic: Target[None, object], **options: Unpack[Options]) -> None: ...
+
+
+class Defer(Protocol):
+    @overload
+    def __call__(self, name: str, topic: str, data: Any = None, **options: Unpack[DeferOptions]) -> None: ...
+    @overload
+    def __call__(self, name: str, topic: Target[D, object], data: Data[D], **options: Unpack[DeferOptions]) -> None: ...
+    @overload
+    def __call__(self, name: str, topic: Target[None, object], **options: Unpack[DeferOptions]) -> None: ...

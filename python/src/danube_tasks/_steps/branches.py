@@ -15,10 +15,12 @@ from weakref import WeakKeyDictionary
 from .._errors import LeaseLost
 from .._step_errors import StepRefused
 from .._transport.io import Promise, is_blocking, log
-from .._workers.outcome import Parked
+from .._workers.outcome import Held, Parked
 from .log import StepLog
+from .loop_tasks import observers_of, pass_on_parks
+from .path import START
 from .replay import Moment, Need
-from .turns import Turns
+from .turns import Turns, let_branches_run
 
 # A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
 QUIET_S = 0.1
@@ -28,15 +30,17 @@ _QUIET_STEPS = 10
 _POLL_S = 1.0
 # The interval at which a call that has ended looks whether an earlier one is still to come, in seconds.
 _CATCH_UP_S = 0.001
+# How many quiet periods a parked branch waits for the handler to await it.
+_UNOBSERVED_PERIODS = 10
 
 
 def current_branch() -> int:
     """Identifies the running asyncio task, or else the thread."""
-    task = _current_task()
+    task = running_task()
     return id(task) if task else threading.get_ident()
 
 
-def _current_task() -> asyncio.Task[Any] | None:
+def running_task() -> asyncio.Task[Any] | None:
     try:
         return asyncio.current_task()
     except RuntimeError:
@@ -61,8 +65,14 @@ class Branches:
 
     def __init__(self, task: str, step_log: StepLog, main: int) -> None:
         self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
-        self._has_others = self._has_ended = False
+        self.has_others = self._has_ended = False
         self._park: Parked | None = None
+        # Whether the park has reached the main branch, or is on its way there.
+        self._is_main_unwinding = False
+        self._passes_on_parks = False
+        self.interruptible: asyncio.Task[Any] | None = None
+        """The main task, if it is to be cancelled when a park cannot reach it in another way."""
+        self._interrupted: asyncio.Task[Any] | None = None
         # The branches that are expected to make calls after the park, for example in a `finally`.
         self._unwinding = {main}
         self._open: set[tuple[str, str]] = set()
@@ -84,13 +94,13 @@ class Branches:
             if self._park and branch not in self._unwinding:
                 self._unwinding.add(branch)
                 log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
-            self._check()
+            self.check_open()
             # A thread of a pool is not a branch, since it also runs later ones.
-            task = None if branch == self._main else _current_task()
+            task = None if branch == self._main else running_task()
             use = _Use(self._began.setdefault(task, self._changes), self._changes) if task else None
             if is_exclusive:
                 self._claim(tag, name, use)
-            self._has_others = self._has_others or branch != self._main
+            self.has_others = self.has_others or branch != self._main
             self._count(+1)
 
     def leave(self, tag: str, name: str) -> None:
@@ -107,9 +117,58 @@ class Branches:
     def is_parked(self) -> bool:
         return self._park is not None
 
+    @property
+    def is_held(self) -> bool:
+        return isinstance(self._park, Held)
+
+    def is_main(self) -> bool:
+        return current_branch() == self._main
+
+    def park(self, parked: Parked) -> None:
+        """Decides the park. The caller has the lock."""
+        self._park = parked
+        for waiter in self._waiters:
+            waiter.woken.set_result(None)
+
     def raise_if_parked(self) -> None:
         if self._park:
             raise copy.copy(self._park)
+
+    async def unwind(self, parked: Parked) -> None:
+        """Call it before a park leaves a call. It keeps the branches that await this one from taking it for completed."""
+        self._unwinding.add(current_branch())
+        task = running_task()
+        # A test that calls a handler directly has no main branch.
+        if self.is_main() or not self._main:
+            self._is_main_unwinding = True
+        elif task and not is_blocking():
+            await self._until_observed(task)
+            observers = observers_of(task, self._main)
+            observers.interrupt(parked)
+            if observers.has_unknown and not self._passes_on_parks:
+                self._passes_on_parks = True
+                pass_on_parks(self._main)
+
+    def take_interruption(self) -> bool:
+        """Returns whether only a park has cancelled the main task, and withdraws that cancellation."""
+        task = self._interrupted
+        self._interrupted = self.interruptible = None
+        return task is not None and task.uncancel() == 0
+
+    async def _until_observed(self, task: asyncio.Task[Any]) -> None:
+        """A branch that ended now would look completed to a handler that begins to await it later."""
+        for _ in range(_UNOBSERVED_PERIODS * _QUIET_STEPS):
+            if self._is_main_unwinding or self._has_ended:
+                return
+            observers = observers_of(task, self._main)
+            if observers.has_main or observers.has_unknown:
+                break
+            await pause(QUIET_S / _QUIET_STEPS)
+        else:
+            if self.interruptible and not self._is_main_unwinding:
+                self._interrupted = self.interruptible
+                self._interrupted.cancel()
+        self._is_main_unwinding = True
 
     async def until(self, need: Callable[[], Need | None]) -> None:
         """Returns once `need`, which is called under the lock, returns None. Raises `Parked` when all branches wait."""
@@ -127,17 +186,20 @@ class Branches:
                 del self._waiters[waiter]
                 self._count(+1)
                 self._wake_first()
-                if self._park:
-                    self._unwinding.add(current_branch())
 
     async def take_turn(self, end: Moment) -> None:
         """Blocks a call that has ended until those that have ended before it have returned. Threads are not ordered."""
         if is_blocking():
             return
-        if not self._has_others and self._log.replay.has_read(end.entries):
+        if not self.has_others and self._log.replay.has_read(end.entries):
             # A task that the handler has just created makes its first call.
             await asyncio.sleep(0)
-        if self._has_others:
+            with self._lock:
+                unused = self._log.replay.path.next_unused(START)
+            if unused and unused.first < end.entries:
+                # So does one that has recorded an earlier entry, however deeply it is nested.
+                await let_branches_run()
+        if self.has_others:
             loop = asyncio.get_running_loop()
             if loop not in self._turns:
                 self._turns[loop] = Turns(self._catch_up)
@@ -146,7 +208,7 @@ class Branches:
     async def take_turn_after_sleep(self, name: str) -> None:
         """An entry that is being written may have a time before the end of the sleep."""
         replay = self._log.replay
-        if self._has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
+        if self.has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
             with self.holding_turns():
                 await self._log.drain(has_running_calls=False)
                 if not replay.has_read(replay.next_index):
@@ -170,7 +232,7 @@ class Branches:
             self._has_ended = True
             self._wake_first()
         while waits_for_steps and self.running:
-            await _pause(QUIET_S / _QUIET_STEPS)
+            await pause(QUIET_S / _QUIET_STEPS)
 
     def _claim(self, tag: str, name: str, use: _Use | None) -> None:
         """Refuses a name whose number would depend on timing, since a replay could then give one call the value of another."""
@@ -199,7 +261,7 @@ class Branches:
             needs = (waiter.need() for waiter in self._waiters)
             must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
         if is_behind:
-            await _pause(_CATCH_UP_S)
+            await pause(_CATCH_UP_S)
         elif must_read:
             await self._log.read()
         return is_behind or must_read
@@ -207,7 +269,7 @@ class Branches:
     async def _wait_once(self, waiter: _Waiter) -> bool:
         """Returns whether the waiter still needs something."""
         with self._lock:
-            self._check()
+            self.check_open()
             if waiter.need() is None:
                 return False
             waiter.woken = Promise()
@@ -219,9 +281,9 @@ class Branches:
             with suppress(TimeoutError):
                 await waiter.woken.wait(_POLL_S)
                 return True
-        elif self._has_others:
+        elif self.has_others:
             for _ in range(_QUIET_STEPS):
-                await _pause(QUIET_S / _QUIET_STEPS)
+                await pause(QUIET_S / _QUIET_STEPS)
         await self._log.read()
         with self._lock:
             self._decide(may_park=is_idle and changes == self._changes and not self._has_ended)
@@ -234,10 +296,10 @@ class Branches:
                 needs.append(need)
             else:
                 waiter.woken.set_result(None)
-        if may_park and len(needs) == len(self._waiters):
-            self._park = self._log.replay.park(needs)
+        if may_park and not self._park and len(needs) == len(self._waiters):
+            self.park(self._log.replay.park(needs))
 
-    def _check(self) -> None:
+    def check_open(self) -> None:
         self.raise_if_parked()
         if self._has_ended:
             raise LeaseLost(f"the handler of task {self._task} has ended")
@@ -253,7 +315,31 @@ class Branches:
             first.woken.set_result(None)
 
 
-async def _pause(duration_s: float) -> None:
+class OpenCall:
+    """Counts a call as open in its branch for the length of a block."""
+
+    __slots__ = ("_branches", "_is_exclusive", "_name", "_tag")
+
+    def __init__(self, branches: Branches, tag: str, name: str, is_exclusive: bool) -> None:
+        self._branches = branches
+        self._tag = tag
+        self._name = name
+        self._is_exclusive = is_exclusive
+
+    async def __aenter__(self) -> None:
+        try:
+            self._branches.enter(self._tag, self._name, self._is_exclusive)
+        except Parked as parked:
+            await self._branches.unwind(parked)
+            raise
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._branches.leave(self._tag, self._name)
+        if isinstance(error, Parked):
+            await self._branches.unwind(error)
+
+
+async def pause(duration_s: float) -> None:
     """Sleeps on an event loop, and also within `block`."""
     with suppress(TimeoutError):
         await Promise().wait(duration_s)

@@ -2,30 +2,35 @@
 
 import asyncio
 import json
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextvars import ContextVar
-from typing import Any, NamedTuple
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, NoReturn
 
-from .._errors import InvalidPayload, PermanentError
+from .._errors import DanubeError, InvalidPayload
 from .._messaging.registry import TopicSchema
-from .._step_errors import StepFailed, StepRefused, WaitTimeout
+from .._step_errors import ChildFailed, StepFailed, StepRefused, WaitTimeout
 from .._step_types import Child, Signal, decode_value
 from .._task_id import Expected
-from .._transport.io import log, on_io
-from .._values.codec import JSON, encode
-from .._values.floats import non_finite
+from .._transport.io import is_blocking, log, on_io
+from .._values.sorted_sets import with_sorted_sets
 from .._wire import Settle, Step
-from .._workers.outcome import Failure, Parked, of_exception
-from . import children as _children
-from .branches import Branches
-from .log import OutputLost, StepLog, check_size
+from .._workers.outcome import Failure, Held, Parked, of_exception
+from .._workers.support import NO_WORKFLOWS
+from .branches import Branches, OpenCall
+from .children import failure_of, result_of, shared_dedup_key, spawn_steps
+from .entries import check_name, failure_step, json_step
+from .fingerprint import fingerprint_of
+from .gate import Gate
+from .log import StepLog, check_size
+from .origins import Origin, Origins
 from .output_buffer import encode_chunk
+from .path import Call
+from .policy import StepPolicy
 from .replay import Need, SignalKey
 from .store import StepStore
+from .tries import Tries
 
-# The broker takes 256 bytes, which leaves room for the numbers of repeats and splits.
-NAME_LEN_MAX = 200
 WITH_ACK_LEN_MAX = 2 << 20
 NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"})()
 _WITH_ACK = "submit_with_ack"
@@ -34,137 +39,235 @@ Build = Callable[[Sequence[Any]], Awaitable[list[Any]]]
 """Makes the messages for the data of children."""
 
 
-class _Running(NamedTuple):
-    steps: "Steps"
-    name: str
-
-
-_running: ContextVar[_Running | None] = ContextVar("danube_step", default=None)
-
-
-class _Call:
-    """Leaves a call that `Branches.enter` has begun."""
-
-    __slots__ = ("_branches", "_name", "_tag")
-
-    def __init__(self, branches: Branches, tag: str, name: str) -> None:
-        self._branches, self._tag, self._name = branches, tag, name
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_: object) -> None:
-        self._branches.leave(self._tag, self._name)
-
-
 class Steps:
-    def __init__(self, task: str, store: StepStore, main_branch: int, on_record: Callable[[], None]) -> None:
-        self.log = StepLog(task, store, on_record)
+    """`policy` has the defaults of a workflow's steps, and is None for a plain worker."""
+
+    def __init__(
+        self, task: str, store: StepStore, main_branch: int, on_record: Callable[[], None], policy: StepPolicy | None
+    ) -> None:
+        self.is_workflow = policy is not None
+        self.log = StepLog(task, store, on_record, self.is_workflow)
+        self.path = self.log.replay.path
+        self.returns_signals = self.is_workflow
+        """Whether a cancelled wait leaves its signal to the next one."""
         self._task = task
+        self._policy = policy
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
         self._branches = Branches(task, self.log, main_branch)
+        self._gate = Gate(task, self.log, self._branches, self.is_workflow, store)
+        self._tries = Tries(task, self.log, store)
+        self._origins = Origins()
+        self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
-        # The steps that have failed without a record, as an ordered set.
-        self._unrecorded: dict[str, None] = {}
+        # The call whose error has ended the handler, and whether the log says that the task has failed for good.
+        self._origin: Origin | None = None
+        self._has_failed_for_good = False
 
     @property
     def current(self) -> str | None:
         """The numbered name of the step whose function runs here."""
-        running = _running.get()
-        return running.name if running and running.steps is self else None
+        return self._tries.current
+
+    async def begin(self) -> None:
+        """Call it before a workflow's handler, which is held even if it makes none of its recorded calls."""
+        if not self.log.is_loaded:
+            await self.log.load()
+        if not is_blocking():
+            self._branches.interruptible = asyncio.current_task()
+
+    def check_may_act(self) -> None:
+        """Raises the park of a workflow in place of a further effect."""
+        if self.is_workflow:
+            self._branches.raise_if_parked()
+
+    def check_not_held(self) -> None:
+        if self._branches.is_held:
+            self._branches.raise_if_parked()
+
+    def ordered(self, value: Any) -> Any:
+        """Sorts the sets in a value, unless a plain worker has begun the task and has iterated them in their own order."""
+        began = self._replay.began_as_workflow
+        return with_sorted_sets(value) if (self.is_workflow if began is None else began) else value
 
     def check_outside_step(self, name: str) -> None:
         if outer := self.current:
             raise StepRefused(name, "Invalid", f'it is inside the step "{outer}", which a replay skips; call it from the handler')
 
-    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]]) -> Any:
-        with self._call("step", name):
-            name = await self._number("step", name)
-            cause = None if self._replay.find("step", name) else await self._run(name, call)
-            await self._branches.take_turn(self._replay.end_of("step", name))
-        entry = self._replay.find("step", name)
+    async def step(
+        self,
+        name: str,
+        kind: Any,
+        function: Callable[[], Awaitable[Any]],
+        fingerprint: str = "",
+        policy: StepPolicy | None = None,
+        may_insert: bool = False,
+    ) -> Any:
+        """Without a policy, an error that is not permanent is raised unrecorded. A step that `may_insert` is never held."""
+        cause = None
+        async with self._open("step", name):
+            call = await self._ask("step", name, fingerprint)
+            while not (entry := self._replay.find("step", call.name)):
+                cause = await self._try(call, function, policy, may_insert)
+            await self._branches.take_turn(self._replay.end_of("step", call.name))
+            self._gate.returned(call)
         if entry.is_failure:
-            failure = json.loads(entry.value)
-            raise StepFailed(name, failure["type"], failure["message"]) from cause
-        return _decoded(entry, kind, f'the value of step "{name}" does not fit the return annotation of its function')
+            raise self._failure_of(entry, cause) from cause
+        complaint = f'the value of step "{call.name}" does not fit the return annotation of its function'
+        value = self._decoded(call, entry, kind, complaint)
+        return with_sorted_sets(value) if kind is not Any and entry.is_workflow else value
+
+    async def fail_try(self, name: str, error: Exception, fingerprint: str, is_permanent: bool) -> NoReturn:
+        """Records the error of a released step by the workflow's policy. Parks until the next try, or raises `StepFailed`."""
+        failure = of_exception(error)
+        if isinstance(failure, Parked):
+            raise failure
+        failure = replace(failure, is_permanent=is_permanent or failure.is_permanent)
+        async with self._open("step", name):
+            call = await self._ask("step", name, fingerprint)
+            await self.log.record(self._tries.entry_of(call, failure, self._policy), call)
+            if not (entry := self._replay.find("step", call.name)):
+                at_once = Need(call.name, wake_in_ms=1, is_backoff=True)
+                await self._branches.until(lambda: self._replay.need_of_backoff(call.name) or at_once)
+            await self._branches.take_turn(self._replay.end_of("step", call.name))
+            self._gate.returned(call)
+        raise self._failure_of(entry, error) from error
+
+    async def fingerprints(self) -> list[str]:
+        """Returns those of the recorded steps and tries, in order."""
+        await self._load()
+        with self._lock:
+            return self._replay.fingerprints()
 
     def release(self, name: str) -> None:
         """Gives the name of a step that has failed without a record to the next step that asks for it."""
         self._branches.release("step", name)
         with self._lock:
             self._replay.release("step", name)
-            self._unrecorded.pop(name, None)
+            self._tries.unrecorded.pop(name, None)
 
     async def sleep(self, name: str, duration_ms: int) -> None:
-        with self._call("sleep", name):
-            name = await self._number("sleep", name)
-            if not self._replay.find("sleep", name):
-                await self._record(_json_step("sleep", name, {"ms": duration_ms}))
-            await self._branches.until(lambda: self._replay.need_of_sleep(name))
-            await self._branches.take_turn_after_sleep(name)
+        async with self._open("sleep", name):
+            call = await self._ask("sleep", name)
+            if call.is_new:
+                await self._gate.admit(call)
+                await self._record(json_step("sleep", call.name, {"ms": duration_ms}), call)
+            await self._branches.until(lambda: self._replay.need_of_sleep(call.name))
+            await self._branches.take_turn_after_sleep(call.name)
+            self._gate.returned(call)
 
     async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
         """Returns None after a timeout, if it `may_time_out`."""
         for signal in signals:
-            _check_name(signal)
+            check_name(signal)
         name = "|".join(sorted(signals))
-        with self._call("wait", name):
-            name = await self._number("wait", name)
-            if not self._replay.find("wait", name):
-                # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
-                await self._branches.take_turn(self._replay.end_of_read())
-                await self._record_wait(name, await self._await_signal(name, signals, timeout_ms, kind), may_time_out)
-            await self._branches.take_turn(self._replay.end_of("wait", name))
-        ended = json.loads(self._replay.find("wait", name).value)
+        async with self._open("wait", name):
+            call = await self._ask("wait", name)
+            try:
+                if call.is_new:
+                    await self._gate.admit(call)
+                if not self._replay.find("wait", call.name):
+                    # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
+                    await self._branches.take_turn(self._replay.end_of_read())
+                    await self._record_wait(call, await self._await_signal(call, signals, timeout_ms, kind), may_time_out)
+                await self._branches.take_turn(self._replay.end_of("wait", call.name))
+            except asyncio.CancelledError:
+                if self.returns_signals:
+                    with self._lock:
+                        self._replay.cancel_wait(call.name)
+                raise
+            self._gate.returned(call)
+        ended = json.loads(self._replay.find("wait", call.name).value)
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
-            return Signal(entry.name, _decoded(entry, kind, f'the signal for "{name}" does not fit its type'))
+            value = self._decoded(call, entry, kind, f'the signal for "{call.name}" does not fit its type')
+            return Signal(entry.name, value if kind is Any else self.ordered(value))
         if may_time_out:
             return None
-        raise _timeout_of(name)
+        raise self._raised_by("wait", call.name, _timeout_of(call.name))
+
+    async def patched(self, name: str) -> bool:
+        check_name(name)
+        async with self._open("patch", name, is_exclusive=False):
+            await self._load()
+            if entry := self._replay.find("patch", name):
+                return json.loads(entry.value) is True
+            call = Call("patch", name, self._gate.mark())
+            answer = not await self._gate.has_passed(call.mark)
+            # A replay answers at once, so no other branch may get ahead in this run either.
+            with self._branches.holding_turns():
+                with self._lock:
+                    is_first = name not in self._patches
+                    answer = self._patches.setdefault(name, answer)
+                step = json_step("patch", name, answer)
+                step.is_inserted = True
+                await (self.log.record(step) if is_first else self.log.flush())
+            self._gate.returned(call)
+            return answer
 
     async def spawn(self, name: str, topic: str, items: Sequence[Any], expected: Expected, build: Build) -> list[Child[Any]]:
         children: list[Child[Any]] = []
-        with self._call("spawn", name):
-            piece = name = await self._number("spawn", name)
-            if len(items) > 1 and not self._replay.find("spawn", name):
-                self._check_room(name, len(items))
+        async with self._open("spawn", name):
+            piece = first = await self._ask("spawn", name, fingerprint_of(items))
+            if len(items) > 1 and first.is_new:
+                self._check_room(first.name, len(items))
             pieces = 1
             unrecorded: Iterator[Any] | None = None
-            while items or self._replay.find("spawn", piece):
-                if not self._replay.find("spawn", piece):
-                    unrecorded = unrecorded or _children.spawn_steps("spawn", topic, await build(items[len(children) :]))
+            while items or not piece.is_new:
+                if piece.is_new:
+                    unrecorded = unrecorded or await self._admit_children(piece, topic, items[len(children) :], build)
                     step = next(unrecorded)
-                    step.name = piece
-                    await self.log.record(step)
-                children += [Child(piece, number, expected) for number in range(self._replay.find("spawn", piece).count)]
+                    step.name = piece.name
+                    await self.log.record(step, piece)
+                count = self._replay.find("spawn", piece.name).count
+                children += [Child(piece.name, number, expected) for number in range(count)]
                 if len(children) >= len(items):
                     break
                 pieces += 1
-                piece = await self._number("spawn", f"{name}/{pieces}")
+                previous = piece
+                piece = await self._ask("spawn", f"{first.name}/{pieces}")
+                piece.is_inserted |= previous.is_inserted
             if unrecorded:
-                await self._restart_if_testing(name)
-            await self._branches.take_turn(self._replay.end_of("spawn", piece))
+                await self._restart_if_testing(first.name)
+            await self._branches.take_turn(self._replay.end_of("spawn", piece.name))
+            self._gate.returned(piece)
         return children
+
+    async def defer(self, name: str, topic: str, data: Any, endings: Sequence[str], build: Build) -> None:
+        async with self._open("defer", name):
+            call = await self._ask("defer", name, fingerprint_of([data]))
+            if call.is_new:
+                with self._gate.preparing(call):
+                    # An old broker would publish the task at once.
+                    if not await on_io(self._store.knows_workflows()):
+                        raise StepRefused(call.name, "Unsupported", NO_WORKFLOWS)
+                    messages = await build([data])
+                step = Step(tag="defer", name=call.name, spawn={"topic": topic, "messages": messages, "on": endings})
+                check_size(step)
+                await self._gate.admit(call)
+                await self._record(step, call)
+            await self._branches.take_turn(self._replay.end_of("defer", call.name))
+            self._gate.returned(call)
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
         if not all(isinstance(child, Child) and self._replay.find("spawn", child.name) for child in children):
             raise TypeError("`join` takes what `spawn` or `spawn_many` has returned in this task")
-        with self._call("join", children[0].name if children else "join", is_exclusive=False):
+        async with self._open("join", children[0].name if children else "join", is_exclusive=False):
             await self._branches.until(lambda: self._replay.need_of_join(children))
             outcomes = [self._replay.outcome(child) for child in children]
-            failures = list(map(_children.failure_of, children, outcomes))
+            failures = list(map(failure_of, children, outcomes))
             if first := next(filter(None, failures), None):
-                await self._record_failed_join(first.step, first.type or first.state, first.message)
+                await self._record_failed_join(first)
             await self._branches.take_turn(self._replay.end_of_join(outcomes, first.step if first else None))
+        for failure in filter(None, failures):
+            self._raised_by("join", failure.step, failure)
         if first and not return_errors:
             raise first
         ended = zip(children, outcomes, failures, strict=True)
-        return [failure or _children.result_of(child, outcome, kind) for child, outcome, failure in ended]
+        return [failure or self._result_of(child, outcome, kind) for child, outcome, failure in ended]
 
     async def submit_with_ack(self, topic: str, data: Any, build: Build) -> None:
-        with self._call("submit", _WITH_ACK, is_exclusive=False):
+        async with self._open("submit", _WITH_ACK, is_exclusive=False):
             if not self.log.is_loaded:
                 await self.log.load()
             (message,) = await build([data])
@@ -184,51 +287,77 @@ class Steps:
         if part is None:
             part = emitter or "main"
         else:
-            _check_name(part)
+            check_name(part)
         self._check_supported(part)
         self._branches.raise_if_parked()
+        if emitter:
+            self._tries.check_current()
         await self.log.emit(part, encode_chunk(chunk), emitter)
 
-    async def end(self, error: BaseException | None) -> None:
-        """Call it when the handler has ended. Waits for running steps, flushes the output, and raises a park that was caught."""
+    async def end(self, error: BaseException | None, is_final: Callable[[Failure], bool]) -> None:
+        """Call it when the handler has ended. Waits for running steps, flushes the output, and raises a park that was caught.
+
+        `is_final` says whether a failure ends the task.
+        """
+        if self._branches.take_interruption() and isinstance(error, asyncio.CancelledError):
+            error = None
         is_interrupted = isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
+        self._origin = self._origins.find(error)
         try:
+            if isinstance(error, Exception | None) and not self._branches.is_parked:
+                await self._gate.admit_end("return" if error is None else "fail")
             await self._branches.end(waits_for_steps=isinstance(error, Exception | BaseExceptionGroup | Parked | None))
             if not is_interrupted:
                 await self.log.drain(has_running_calls=self._branches.running > 0)
+                self._gate.close()
+            if self.is_workflow and isinstance(error, Exception) and not self._branches.is_parked:
+                await self._record_end(of_exception(error), is_final)
         finally:
             self.log.close()
+            self._origins.clear()
         if is_interrupted:
             return
         # The error of a handler that has failed says more.
-        if (loss := self.log.unreported_loss(None)) and (isinstance(error, Parked | None) or self._branches.is_parked):
+        is_loss_reported = isinstance(error, Parked | None) or self._branches.is_parked
+        if (loss := self.log.unreported_loss(None)) and is_loss_reported and not self._branches.is_held:
             raise loss
         try:
             self._branches.raise_if_parked()
+        except Held as held:
+            if not self._store.dry_run:
+                cause = error if isinstance(error, Exception) else None
+                log.warning("task %s is held: it %s", self._task, held.reason, exc_info=cause)
+            raise
         except Parked:
             self._warn_of_caught_error()
             raise
+
+    def explain(self, failure: Failure) -> Failure:
+        """Names the call that has failed. Call it after `end`."""
+        # The entry of a last attempt would otherwise renew the retries.
+        is_permanent = failure.is_permanent or self._has_failed_for_good
+        return replace(failure, step=self._origin.name if self._origin else "", is_permanent=is_permanent)
 
     def entries_for_ack(self) -> bytes:
         """Returns the part of a `Settle` that goes with the ack. Call it after `end`."""
         settle = Settle()
         for topic, messages in self._with_ack.items():
-            for step in _children.spawn_steps("submit", topic, messages):
+            for step in spawn_steps("submit", topic, messages):
                 step.name, step.index = self._replay.number("submit", _WITH_ACK), self._replay.next_index + len(settle.records)
+                step.is_workflow = self.is_workflow
                 settle.records.add(range=self._store.range, step=step)
         return bytes(settle.SerializeToString())
 
-    def _call(self, tag: str, name: str, is_exclusive: bool = True) -> _Call:
+    def _open(self, tag: str, name: str, is_exclusive: bool = True) -> OpenCall:
         if is_exclusive:
-            _check_name(name)
+            check_name(name)
         self._check_supported(name)
         self.check_outside_step(name)
-        self._branches.enter(tag, name, is_exclusive)
-        return _Call(self._branches, tag, name)
+        return OpenCall(self._branches, tag, name, is_exclusive)
 
     def _warn_of_caught_error(self) -> None:
         with self._lock:
-            name = next(iter(self._unrecorded), None)
+            name = next(iter(self._tries.unrecorded), None)
         if name:
             text = 'task %s caught an unrecorded error of step "%s", which runs again at each delivery; catch it inside the step'
             log.warning(text, self._task, name)
@@ -243,127 +372,143 @@ class Steps:
         if self._store.unsupported:
             raise StepRefused(name, "Unsupported", self._store.unsupported)
 
-    async def _number(self, tag: str, name: str) -> str:
+    async def _load(self) -> None:
         if not self.log.is_loaded:
             with self._branches.holding_turns():
                 await self.log.load()
-        with self._lock:
-            return self._replay.number(tag, name)
 
-    async def _record(self, step: Any) -> None:
-        await self.log.record(step)
+    async def _ask(self, kind: str, name: str, fingerprint: str = "") -> Call:
+        await self._load()
+        with self._lock:
+            return self.path.ask(kind, self._replay.number(kind, name), fingerprint, self._gate.mark())
+
+    async def _record(self, step: Any, call: Call | None = None) -> None:
+        await self.log.record(step, call)
         await self._restart_if_testing(step.name)
 
     async def _restart_if_testing(self, name: str) -> None:
         if self._store.restarts:
             await self._branches.until(lambda: Need(name))
 
-    async def _run(self, name: str, call: Callable[[], Awaitable[Any]]) -> BaseException | None:
-        """Runs a step and records it. Returns the error that was recorded in place of a value, if any."""
-        began, token = time.monotonic(), _running.set(_Running(self, name))
-        cause: BaseException | None = None
+    async def _try(
+        self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None, may_insert: bool
+    ) -> Exception | None:
+        if self._replay.tries(call.name):
+            call.is_new = False
+            await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
+        await self._gate.admit(call, may_insert)
+        if self._store.dry_run:
+            await self._branches.until(lambda: Need(call.name))
         try:
-            step = _value_step(name, await call())
+            cause = await self._tries.run(call, function, policy)
         except Exception as error:
-            failure = of_exception(error)
-            if not (isinstance(failure, Failure) and failure.is_permanent):
-                with self._lock:
-                    self._unrecorded[name] = None
-                raise
-            step, cause = _failure_step("step", name, failure.type, failure.message), error
-        finally:
-            _running.reset(token)
-        ran_ms = step.ran_ms = round(1000 * (time.monotonic() - began))
-        try:
-            await self._record(step)
-            return cause
-        except OutputLost as lost:
-            step, cause = _failure_step("step", name, type(lost.error).__name__, str(lost.error)), lost.error
-        except StepRefused as refused:
-            if refused.type != "StepTooLarge":
-                raise
-            step, cause = _failure_step("step", name, refused.type, refused.message), refused
-        # The step has had its effects, so a handler that catches the error must not run it again.
-        step.ran_ms = ran_ms
-        await self._record(step)
+            self._raised_by("step", call.name, error, is_recorded=False)
+            raise
+        await self._restart_if_testing(call.name)
         return cause
 
-    async def _await_signal(self, name: str, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
+    def _failure_of(self, entry: Any, cause: Exception | None) -> Exception:
+        failure = json.loads(entry.value)
+        failed = StepFailed(entry.name, failure["type"], failure["message"])
+        failed.tries = failure.get("tries", 1)
+        failed.traceback = failure.get("traceback", "")
+        if failed.traceback and cause is None:
+            failed.add_note(f"In the step:\n{failed.traceback.rstrip()}")
+        return self._raised_by("step", entry.name, failed)
+
+    def _raised_by(self, tag: str, name: str, error: Exception, is_recorded: bool = True) -> Exception:
+        self._origins.add(error, Origin(tag, name, is_recorded, self.path.calls))
+        return error
+
+    def _decoded(self, call: Call, entry: Any, kind: Any, complaint: str) -> Any:
+        try:
+            return decode_value(entry.value, entry.content_type, kind)
+        except InvalidPayload as error:
+            raise self._misfit(call.kind, call.name, f"{complaint}: {error}") from None
+
+    def _result_of(self, child: Child[Any], outcome: Any, kind: Any) -> Any:
+        try:
+            return self.ordered(result_of(child, outcome, kind))
+        except InvalidPayload as error:
+            raise self._misfit("join", child.name, str(error)) from None
+
+    def _misfit(self, tag: str, name: str, message: str) -> Exception:
+        if self._store.dry_run:
+            self._store.dry_run.misfit(tag, name, message)
+        return self._raised_by(tag, name, InvalidPayload(message), is_recorded=False)
+
+    async def _admit_children(self, call: Call, topic: str, items: Sequence[Any], build: Build) -> Iterator[Any]:
+        """Returns their entries. Refusals come before the gate, so that a handler that has caught one gets it again."""
+        with self._gate.preparing(call):
+            messages = await build(items)
+        if key := shared_dedup_key(messages):
+            complaint = f"several children have the dedup key {key!r}, so only one would run; spawn each with its own key"
+            if self.is_workflow:
+                raise StepRefused(call.name, "Invalid", complaint)
+            log.warning('task %s, spawn "%s": %s', self._task, call.name, complaint)
+        steps = list(spawn_steps("spawn", topic, messages))
+        steps[0].name = call.name
+        check_size(steps[0])
+        await self._gate.admit(call)
+        return iter(steps)
+
+    async def _await_signal(self, call: Call, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
         """Skips signals that do not fit. Once recorded, one would fail the task and each of its retries."""
-        while "signal" in (ended := await self._await_any_value(name, signals, timeout_ms)):
+        while "signal" in (ended := await self._await_any_value(call, signals, timeout_ms)):
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
             try:
                 decode_value(entry.value, entry.content_type, kind)
                 break
             except InvalidPayload as error:
+                if self._store.dry_run:
+                    self._store.dry_run.misfit("signal", entry.name, str(error))
                 log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, entry.name, error)
         return ended
 
-    async def _await_any_value(self, name: str, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
+    async def _await_any_value(self, call: Call, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
         def need() -> Need | None:
-            return self._replay.need_of_wait(name, signals)
+            return self._replay.need_of_wait(call.name, signals)
 
         while True:
             with self._lock:
                 if need() is None:
-                    return self._replay.end_wait(name, signals)
-            if timeout_ms is not None and not self._replay.find("timer", name):
-                await self._record(_json_step("timer", name, {"ms": timeout_ms}))
+                    return self._replay.end_wait(call.name, signals)
+            if timeout_ms is not None and not self._replay.find("timer", call.name):
+                await self._record(json_step("timer", call.name, {"ms": timeout_ms}), call)
+            elif self.is_workflow and not (self._replay.find("begin", call.name) or self._replay.find("timer", call.name)):
+                await self._record(json_step("begin", call.name, {}), call)
             await self._branches.until(need)
 
-    async def _record_wait(self, name: str, ended: dict[str, Any], may_time_out: bool) -> None:
-        step = _json_step("wait", name, ended)
+    async def _record_wait(self, call: Call, ended: dict[str, Any], may_time_out: bool) -> None:
+        step = json_step("wait", call.name, ended)
         if "timed_out" in ended and not may_time_out:
             # A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and so waits again.
-            await self.log.record(_json_step("timer", name, {"expired": True}))
-            step = _json_step("wait", name, {**ended, "type": "WaitTimeout", "message": str(_timeout_of(name))})
-            step.is_failure = True
-        await self._record(step)
+            await self.log.record(json_step("timer", call.name, {"expired": True}), call)
+            step = failure_step("wait", call.name, "WaitTimeout", str(_timeout_of(call.name)), **ended)
+        await self._record(step, call)
 
-    async def _record_failed_join(self, name: str, kind: str, message: str) -> None:
+    async def _record_failed_join(self, failed: ChildFailed) -> None:
         """Marks the place at which a retry of the task cuts its log."""
         with self._lock:
-            is_new = self._replay.use("join", name) and not self._replay.find("join", name)
+            is_new = self._replay.use("join", failed.step) and not self._replay.find("join", failed.step)
         if is_new:
-            await self._record(_failure_step("join", name, kind, message))
+            await self._record(failure_step("join", failed.step, failed.type or failed.state, failed.message))
 
-
-def _check_name(name: object) -> None:
-    if not isinstance(name, str):
-        raise TypeError(f"a step, a signal or a part is named by text, not by a {type(name).__name__}")
-    if not 0 < len(name.encode()) <= NAME_LEN_MAX:
-        raise StepRefused(name[:NAME_LEN_MAX], "Invalid", f"a name has 1 to {NAME_LEN_MAX} bytes")
+    async def _record_end(self, failure: Failure | Parked, is_final: Callable[[Failure], bool]) -> None:
+        """Tells an operator's retry which recorded failure has ended the task."""
+        if not (self._replay.next_index and isinstance(failure, Failure) and is_final(failure)):
+            return
+        step = json_step("failed", "handler", {})
+        if (origin := self._origin) and origin.is_recorded:
+            is_continued = self.path.has_recorded_after(origin.calls)
+            step = json_step("failed", origin.name, {"tag": origin.tag, "is_continued": is_continued})
+        # The handler's error says more than a full log or a lost lease.
+        with suppress(DanubeError):
+            await self.log.record(step)
+            self._has_failed_for_good = True
 
 
 def _timeout_of(name: str) -> WaitTimeout:
     timeout = WaitTimeout(f'the wait "{name}" has timed out')
     timeout.step = name
     return timeout
-
-
-def _value_step(name: str, value: Any) -> Any:
-    try:
-        with non_finite("keep"):
-            payload, content_type = encode(value)
-    except PermanentError:
-        raise
-    except Exception as error:
-        raise InvalidPayload(f"its value cannot be encoded: {error}") from error
-    return Step(tag="step", name=name, value=payload, content_type=content_type)
-
-
-def _json_step(tag: str, name: str, value: dict[str, Any]) -> Any:
-    return Step(tag=tag, name=name, value=json.dumps(value).encode(), content_type=JSON)
-
-
-def _failure_step(tag: str, name: str, kind: str, message: str) -> Any:
-    step = _json_step(tag, name, {"type": kind, "message": message})
-    step.is_failure = True
-    return step
-
-
-def _decoded(entry: Any, kind: Any, complaint: str) -> Any:
-    try:
-        return decode_value(entry.value, entry.content_type, kind)
-    except InvalidPayload as error:
-        raise InvalidPayload(f"{complaint}: {error}") from None

@@ -1,10 +1,11 @@
 """Builds the messages of children, packs them into entries, and reads their outcomes."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from .._errors import DanubeError, InvalidPayload, Refused
-from .._message import Options, attributes_of
+from .._message import PREFIX, Options, attributes_of
 from .._messaging.publisher import new_message, set_encoded
 from .._messaging.registry import TopicSchema
 from .._messaging.sending import sending
@@ -18,6 +19,7 @@ from .replay import CHILDREN_PER_ENTRY_MAX
 # Room for an entry's name and topic, and for what is stored with each message.
 _ENTRY_COST = 4 << 10
 _MESSAGE_COST = 16
+_ENDINGS = ("done", "failed", "cancelled", "expired", "purged")
 
 
 async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None) -> Any:
@@ -49,6 +51,22 @@ def spawn_steps(tag: str, topic: str, messages: Sequence[Any]) -> Iterator[Any]:
         size += cost
     if messages:
         yield Step(tag=tag, spawn={"topic": topic, "messages": messages[first:]})
+
+
+def shared_dedup_key(messages: Sequence[Any]) -> str | None:
+    """Returns a key by which several of the messages would be one task."""
+    keys = Counter(message.attributes.get(PREFIX + "dedup-key") for message in messages)
+    return next((key for key, count in keys.items() if key and count > 1), None)
+
+
+def checked_endings(on: str | Iterable[str], options: Options) -> list[str]:
+    """Checks the arguments of `defer`, and returns the ways of ending that publish its task."""
+    endings = list(dict.fromkeys([on] if isinstance(on, str) else on))
+    if not endings or not all(ending in _ENDINGS for ending in endings):
+        raise ValueError(f"`on` is {endings!r}; give one or more of {', '.join(_ENDINGS)}")
+    if options.get("delay") is not None or options.get("expires") is not None:
+        raise ValueError("a deferred task takes no `delay` or `expires`, which would count from now; let its handler sleep")
+    return endings
 
 
 def failure_of(child: Child[Any], outcome: Any) -> ChildFailed | None:

@@ -2,23 +2,128 @@
 
 import asyncio
 import inspect
+import itertools
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import copy_context
-from functools import partial
-from typing import Any, Self, get_args, get_origin
+from contextvars import ContextVar, copy_context
+from functools import lru_cache, partial
+from typing import Any, NamedTuple, Self, get_args, get_origin
 from weakref import WeakKeyDictionary
 
-from .._transport.io import is_blocking, unblocked
+from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.hints import resolve
+from .fingerprint import fingerprint_of
+from .policy import StepPolicy
 
 # The threads for the `def` steps of an event loop. Its default executor has only four more than there are cores.
 STEP_THREADS = 1_024
+# The attribute in which `@step` leaves its `Declared`.
+DECLARED = "_danube_step"
+# How many parts of an untyped value are searched for a type that gets lost.
+_PARTS_MAX = 64
 
+# The time limit for an `async def` step that runs on an event loop of its own, in seconds.
+_limit_s: ContextVar[float | None] = ContextVar("danube_step_limit", default=None)
 _return_types: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 # By loop, so that a forked process does not count on its parent's threads.
 _executors: WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPoolExecutor] = WeakKeyDictionary()
+
+
+class Declared(NamedTuple):
+    function: Callable[..., Any]
+    policy: StepPolicy
+
+
+def _declared(function: Callable[..., Any]) -> Declared | None:
+    found = getattr(function, "__dict__", {}).get(DECLARED)
+    return found if isinstance(found, Declared) else None
+
+
+def policy_for(function: Callable[..., Any], defaults: StepPolicy | None) -> StepPolicy | None:
+    """Returns the options of `@step`, completed by those of the workflow."""
+    if declared := _declared(function):
+        return declared.policy.over(policy_for(declared.function, defaults))
+    return policy_for(function.func, defaults) if isinstance(function, partial) else defaults
+
+
+def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> str:
+    """Includes what a `partial` or a `lambda item=item:` has bound. A closure's variables may change, so they are left out."""
+    if isinstance(function, partial):
+        return fingerprint_for(function.func, (*function.args, *arguments), {**function.keywords, **named})
+    if declared := _declared(function):
+        return fingerprint_for(declared.function, arguments, named)
+    if inspect.isfunction(function) and function.__defaults__ and function.__name__ == "<lambda>":
+        arguments = (*arguments, *function.__defaults__)
+    return fingerprint_of(arguments, named) if arguments or named else ""
+
+
+async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:
+    """Raises `TimeoutError` after the limit. A coroutine is cancelled, and a thread is left behind."""
+    if is_blocking():
+        return await _on_own_thread(call, limit_s)
+    try:
+        async with asyncio.timeout(limit_s) as limit:
+            return await call()
+    except TimeoutError as error:
+        if not limit.expired():
+            raise
+        # The cancellation's traceback shows where the step was.
+        raise _timed_out(limit_s) from error.__context__
+
+
+async def _on_own_thread(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:
+    ended = Promise()
+
+    def run() -> None:
+        _limit_s.set(limit_s)
+        try:
+            ended.set_result((block(_awaited(call())), None))
+        except BaseException as error:
+            ended.set_result((None, error))
+
+    threading.Thread(target=copy_context().run, args=(run,), name="step", daemon=True).start()
+    try:
+        value, failure = await ended.wait(limit_s)
+    except TimeoutError:
+        raise _timed_out(limit_s) from None
+    if failure is not None:
+        raise failure
+    return value
+
+
+def _timed_out(limit_s: float) -> TimeoutError:
+    return TimeoutError(f"the step exceeded its time limit of {limit_s:g} s")
+
+
+async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+    """Calls a function without a return type. Warns if the handler will not get the type that a type checker infers."""
+    value = await call_step_function(function, arguments, named)
+    if not isinstance(value, bytes) and (lost := _lost_type(value)):
+        _warn_of_lost_type(name, lost.__name__)
+    return value
+
+
+def _lost_type(value: Any) -> type | None:
+    """Returns the type of a part that JSON does not have. Of a list, it looks only at the first item."""
+    parts = [value]
+    for part in itertools.islice(parts, _PARTS_MAX):
+        if isinstance(part, dict):
+            parts += itertools.islice(part.values(), _PARTS_MAX)
+        elif isinstance(part, list):
+            parts += part[:1]
+        elif type(part) is tuple:
+            parts += part[:_PARTS_MAX]
+        elif part is not None and not isinstance(part, str | int | float):
+            return type(part)
+    return None
+
+
+@lru_cache(maxsize=256)
+def _warn_of_lost_type(name: str, kind: str) -> None:
+    advice = "pass a function with a return annotation, and then its arguments: ctx.step(name, f, x)"
+    log.warning('step "%s" returns a %s, but the handler gets plain JSON data; %s', name, kind, advice)
 
 
 async def call_step_function(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
@@ -49,7 +154,10 @@ def _call_on_thread(call: Callable[[], Any]) -> Any:
 
 def _call_to_end(call: Callable[[], Any]) -> Any:
     value = call()
-    return asyncio.run(_awaited(value)) if inspect.isawaitable(value) else value
+    if not inspect.isawaitable(value):
+        return value
+    limit_s = _limit_s.get()
+    return asyncio.run(call_within(partial(_awaited, value), limit_s) if limit_s else _awaited(value))
 
 
 async def _awaited(value: Any) -> Any:
@@ -66,6 +174,8 @@ def return_type(function: Callable[..., Any]) -> Any:
         raise TypeError("`step` takes a function and then its arguments, not the result of a call: ctx.step(name, f, x)")
     while isinstance(function, partial):
         function = function.func
+    if declared := _declared(function):
+        return return_type(declared.function)
     function = getattr(function, "__func__", function)
     if not inspect.isfunction(function):
         return function if isinstance(function, type) else _annotated_type(function)

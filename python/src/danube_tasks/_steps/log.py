@@ -19,10 +19,12 @@ from .._step_errors import OutputTooLarge, StepRefused
 from .._transport.io import Promise, io_thread, log, on_io, spawn
 from .._wire import Settle, StepEntry
 from .output_buffer import BUFFER_LEN_MAX, INTERVAL_S, OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX, Emitter, OutputBuffer, OutputRecord
+from .path import Call
 from .replay import Replay
 from .store import StepStore
 
 ENTRY_LEN_MAX = 1 << 20
+_FINGERPRINT_COST = 128
 # The number of entries after which a request takes no more.
 _BATCH_LEN = 256
 # Output is due at multiples of this time, in seconds, so that the records of many tasks share a timer, a frame and a sync.
@@ -59,11 +61,12 @@ class OutputLost(Exception):
 class StepLog:
     """The public methods may be called from any thread. `lock` guards `replay` and the output."""
 
-    def __init__(self, task: str, store: StepStore, on_record: Callable[[], None]) -> None:
+    def __init__(self, task: str, store: StepStore, on_record: Callable[[], None], is_workflow: bool) -> None:
         self.replay, self.lock = Replay(), threading.Lock()
         self.is_loaded = not store.has_entries
         self._task, self._store, self._io = task, store, io_thread()
         self._on_record = on_record
+        self._is_workflow = is_workflow
         self._process = os.getpid()
         self._reading = asyncio.Lock()
         self._pending: deque[_Pending] = deque()
@@ -91,10 +94,20 @@ class StepLog:
         """Reads the entries that are new, and the broker's time."""
         await on_io(self._read(is_first=False))
 
-    async def record(self, step: Any) -> None:
+    async def record(self, step: Any, call: Call | None = None) -> None:
         """Returns once the entry and all earlier output are durable. Raises `StepRefused` or `OutputLost`."""
-        check_size(step)
-        await self._queue(step, step.ByteSize())
+        size = check_size(step)
+        step.is_workflow = self._is_workflow
+        if call:
+            step.is_inserted = call.is_inserted
+            # A value that only just fits is worth more than its fingerprint.
+            if size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
+                step.fingerprint = call.fingerprint
+        await self._queue(step, check_size(step))
+
+    def restart_output(self, step: str) -> None:
+        with self.lock:
+            self._output.restart(step)
 
     async def emit(self, part: str, chunk: str, emitter: Emitter) -> None:
         if self._error:
@@ -264,17 +277,25 @@ class StepLog:
                 self.replay.add(entry_for(pending.step))
 
 
-def check_size(step: Any) -> None:
-    if (size := step.ByteSize()) > ENTRY_LEN_MAX:
+def check_size(step: Any) -> int:
+    size: int = step.ByteSize()
+    if size > ENTRY_LEN_MAX:
         advice = "store the data elsewhere, and pass a reference"
         raise StepRefused(step.name, "StepTooLarge", f"it has {size} bytes, and at most {ENTRY_LEN_MAX} are stored; {advice}")
+    return size
 
 
 def entry_for(step: Any) -> Any:
     """Returns the entry that a `Step` becomes, without its position and its time."""
     entry = StepEntry(kind="step", index=step.index, name=step.name, tag=step.tag, is_failure=step.is_failure, ran_ms=step.ran_ms)
+    entry.fingerprint = step.fingerprint
+    entry.is_workflow = step.is_workflow
+    entry.is_inserted = step.is_inserted
     if step.HasField("spawn"):
-        entry.kind, entry.topic, entry.count = "spawn", step.spawn.topic, len(step.spawn.messages)
+        entry.kind = "step" if step.spawn.on else "spawn"
+        entry.topic = step.spawn.topic
+        entry.count = len(step.spawn.messages)
+        entry.on.extend(step.spawn.on)
     else:
         entry.value, entry.content_type = step.value, step.content_type
     return entry

@@ -56,7 +56,8 @@ class OutputBuffer:
         self._records: list[OutputRecord] = []
         # The record that takes the next chunk of each part.
         self._open: dict[str, OutputRecord] = {}
-        self._begun: set[str] = set()
+        # The parts of this delivery, each with its only emitter, or with None if it has several.
+        self._begun: dict[str, Emitter] = {}
         # What the task's limits leave. The broker also counts the output of earlier deliveries.
         self._len_left, self._records_left = OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX
 
@@ -73,17 +74,24 @@ class OutputBuffer:
                 return False
             record = self._open[part] = OutputRecord(part, part not in self._begun)
             self._records.append(record)
-            self._begun.add(part)
             self._records_left -= 1
             self.size += _RECORD_COST
         elif stored_len > self._len_left:
             return False
+        if self._begun.setdefault(part, emitter) != emitter:
+            self._begun[part] = None
         record.chunks.append(chunk)
         record.emitters.add(emitter)
         record.size += size
         self.size += size
         self._len_left -= stored_len
         return True
+
+    def restart(self, step: str) -> None:
+        """Lets the next chunks replace the parts to which only this step has emitted."""
+        for part in [part for part, emitter in self._begun.items() if emitter == step]:
+            del self._begun[part]
+            self._open.pop(part, None)
 
     def take(self) -> list[OutputRecord]:
         """Empties the buffer."""

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
+from .path import Path
 
 CHILDREN_PER_ENTRY_MAX = 1_000
 LOG_ENTRIES = 10_000
@@ -23,6 +24,7 @@ class Need(NamedTuple):
     signals: Sequence[str] = ()
     children: int = 0
     wake_in_ms: int = 0
+    is_backoff: bool = False
 
 
 class SignalKey(NamedTuple):
@@ -47,6 +49,11 @@ class Replay:
         self.seen = 0
         self.now = 0
         self.next_index = 0
+        # What the calls wait for, once the run has parked.
+        self.needs: Sequence[Need] = ()
+        self.path = Path()
+        # Whether a workflow has recorded the first entry, or None without one.
+        self.began_as_workflow: bool | None = None
         # The tags and numbered names that this run has used.
         self.used: set[tuple[str, str]] = set()
         self._children = 0
@@ -58,25 +65,32 @@ class Replay:
         self._times: list[int] = []
         self._signals: dict[str, list[Any]] = {}
         self._signal_ids: set[tuple[str, str]] = set()
-        self._taken: set[SignalKey] = set()
+        # The waits that have taken each signal, and those that were cancelled and so take none.
+        self._takers: dict[SignalKey, set[str]] = {}
+        self._cancelled_waits: set[str] = set()
+        self._taken_by: dict[str, SignalKey] = {}
+        self._tries: Counter[str] = Counter()
         # By name, the number of signals at the front that are known to be taken.
         self._skipped: Counter[str] = Counter()
 
     def add(self, entry: Any) -> None:
         """Takes the next entry of the log, or one that this run has recorded, which has no position and no time yet."""
         self.seen = entry.position or self.seen
-        if entry.kind == "signal":
+        if entry.kind == "signal" and entry.tag:
+            if entry.tag == "accept":
+                self.path.accept(entry.value.decode(errors="replace"), len(self._times))
+        elif entry.kind == "signal":
             self._add_signal(entry)
         elif entry.kind == "outcome":
             self._outcomes[entry.index, entry.child] = entry
             self._outcome_ends[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind in ("step", "spawn"):
-            if entry.index >= self.next_index:
-                self._children += entry.count
-                self.next_index = entry.index + 1
+            is_new = entry.index >= self.next_index
+            if is_new:
+                self._count(entry)
             if entry.position:
                 self._times.append(max(entry.at, self._times[-1] if self._times else 0))
-            if entry.position or (entry.tag, entry.name) not in self._recorded:
+            if entry.position or is_new or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
             if entry.tag == "timer":
                 with suppress(ValueError, KeyError, TypeError):
@@ -85,7 +99,29 @@ class Replay:
             elif entry.tag == "wait":
                 with suppress(ValueError, KeyError, TypeError):
                     value = json.loads(entry.value)
-                    self._taken.add(SignalKey(value["signal"], value["number"]))
+                    self._take(entry.name, SignalKey(value["signal"], value["number"]))
+
+    def _count(self, entry: Any) -> None:
+        self.next_index = entry.index + 1
+        self.path.add(entry)
+        if self.began_as_workflow is None and entry.tag not in ("key", "void"):
+            self.began_as_workflow = entry.is_workflow
+        if entry.kind == "spawn":
+            self._children += entry.count
+        elif entry.tag == "try":
+            self._tries[entry.name] += 1
+
+    def _take(self, wait: str, key: SignalKey) -> None:
+        if wait not in self._cancelled_waits:
+            self._takers.setdefault(key, set()).add(wait)
+            self._taken_by[wait] = key
+
+    def cancel_wait(self, name: str) -> None:
+        """Leaves the signal of a wait that has lost a race to the next wait, even if its entry is recorded."""
+        self._cancelled_waits.add(name)
+        if key := self._taken_by.pop(name, None):
+            self._takers[key].discard(name)
+            self._skipped[key.name] = min(self._skipped[key.name], key.number - 1)
 
     def _add_signal(self, entry: Any) -> None:
         if not entry.id or (entry.name, entry.id) not in self._signal_ids:
@@ -110,10 +146,23 @@ class Replay:
         """Forgets that this run has used the name."""
         self._uses.pop((tag, name), None)
         self.used.discard((tag, name))
+        self.path.release(tag, name)
 
     def find(self, tag: str, name: str) -> Any:
         """Returns a recorded entry, or None."""
         return self._recorded.get((tag, name))
+
+    def tries(self, name: str) -> int:
+        """Returns how many tries of a step have failed and were to be repeated."""
+        return self._tries.get(name, 0)
+
+    def fingerprints(self) -> list[str]:
+        return [entry.fingerprint for entry in self._recorded.values() if entry.tag in ("step", "try")]
+
+    def key_name(self, name: str) -> str:
+        """Returns the text from which a step's key derives. An operator's retry may have given it a new one."""
+        entry = self.find("key", name)
+        return f"{name}\n{json.loads(entry.value)['salt']}" if entry else name
 
     def end_of(self, tag: str, name: str) -> Moment:
         """Returns when an entry was recorded, or the beginning if there is none."""
@@ -142,6 +191,10 @@ class Replay:
         left_ms = self._left_ms(self._recorded["sleep", name])
         return Need(name, wake_in_ms=left_ms) if left_ms else None
 
+    def need_of_backoff(self, name: str) -> Need | None:
+        left_ms = self._left_ms(self._recorded["try", name])
+        return Need(name, wake_in_ms=left_ms, is_backoff=True) if left_ms else None
+
     def need_of_wait(self, name: str, signals: Sequence[str]) -> Need | None:
         if self._next_signal(name, signals):
             return None
@@ -153,7 +206,7 @@ class Replay:
     def end_wait(self, name: str, signals: Sequence[str]) -> dict[str, Any]:
         """Returns the value to record for a wait that needs nothing, and keeps other waits from taking its signal."""
         if key := self._next_signal(name, signals):
-            self._taken.add(key)
+            self._take(name, key)
             return {"signal": key.name, "number": key.number}
         return {"timed_out": True}
 
@@ -175,6 +228,7 @@ class Replay:
 
     def park(self, needs: Sequence[Need]) -> Parked:
         """Returns the park that ends as soon as any of the calls can continue."""
+        self.needs = needs
         timeout_ms = min((need.wake_in_ms for need in needs if need.wake_in_ms), default=0)
         outcomes = min((need.children for need in needs if need.children), default=0)
         return Parked(_reason(needs), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
@@ -198,7 +252,7 @@ class Replay:
         return key
 
     def _first_free(self, name: str) -> SignalKey | None:
-        while (key := SignalKey(name, self._skipped[name] + 1)) in self._taken:
+        while self._takers.get(key := SignalKey(name, self._skipped[name] + 1)):
             self._skipped[name] += 1
         return key if key.number <= len(self._signals.get(name, ())) else None
 
@@ -209,7 +263,8 @@ def _reason(needs: Sequence[Need]) -> str:
     if joins := [need for need in needs if need.children]:
         count = sum(need.children for need in joins if need.step == joins[0].step)
         return _listed(f"waiting for {count} {'child' if count == 1 else 'children'} of ", [joins[0].step])
-    return _listed("sleeping in ", [min(needs, key=lambda need: need.wake_in_ms).step])
+    first = min(needs, key=lambda need: need.wake_in_ms)
+    return _listed("retrying step " if first.is_backoff else "sleeping in ", [first.step])
 
 
 def _listed(beginning: str, names: Iterable[str]) -> str:

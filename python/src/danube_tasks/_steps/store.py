@@ -1,14 +1,27 @@
 """Where a delivery's steps and output go: to the broker, or to the memory of a `TestContext`."""
 
+import time
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .._errors import LeaseLost
 from .._lease import NO_STEPS, Lease, Refusal
 from .._messaging.backend import TASKS
 from .._messaging.registry import TopicSchema
+from .._transport.io import spawn
+from .._workers.support import probe_workflows
 
 if TYPE_CHECKING:
     from .._client import Client
+
+# Lets the quick steps of this many seconds share one message to the supervisor.
+_ALLOWED_AHEAD_S = 1.0
+
+
+class DryRun(Protocol):
+    """Takes the findings of a replay in which no step runs."""
+
+    def diverged(self, reason: str) -> None: ...
+    def misfit(self, tag: str, name: str, message: str) -> None: ...
 
 
 class StepStore(Protocol):
@@ -23,19 +36,27 @@ class StepStore(Protocol):
 
     @property
     def has_entries(self) -> bool: ...
+    @property
+    def dry_run(self) -> DryRun | None: ...
+
+    def allow(self, duration_s: float) -> None:
+        """Keeps the time limit of a workflow's delivery from ending a try that has this limit of its own."""
 
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...
     async def schema(self, topic: str, subject: str | None) -> TopicSchema | None: ...
+    async def knows_workflows(self) -> bool: ...
 
 
 class BrokerStore:
     restarts = False
+    dry_run = None
 
     def __init__(self, client: "Client", lease: Lease, subscription: str) -> None:
         self._backend, self._lease = client._backend(), lease
         self._task = {"task": f"{lease.topic}@{lease.offset}", "subscription": subscription}
         self.range = lease.range
+        self._allowed_until = 0.0
         self.has_entries = "x-delivery-steps" in lease.message.attributes
         self.unsupported = ""
         if not lease.knows_steps:
@@ -62,3 +83,12 @@ class BrokerStore:
 
     async def schema(self, topic: str, subject: str | None) -> TopicSchema | None:
         return await self._backend.registry.of_topic(topic, subject)
+
+    async def knows_workflows(self) -> bool:
+        lease = self._lease
+        return lease.knows_workflows or await probe_workflows(self._backend.cluster, lease.topic, self._task["subscription"])
+
+    def allow(self, duration_s: float) -> None:
+        if (deadline := time.monotonic() + duration_s) > self._allowed_until:
+            self._allowed_until = deadline + _ALLOWED_AHEAD_S
+            self._backend.io.post(spawn, self._lease.allow(duration_s + _ALLOWED_AHEAD_S))

@@ -4,6 +4,7 @@ import heapq
 import itertools
 import threading
 import time
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .._lease import Refusal
@@ -12,6 +13,7 @@ from .._wire import ReadStepsResponse, StepEntry
 from .._workers.outcome import Parked, StepWait
 from .log import entry_for
 from .replay import LOG_ENTRIES
+from .store import DryRun
 
 # The broker's limits.
 _LOG_LEN = 64 << 20
@@ -24,10 +26,12 @@ class Spawned(NamedTuple):
     number: int
     id: str
     message: Any
+    """None for a child in a loaded log."""
 
 
 class MemoryStore:
     unsupported = ""
+    dry_run: DryRun | None = None
 
     def __init__(self) -> None:
         self.range: dict[str, int] = {}
@@ -39,6 +43,8 @@ class MemoryStore:
         self.entries: list[Any] = []
         self.output: dict[str, list[Any]] = {}
         self.unstarted: list[Spawned] = []
+        self.deferred: list[Any] = []
+        self.on_spawn: Callable[[Any], None] | None = None
         # The test's thread and the I/O thread both append.
         self._lock = threading.Lock()
         # Entries that arrive later, as a heap by time and order.
@@ -50,6 +56,17 @@ class MemoryStore:
     @property
     def has_entries(self) -> bool:
         return bool(self.entries)
+
+    def load(self, entries: list[Any], now: int) -> None:
+        """Continues the log of a real task, at the broker's time."""
+        self.entries = list(entries)
+        self.began = self.now = now
+        ids = {entry.index: entry.children for entry in entries if entry.kind == "spawned"}
+        ended = {(entry.index, entry.child) for entry in entries if entry.kind == "outcome"}
+        for spawn in (entry for entry in entries if entry.tag == "spawn"):
+            for number, child in enumerate(ids.get(spawn.index) or [""] * spawn.count):
+                if (spawn.index, number) not in ended:
+                    self.unstarted.append(Spawned(spawn, number, child, None))
 
     async def append(self, settle: Any) -> Refusal | None:
         steps = [record.step for record in settle.records]
@@ -73,6 +90,12 @@ class MemoryStore:
 
     async def schema(self, topic: str, subject: str | None) -> None:
         return None
+
+    async def knows_workflows(self) -> bool:
+        return True
+
+    def allow(self, duration_s: float) -> None:
+        """A delivery in a test has no time limit."""
 
     def arrive(self, entry: Any, at: int) -> None:
         """Appends a signal or an outcome once the clock has reached `at`."""
@@ -101,7 +124,11 @@ class MemoryStore:
         entry = entry_for(step)
         entry.attempt, self.retry_base = self.attempt, self.attempt - 1
         self._add(entry)
-        if messages := step.spawn.messages:
+        if step.tag == "spawn" and self.on_spawn:
+            self.on_spawn(step.spawn)
+        if step.spawn.on:
+            self.deferred.append(step.spawn)
+        elif messages := step.spawn.messages:
             ids = [f"{entry.topic}@{next(self._child_offsets)}" for _ in messages]
             self._add(StepEntry(kind="spawned", index=entry.index, name=entry.name, children=ids))
             self.unstarted += [Spawned(entry, number, ids[number], message) for number, message in enumerate(messages)]

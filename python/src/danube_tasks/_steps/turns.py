@@ -33,7 +33,7 @@ class Turns:
 
     async def _release(self) -> None:
         while self._ready:
-            await _let_branches_run()
+            await let_branches_run()
             failure = None
             try:
                 if await self._catch_up(self._ready[0][0]):
@@ -49,7 +49,7 @@ class Turns:
                 released.set_result(None)
 
 
-async def _let_branches_run() -> None:
+async def let_branches_run() -> None:
     # Only the standard loop shows whether it has anything else to run.
     callbacks = getattr(asyncio.get_running_loop(), "_ready", True)
     for _ in range(_ITERATIONS):

@@ -18,6 +18,10 @@ _NAMES = (
 _SECONDS_DIGITS = 10
 
 
+class InheritedKey(str):
+    """A fairness key that a task has from its parent. It is no routing key, or a fan-out would land on one partition."""
+
+
 def checked(given: Mapping[str, str] | None) -> dict[str, str]:
     """Returns a copy. Raises `TypeError` for anything but text, and warns about likely mistakes."""
     attributes = dict(given or {})

@@ -14,7 +14,7 @@ from .._sentry import sentry
 from .._transport.io import block, log
 from .._worker import Worker
 from .logs import add_task_to_records
-from .outcome import Failure
+from .outcome import Failure, application_frames
 
 FLUSH_S = 2.0
 # The time passes in steps, so that a pause of the whole process uses up only one.
@@ -39,19 +39,25 @@ def call_blocking_handler(worker: Worker, ctx: Context[Any]) -> Any:
 
 async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
     """Calls an `async def` handler, and then ends its steps and output, if it has any."""
+    ctx._follow(worker._policy)
+    if worker.is_workflow:
+        await ctx._own_steps().begin()
     try:
         result = await worker(ctx)
     except BaseException as error:
         if ctx._steps:
-            await ctx._steps.end(error)
+            await ctx._steps.end(error, ctx._is_final)
         raise
     if ctx._steps:
-        await ctx._steps.end(None)
+        await ctx._steps.end(None, ctx._is_final)
     return result
 
 
 def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
     """Does the same for a plain `def`."""
+    ctx._follow(worker._policy)
+    if worker.is_workflow:
+        block(ctx._own_steps().begin())
     try:
         result = worker(ctx)
         if inspect.iscoroutine(result):
@@ -59,10 +65,10 @@ def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
             raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
     except BaseException as error:
         if ctx._steps:
-            block(ctx._steps.end(error))
+            block(ctx._steps.end(error, ctx._is_final))
         raise
     if ctx._steps:
-        block(ctx._steps.end(None))
+        block(ctx._steps.end(None, ctx._is_final))
     return result
 
 
@@ -92,7 +98,7 @@ def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | N
 def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None) -> None:
     suffix = ", and will not be retried" if failure.is_permanent else ""
     level = logging.WARNING if failure.is_retry and not ctx.is_last_attempt else logging.ERROR
-    shown = None if failure.is_retry else error
+    shown = None if failure.is_retry or error is None else (type(error), error, application_frames(error))
     log.log(level, "task %s failed at attempt %d%s: %r", ctx.id, ctx.attempt, suffix, failure.reason, exc_info=shown)
 
 

@@ -156,6 +156,8 @@ def raised(job: Job, error: BaseException) -> Outcome:
     if os.getpid() != job.process:
         exit_fork(error)
     outcome = of_exception(error)
+    if job.ctx._steps and isinstance(outcome, Failure):
+        outcome = job.ctx._steps.explain(outcome)
     if job.review and isinstance(outcome, Failure):
         outcome = job.review(job.ctx.attempt, outcome, error)
     if isinstance(outcome, Failure) and not job.ctx.cancelled:

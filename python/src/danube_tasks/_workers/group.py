@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from .._errors import Refused
 from .._processes.pool import Pool
 from .._transport.io import io_thread, log, on_io, spawn
 from .._worker import Worker
@@ -26,7 +27,12 @@ _KILL_S = 1.0
 class RunnerGroup:
     """Must be created on the application's event loop. Its methods run on the I/O thread."""
 
+    # Why this process must not run workers, if that is so.
+    refusal = ""
+
     def __init__(self, client: "Client", workers: Sequence[Worker], grace_s: float, pool: Pool | None) -> None:
+        if self.refusal:
+            raise Refused(self.refusal)
         self._runners = [Runner(client, worker, pool) for worker in workers]
         self._grace_s, self._pool = grace_s, pool
         self._has_grace = True

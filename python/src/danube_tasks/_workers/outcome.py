@@ -1,8 +1,11 @@
 """Turns whatever leaves a handler into the outcome of its attempt."""
 
+import itertools
+import os
 import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from types import TracebackType
 from typing import Any, NamedTuple
 
 from .._errors import PermanentError
@@ -11,6 +14,10 @@ from .._retry import Retry
 from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 
 RESULT_LEN_MAX = 1 << 20
+_PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_LIBRARY = os.path.dirname(traceback.format_tb.__code__.co_filename)
+# The code through which this package calls handlers and steps.
+_CALLERS = (_PACKAGE, os.path.join(_LIBRARY, "asyncio", ""), os.path.join(_LIBRARY, "concurrent", ""))
 
 
 class StepWait(NamedTuple):
@@ -32,7 +39,11 @@ class Parked(BaseException):
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default an exception is rebuilt from its `args`, which hold only the reason.
-        return Parked, (self.reason, self.timeout_ms, self.default_answer, self.yes_or_no, self._wait)
+        return type(self), (self.reason, self.timeout_ms, self.default_answer, self.yes_or_no, self._wait)
+
+
+class Held(Parked):
+    """Ends the handler of a workflow that has left its recorded path. The task tries again at growing intervals."""
 
 
 @dataclass(slots=True)
@@ -54,6 +65,8 @@ class Failure:
     """The time until the next attempt, or 0 for the queue's backoff."""
     is_retry: bool = False
     """Whether the handler raised nothing but `Retry`."""
+    step: str = ""
+    """The call that has raised the error."""
 
     @property
     def reason(self) -> str:
@@ -116,11 +129,32 @@ def of_exception(error: BaseException) -> Failure | Parked:
     delays = [leaf.delay for leaf in errors if isinstance(leaf, Retry) and leaf.delay is not None]
     delay_ms = max(1, round(1000 * max(delays))) if delays else 0
     try:
-        trace = "".join(traceback.format_exception(error))
+        trace = _formatted(error)
     except Exception:
         trace = "".join(traceback.format_tb(error.__traceback__))
     description = (type(cause).__name__, _text(cause), encodable(trace[-16_384:]))
     return Failure(*description, isinstance(cause, PermanentError), delay_ms, is_retry=not unplanned)
+
+
+def _formatted(error: BaseException) -> str:
+    """Returns a traceback that opens at the application's frames, and has this package's only if it has no others."""
+    whole = traceback.TracebackException.from_exception(error, compact=True)
+    parts = [whole]
+    for part in parts:
+        parts += filter(None, (part.__cause__, part.__context__, *(part.exceptions or ())))
+    if not all(frame.filename.startswith(_CALLERS) for part in parts for frame in part.stack):
+        for part in parts:
+            frames = itertools.dropwhile(lambda frame: frame.filename.startswith(_CALLERS), part.stack)
+            part.stack[:] = [frame for frame in frames if not frame.filename.startswith(_PACKAGE)]
+    return "".join(whole.format())
+
+
+def application_frames(error: BaseException) -> TracebackType | None:
+    """Returns an error's traceback from the application's first frame on, or all of it if it has none."""
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_code.co_filename.startswith(_CALLERS):
+        frames = frames.tb_next
+    return frames or error.__traceback__
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:

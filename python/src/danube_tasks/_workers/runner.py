@@ -27,15 +27,18 @@ from .._worker import Worker
 from .call import report_failure
 from .dispatcher import CreditAccount, dispatcher
 from .executor import Executor, Job
-from .outcome import Failure, Outcome, Parked, StepWait, Success, of_reply
+from .outcome import Failure, Held, Outcome, Parked, StepWait, Success, of_reply
 from .scheduler import Ticket
 from .slots import Member, Slots
+from .support import NO_WORKFLOWS, probe_workflows
 
 if TYPE_CHECKING:
     from .._client import Client
 
 # Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
 OVERDUE_MAX = 32
+# How long a workflow keeps a task from a broker that is too old before it gives the task back, in seconds.
+_UPGRADE_POLL_S = 2.0
 _REPLY_TO, _CORRELATION_ID = PREFIX + "reply-to", PREFIX + "correlation-id"
 # Marks a request whose caller reads the stored result, because it cannot listen on a reply topic.
 _REPLY_AS_RESULT = "x-reply-as-result"
@@ -60,6 +63,7 @@ class Runner:
         self._consumer: Consumer | None = None
         self._running: set[Job] = set()
         self._overdue: set[Job] = set()
+        self._has_asked_for_upgrade = False
 
     @property
     def is_settling(self) -> bool:
@@ -91,6 +95,8 @@ class Runner:
         self._consumer = Consumer(cluster, self._leases, account, consumer_name=unique_name(), **fields)
         await self._consumer.follow(worker.topic, [worker.topic] if "*" in worker.topic else await cluster.queue(worker.topic))
         log.info("worker %s started on %s, concurrency %d", worker.name, worker.topic, self._concurrency)
+        if worker.is_workflow and not all(queue.knows_workflows for queue in self._leases.queues.values()):
+            self._ask_for_upgrade()
         self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
         return self._consumer.ended
 
@@ -138,7 +144,9 @@ class Runner:
     def run(self, job: Job) -> None:
         self._running.add(job)
         job.ctx._lease.has_started, job.ctx._lease.on_lost = True, None
-        if job.ctx._lease.message.HasField("schema_id") and not self._pool:
+        if self._worker.is_workflow and not job.ctx._lease.knows_workflows:
+            spawn(self._run_if_upgraded(job))
+        elif job.ctx._lease.message.HasField("schema_id") and not self._pool:
             spawn(self._start_with_schema(job))
         else:
             self._start(job)
@@ -150,6 +158,27 @@ class Runner:
         self._running.discard(job)
         if job.ctx._ticket:
             self._dispatcher.change().put_back(job.ctx._ticket)
+
+    async def _run_if_upgraded(self, job: Job) -> None:
+        """Otherwise it gives the task back without using an attempt."""
+        lease = job.ctx._lease
+        queue = self._leases.queues[lease.topic]
+        with suppress(DanubeError, TimeoutError):
+            async with asyncio.timeout(self._client._timeout_s):
+                lease.knows_workflows = await probe_workflows(self._backend.cluster, lease.topic, self._worker.subscription)
+        if lease.knows_workflows:
+            queue.knows_workflows = True
+            return self.run(job)
+        self._ask_for_upgrade()
+        await asyncio.sleep(_UPGRADE_POLL_S)
+        self._free_slot(job)
+        if not lease.is_lost:
+            lease.release()
+
+    def _ask_for_upgrade(self) -> None:
+        if not self._has_asked_for_upgrade:
+            self._has_asked_for_upgrade = True
+            log.error("workflow %s leaves its tasks in the queue: %s", self._worker.name, NO_WORKFLOWS)
 
     async def _start_with_schema(self, job: Job) -> None:
         if failure := await fetch_schema(self._backend, job.ctx):
@@ -182,6 +211,11 @@ class Runner:
         job.timer = asyncio.get_running_loop().call_later(limit_s, self._time_out, job, limit_s)
 
     def _time_out(self, job: Job, limit_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        # A workflow's tries have limits of their own. This one ends a handler that hangs between them, or blocks its event loop.
+        if self._worker.is_workflow and (deadline := job.ctx._lease.allowed_until + limit_s) > loop.time():
+            job.timer = loop.call_at(deadline, self._time_out, job, limit_s)
+            return
         if not job.ctx.cancelled:
             failure = Failure("TimeoutError", f"the handler exceeded its time limit of {limit_s:g} s")
             if self._worker._review:
@@ -251,6 +285,7 @@ class Runner:
         settle = Settle()
         park = settle.parks.add(range=job.ctx._lease.range, reason=parked.reason, timeout_ms=parked.timeout_ms)
         park.wait.seen, park.wait.outcomes = wait
+        park.is_hold = isinstance(parked, Held)
         spawn(self._end_with(job, settle, parked.reason))
 
     async def _end_with(self, job: Job, settle: Any, step: str) -> None:
@@ -343,7 +378,7 @@ def _nack(lease: Lease, failure: Failure) -> None:
     def add(settle: Any) -> None:
         settle.nacks.add(range=lease.range, reason=failure.reason, delay_ms=failure.delay_ms)
         settle.has_exact_delays = True
-        for name in ("type", "message", "traceback", "is_permanent"):
+        for name in ("type", "message", "traceback", "is_permanent", "step"):
             setattr(settle.errors[lease.offset], name, getattr(failure, name))
 
     lease.finish(add, len((failure.reason + failure.message + failure.traceback).encode()))

@@ -1,0 +1,228 @@
+"""Stops a call before its effect if the handler has left its recorded path.
+
+`Path` decides. This module lets the other branches replay first, and then holds a workflow, or warns about a worker.
+"""
+
+import asyncio
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+from weakref import WeakKeyDictionary
+
+from .._transport.io import Promise, is_blocking, log
+from .._workers.outcome import Held, StepWait
+from .branches import Branches, pause, running_task
+from .log import StepLog
+from .loop_tasks import has_other_tasks
+from .path import START, Call
+from .replay import Moment
+from .store import BrokerStore, StepStore
+from .turns import let_branches_run
+
+# How long other branches get to ask for a further entry before a task is held, in seconds.
+REPLAY_QUIET_S = 1.0
+# The same for the threads that a `def` handler may have started, if none has made a call yet.
+_THREAD_START_S = 0.03
+# Both pass in steps, so that a stall of the process uses up only one.
+_POLL_S = 0.01
+# For this many seconds after a hold, tasks of its partition are held for the same reason without that wait.
+# Thousands of held tasks would otherwise take up all slots.
+_CONFIRMED_S = 60
+
+
+@lru_cache(maxsize=256)
+def _confirmation(partition: str, reason: str, period: int) -> threading.Event:
+    """Returns the flag that says whether this process has held a task for the reason in this period."""
+    return threading.Event()
+
+
+class Gate:
+    def __init__(self, task: str, step_log: StepLog, branches: Branches, holds: bool, store: StepStore) -> None:
+        self._task = task
+        self._lock = step_log.lock
+        self._replay = step_log.replay
+        self._path = step_log.replay.path
+        self._branches = branches
+        self._holds = holds
+        self._store = store
+        self._dry_run = store.dry_run
+        # A side branch may be late, so the entries that others have got meanwhile say nothing about its place in the log.
+        self._side_marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+        self._main_mark = START
+        # The calls that wait for a decision. The first one decides.
+        self._queue: deque[Promise] = deque()
+        # The value of `Path.replayed` at which the other branches have come to rest.
+        self._rested_at: int | None = None
+        # A worker's calls that have gone on without a decision.
+        self._undecided: dict[Call, None] = {}
+        self._has_warned = False
+
+    def mark(self) -> int:
+        """Returns the mark for a call that begins in the current branch."""
+        if not self._branches.has_others or self._branches.is_main():
+            return self._path.mark
+        if task := running_task():
+            return self._side_marks.get(task, self._path.mark)
+        # A thread of a pool runs several branches, in any order.
+        return self._main_mark
+
+    def returned(self, call: Call) -> None:
+        with self._lock:
+            if call in self._undecided:
+                self._warn_if_diverged(call)
+            self._path.returned(call)
+            if not self._branches.has_others or self._branches.is_main():
+                self._main_mark = self._path.mark
+            elif task := running_task():
+                self._side_marks[task] = self._path.mark
+
+    @contextmanager
+    def preparing(self, call: Call) -> Iterator[None]:
+        """Surrounds the waits of a call that has not been admitted yet."""
+        try:
+            yield
+        except asyncio.CancelledError:
+            with self._lock:
+                self._path.abandon(call)
+            raise
+
+    async def admit(self, call: Call, may_insert: bool = False) -> None:
+        """Returns if the call may have its effect. Raises `Held` otherwise."""
+        if not self._holds:
+            return self._observe(call, may_insert)
+        if not (self._branches.has_others or self._branches.is_parked) and self._is_clear(call):
+            return
+        with self.preparing(call):
+            if self._branches.has_others and self._replay.seen:
+                # If it has lost a race in an earlier run, it is cancelled again here.
+                await self._branches.take_turn(self._replay.end_of_read())
+            if may_insert:
+                call.is_inserted = call.is_inserted or not self._is_clear(call)
+            elif self._queue or not self._is_clear(call):
+                await self._await_decision(call)
+        self._branches.raise_if_parked()
+
+    async def admit_end(self, kind: str) -> None:
+        """Decides about the handler's end, which is a `return` or a `fail`. A hold is left for `Branches` to raise."""
+        call = Call(kind, "", self._path.mark)
+        if not self._holds:
+            self._observe(call, may_insert=False)
+        elif self._queue or not self._is_clear(call):
+            self._branches.enter(kind, "", is_exclusive=False)
+            try:
+                await self._await_decision(call)
+            except Held:
+                pass
+            except BaseException:
+                await self._branches.end(waits_for_steps=False)
+                raise
+            finally:
+                self._branches.leave(kind, "")
+
+    def close(self) -> None:
+        """Decides about the calls of a worker that have not returned."""
+        with self._lock:
+            for call in list(self._undecided):
+                self._warn_if_diverged(call)
+
+    async def has_passed(self, mark: int) -> bool:
+        """Returns whether an earlier run has gone on from this mark with a call that no other branch asks for.
+
+        It answers before any later entry is returned, so that races keep their winners.
+        """
+        previous = None
+        while True:
+            with self._lock:
+                unused = self._path.next_unused(mark)
+            if unused is None or unused is previous:
+                return unused is not None
+            previous = unused
+            if not is_blocking():
+                await let_branches_run()
+                await self._branches.take_turn(Moment(unused.first, math.inf))
+
+    def _is_clear(self, call: Call) -> bool:
+        with self._lock:
+            return self._path.is_clear(call)
+
+    async def _await_decision(self, call: Call) -> None:
+        is_first = Promise()
+        with self._lock:
+            self._queue.append(is_first)
+            self._queue[0].set_result(None)
+        try:
+            await is_first.wait()
+            self._branches.check_open()
+            await self._let_others_replay(call)
+            await self._hold_if_diverged(call)
+        finally:
+            with self._lock:
+                self._queue.remove(is_first)
+                if self._queue:
+                    self._queue[0].set_result(None)
+
+    async def _let_others_replay(self, call: Call) -> None:
+        while not self._is_clear(call) and self._rested_at != (replayed := self._path.replayed):
+            if not is_blocking():
+                await let_branches_run()
+                await self._branches.take_turn(self._replay.end_of_read())
+            quiet_s = 0 if self._is_confirmed(call) else self._quiet_s()
+            self._store.allow(quiet_s)
+            for _ in range(math.ceil(quiet_s / _POLL_S)):
+                if self._path.replayed != replayed:
+                    break
+                await pause(_POLL_S)
+            self._rested_at = replayed
+
+    def _is_confirmed(self, call: Call) -> bool:
+        with self._lock:
+            reason = self._path.reason_for(call)
+        # Only a broker tries a task again that was held by mistake.
+        return reason is not None and isinstance(self._store, BrokerStore) and self._confirmation_of(reason).is_set()
+
+    def _confirmation_of(self, reason: str) -> threading.Event:
+        return _confirmation(self._task.rpartition("@")[0], reason, int(time.monotonic() // _CONFIRMED_S))
+
+    def _quiet_s(self) -> float:
+        if is_blocking():
+            return REPLAY_QUIET_S if self._branches.has_others else _THREAD_START_S
+        return REPLAY_QUIET_S if not self._branches.is_main() or has_other_tasks() else 0
+
+    async def _hold_if_diverged(self, call: Call) -> None:
+        """Waits for running steps first, because a task group would cancel them, and they would run again."""
+        while True:
+            with self._lock:
+                self._branches.check_open()
+                reason = self._path.judge(call)
+                if reason is None:
+                    return
+                if self._branches.running == len(self._queue):
+                    self._branches.park(Held(reason, 0, b"", wait=StepWait(self._replay.seen, 0)))
+                    break
+            await pause(_POLL_S)
+        self._confirmation_of(reason).set()
+        if self._dry_run:
+            self._dry_run.diverged(reason)
+        self._branches.raise_if_parked()
+
+    def _observe(self, call: Call, may_insert: bool) -> None:
+        """A worker's call does not wait. When it returns, the other branches have replayed."""
+        with self._lock:
+            if not (may_insert or self._has_warned or self._path.is_clear(call)):
+                self._undecided[call] = None
+                # Its own entry will match it, which may end the confusion.
+                if not self._branches.has_others and self._path.later_hold():
+                    self._warn_if_diverged(call)
+
+    def _warn_if_diverged(self, call: Call) -> None:
+        del self._undecided[call]
+        reason = self._path.judge(call)
+        if reason and self._dry_run:
+            self._dry_run.diverged(reason)
+        elif reason and not self._has_warned:
+            self._has_warned = True
+            log.warning("task %s has left its recorded path, and a workflow would be held: it %s", self._task, reason)

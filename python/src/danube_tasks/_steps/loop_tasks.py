@@ -1,0 +1,130 @@
+"""Finds out how the asyncio tasks of a handler depend on each other.
+
+asyncio has no public API for that before Python 3.14, so this module reads the callbacks of futures. With a callback that it does
+not know, a park is still raised in the branch that waits, and further durable calls still raise it.
+"""
+
+import asyncio
+import copy
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from .._current import current_task, task_in
+from .._workers.outcome import Parked, of_exception
+
+
+@dataclass
+class Observers:
+    """The futures that would learn of a task's end, directly or through others."""
+
+    tasks: list[asyncio.Task[Any]] = field(default_factory=list)
+    collectors: list[asyncio.Future[Any]] = field(default_factory=list)
+    """Those of `asyncio.wait` and `gather`, which may take an exception for a completion."""
+    has_main: bool = False
+    has_unknown: bool = False
+
+    def interrupt(self, parked: Parked) -> None:
+        """Makes the collectors raise the park."""
+        for future in (*self.collectors, *self.tasks):
+            future.remove_done_callback(_retrieve)
+            future.add_done_callback(_retrieve)
+        for collector in self.collectors:
+            if not collector.done():
+                collector.set_exception(copy.copy(parked))
+
+
+def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
+    """Looks no further than the task with the id `main`, which runs the handler."""
+    found = Observers()
+    pending: list[asyncio.Future[Any]] = [task]
+    seen = set(pending)
+    while pending:
+        future = pending.pop()
+        if isinstance(future, asyncio.Task):
+            found.tasks.append(future)
+        for callback, _ in _callbacks(future):
+            observer = _completed_by(callback)
+            if observer is None:
+                found.has_unknown |= callback is not _retrieve
+            elif id(observer) == main:
+                found.has_main = True
+            elif observer not in seen and not observer.done():
+                seen.add(observer)
+                pending.append(observer)
+                if getattr(callback, "__qualname__", "").startswith(("_wait.", "gather.")):
+                    found.collectors.append(observer)
+    return found
+
+
+def pass_on_parks(main: int) -> None:
+    """Makes each task of the running handler interrupt its collectors if a park ends it.
+
+    That covers a park that travels through `as_completed`, or through the task groups of another library.
+    """
+    for task in set(_other_tasks()):
+        if id(task) != main and (observers := observers_of(task, main)).collectors:
+            later = _callbacks(task)
+            for callback, _ in later:
+                task.remove_done_callback(callback)
+            task.add_done_callback(partial(_interrupt_if_parked, observers))
+            for callback, variables in later:
+                task.add_done_callback(callback, context=variables)
+
+
+def _interrupt_if_parked(observers: Observers, task: asyncio.Future[Any]) -> None:
+    error = None if task.cancelled() else task.exception()
+    if error and isinstance(parked := of_exception(error), Parked):
+        observers.interrupt(parked)
+
+
+def has_other_tasks() -> bool:
+    """Returns whether the running handler has started an asyncio task that has not ended."""
+    return any(_other_tasks())
+
+
+def _other_tasks() -> Iterator[asyncio.Task[Any]]:
+    own = current_task()
+    return (task for task, variables in _contexts_of_others() if task_in(variables) is own)
+
+
+def _contexts_of_others() -> Iterator[tuple[asyncio.Task[Any], Context]]:
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    if sys.version_info >= (3, 12):
+        yield from ((task, task.get_context()) for task in others)
+    else:
+        # Only the callback that will continue a task shows its context.
+        callbacks = [(handle._callback, handle._context) for handle in list(getattr(asyncio.get_running_loop(), "_ready", ()))]
+        for task in others:
+            callbacks += _callbacks(getattr(task, "_fut_waiter", None))
+        for callback, variables in callbacks:
+            if isinstance(owner := getattr(callback, "__self__", None), asyncio.Task) and owner in others:
+                yield owner, variables
+
+
+def _callbacks(future: object) -> list[tuple[Any, Context]]:
+    return list(getattr(future, "_callbacks", None) or ())
+
+
+def _completed_by(callback: Any) -> asyncio.Future[Any] | None:
+    """Returns the future or the task that a callback of asyncio continues."""
+    owner = getattr(callback, "__self__", None)
+    if isinstance(owner, asyncio.TaskGroup):
+        owner = getattr(owner, "_parent_task", None)
+    elif isinstance(callback, partial) and getattr(callback.func, "__module__", "") == "asyncio.tasks":
+        owner = next(iter(callback.args), None)
+    elif getattr(callback, "__module__", "") == "asyncio.tasks" and getattr(callback, "__closure__", None):
+        cells = dict(zip(callback.__code__.co_freevars, callback.__closure__, strict=True))
+        with suppress(KeyError, ValueError):
+            owner = cells["outer" if "outer" in cells else "waiter"].cell_contents
+    return owner if isinstance(owner, asyncio.Future) else None
+
+
+def _retrieve(future: asyncio.Future[Any]) -> None:
+    """Keeps asyncio from logging a park as an exception that was never retrieved."""
+    if not future.cancelled():
+        future.exception()

@@ -1,0 +1,39 @@
+"""Remembers which call has raised which error, to name the one that ends an attempt."""
+
+from typing import NamedTuple
+
+
+class Origin(NamedTuple):
+    tag: str
+    name: str
+    is_recorded: bool
+    calls: int
+    """The number of calls that had begun when the handler got the error."""
+
+
+class Origins:
+    def __init__(self) -> None:
+        # By identity, because an exception need not be hashable. Keeping the error keeps its id from being reused.
+        self._known: dict[int, tuple[BaseException, Origin]] = {}
+
+    def add(self, error: BaseException, origin: Origin) -> None:
+        self._known[id(error)] = (error, origin)
+
+    def find(self, error: BaseException | None) -> Origin | None:
+        """Looks at the error, and then at its members and causes, the nearest first."""
+        errors = [error]
+        seen = set()
+        for candidate in errors:
+            if candidate is None or id(candidate) in seen:
+                continue
+            if known := self._known.get(id(candidate)):
+                return known[1]
+            seen.add(id(candidate))
+            if isinstance(candidate, BaseExceptionGroup):
+                errors += candidate.exceptions
+            errors += [candidate.__cause__, candidate.__context__]
+        return None
+
+    def clear(self) -> None:
+        """Frees the errors, whose tracebacks refer to the task's payload."""
+        self._known.clear()

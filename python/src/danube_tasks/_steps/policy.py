@@ -1,0 +1,49 @@
+"""Decides whether and when a step is tried again."""
+
+from dataclasses import dataclass
+
+from .._message import whole
+from .._values.duration import Duration, millis
+from .._workers.outcome import Failure
+
+# The same as for the attempts of a task queue.
+_RETRIES = 5
+_BACKOFF_MS = 1_000
+_BACKOFF_CAP_MS = 60_000
+_BACKOFF_CAP_FACTOR = 16
+
+
+@dataclass(frozen=True, slots=True)
+class StepPolicy:
+    """None stands for an option that was not given."""
+
+    retries: int | None = None
+    backoff_ms: int | None = None
+    timeout_ms: int | None = None
+
+    def over(self, defaults: "StepPolicy | None") -> "StepPolicy":
+        if defaults is None:
+            return self
+        return StepPolicy(
+            defaults.retries if self.retries is None else self.retries,
+            defaults.backoff_ms if self.backoff_ms is None else self.backoff_ms,
+            defaults.timeout_ms if self.timeout_ms is None else self.timeout_ms,
+        )
+
+    def delay_ms(self, tries: int, failure: Failure) -> int | None:
+        """Returns the time until the next try after that many have failed, or None if there is none."""
+        if failure.is_permanent or tries > (_RETRIES if self.retries is None else self.retries):
+            return None
+        first = _BACKOFF_MS if self.backoff_ms is None else self.backoff_ms
+        return failure.delay_ms or min(first << (tries - 1), max(_BACKOFF_CAP_MS, _BACKOFF_CAP_FACTOR * first))
+
+
+def policy_of(retries: int | None, backoff: Duration | None, timeout: Duration | None) -> StepPolicy:
+    """Raises `ValueError` for an option that is out of range."""
+    retries = whole(retries)
+    if retries is not None and (type(retries) is not int or not 0 <= retries < 1 << 32):
+        raise ValueError(f"retries is {retries!r}; it counts repeats, so it is a whole number from 0")
+    for name, duration in (("backoff", backoff), ("timeout", timeout)):
+        if duration is not None and millis(duration) == 0 and (name == "timeout" or str(duration).startswith("-")):
+            raise ValueError(f"{name} is {duration!r}; give a positive duration, or None")
+    return StepPolicy(retries, None if backoff is None else millis(backoff), None if timeout is None else millis(timeout))

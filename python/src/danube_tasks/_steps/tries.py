@@ -1,0 +1,108 @@
+"""Runs one try of a step's function, and records its value, its failure, or that it will be repeated."""
+
+import time
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any
+
+from .._errors import LeaseLost
+from .._step_errors import StepRefused
+from .._transport.io import log
+from .._workers.outcome import Failure, of_exception
+from .entries import failure_step, json_step, value_step
+from .function import call_within
+from .log import OutputLost, StepLog
+from .path import Call
+from .policy import StepPolicy
+from .store import StepStore
+
+
+@dataclass(slots=True)
+class _Running:
+    owner: "Tries"
+    name: str
+    has_failed: bool = False
+
+
+_running: ContextVar[_Running | None] = ContextVar("danube_step", default=None)
+
+
+class Tries:
+    def __init__(self, task: str, step_log: StepLog, store: StepStore) -> None:
+        self._task = task
+        self._log = step_log
+        self._store = store
+        self.unrecorded: dict[str, None] = {}
+        """The steps that have failed without a record, as an ordered set."""
+
+    @property
+    def current(self) -> str | None:
+        """The numbered name of the step whose function runs here."""
+        running = _running.get()
+        return running.name if running and running.owner is self else None
+
+    def check_current(self) -> None:
+        """Raises in a thread that has outlived the time limit of its try."""
+        running = _running.get()
+        if running and running.owner is self and running.has_failed:
+            raise LeaseLost(f'this try of step "{running.name}" of task {self._task} has ended')
+
+    async def run(self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None) -> Exception | None:
+        """Returns the error that was recorded in place of a value. Without a policy, it raises one that is not permanent."""
+        running = _Running(self, call.name)
+        began = time.monotonic()
+        token = _running.set(running)
+        cause: Exception | None = None
+        try:
+            if policy and policy.timeout_ms:
+                self._store.allow(policy.timeout_ms / 1000)
+                step = value_step(call.name, await call_within(function, policy.timeout_ms / 1000))
+            else:
+                step = value_step(call.name, await function())
+        except Exception as error:
+            failure = of_exception(error)
+            if not (isinstance(failure, Failure) and (policy or failure.is_permanent)):
+                with self._log.lock:
+                    self.unrecorded[call.name] = None
+                raise
+            running.has_failed = policy is not None
+            step = self.entry_of(call, failure, policy)
+            cause = error
+        finally:
+            _running.reset(token)
+        step.ran_ms = round(1000 * (time.monotonic() - began))
+        return await self._record(call, step, policy) or cause
+
+    def entry_of(self, call: Call, failure: Failure, policy: StepPolicy | None) -> Any:
+        """Returns the entry for a try that has failed, and prepares the next try if there is one."""
+        if policy is None:
+            return failure_step("step", call.name, failure.type, failure.message)
+        tries = self._log.replay.tries(call.name) + 1
+        delay_ms = policy.delay_ms(tries, failure)
+        if delay_ms is None:
+            return failure_step("step", call.name, failure.type, failure.message, traceback=failure.traceback, tries=tries)
+        text = 'step "%s" of task %s failed at try %d, and runs again in %g s: %r'
+        log.warning(text, call.name, self._task, tries, delay_ms / 1000, failure.reason)
+        self._log.restart_output(call.name)
+        value = {"type": failure.type, "message": failure.message, "traceback": failure.traceback, "try": tries, "ms": delay_ms}
+        return json_step("try", call.name, value)
+
+    async def _record(self, call: Call, step: Any, policy: StepPolicy | None) -> Exception | None:
+        """Returns the error that kept the value from being recorded, if any."""
+        try:
+            await self._log.record(step, call)
+            return None
+        except OutputLost as lost:
+            cause = lost.error
+            failure = Failure(type(cause).__name__, str(cause), is_permanent=True)
+        except StepRefused as refused:
+            if refused.type != "StepTooLarge":
+                raise
+            cause = refused
+            failure = Failure(refused.type, refused.message, is_permanent=True)
+        # The step has had its effects, so a handler that catches the error must not run it again.
+        failed = self.entry_of(call, failure, policy)
+        failed.ran_ms = step.ran_ms
+        await self._log.record(failed, call)
+        return cause

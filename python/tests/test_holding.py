@@ -1,0 +1,262 @@
+"""A workflow that leaves its recorded path is held before it has an effect, and unchanged code never is."""
+
+import asyncio
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from unittest import mock
+
+from danube_tasks import InvalidPayload, Queue, worker, workflow
+from danube_tasks._steps.fingerprint import fingerprint_of
+from danube_tasks.testing import Held, Parked, TestContext
+from support import PATIENCE_S, soon
+
+
+def skipping(call, recorded):
+    return f"would run `{call}`, but has not reached its recorded `{recorded}`"
+
+
+def quiet_for(seconds):
+    return mock.patch("danube_tasks._steps.gate.REPLAY_QUIET_S", seconds)
+
+
+class Crash(BaseException):
+    pass
+
+
+class Deploys(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self):
+        asyncio.get_running_loop().set_debug(False)
+        self.enterContext(quiet_for(0.02))
+        self.ctx = TestContext()
+        self.effects = []
+
+    def script(self, text):
+        """Returns a handler. A word is a step or `step:argument`, `?signal` a wait, `+step` a patched step, and `!` a crash."""
+
+        async def handler(ctx):
+            for word in text.split():
+                name, *arguments = word.lstrip("?+").split(":")
+                if word == "!":
+                    raise Crash
+                if word.startswith("?"):
+                    await ctx.wait(name)
+                elif not word.startswith("+") or await ctx.patched(name):
+                    await ctx.step(name, self.effect(word), *arguments)
+
+        return handler
+
+    def effect(self, word):
+        async def run(*arguments):
+            self.effects.append(word)
+
+        return run
+
+    def together(self, *scripts):
+        async def handler(ctx):
+            await asyncio.gather(*(self.script(text)(ctx) for text in scripts))
+
+        return handler
+
+    async def deploy(self, handler, decorator=workflow):
+        """Runs the task as far as it gets. Returns the reason if it is held."""
+        handler = self.script(handler) if isinstance(handler, str) else handler
+        try:
+            await soon(self.ctx.run(decorator("jobs")(handler)))
+        except Held as held:
+            return held.reason
+        except (Parked, Crash):
+            pass
+        return None
+
+    async def test_a_renamed_step_is_held_until_a_rollback(self):
+        await self.deploy("charge ?go ship")
+        self.ctx.signal("go")
+        self.assertEqual(await self.deploy("charge_card ?go ship"), skipping("charge_card", "charge"))
+        self.assertIsNone(await self.deploy("charge ?go ship"))
+        self.assertEqual(self.effects, ["charge", "ship"])
+
+    async def test_which_edits_hold(self):
+        edits = {
+            "a b new ?go": skipping("new", "go"),
+            "a b ?other": skipping("other", "go"),
+            "a b": "would return, but has not reached its recorded `go`",
+            "": "would return, but has not reached its recorded `a`",
+            "b ?go new": None,
+            "b a ?go new": None,
+            "a:changed b ?go new": None,
+        }
+        for edited, reason in edits.items():
+            with self.subTest(edited):
+                self.ctx = TestContext()
+                await self.deploy("a:1 b ?go")
+                self.ctx.signal("go")
+                self.effects.clear()
+                self.assertEqual(await self.deploy(edited), reason)
+                self.assertEqual(self.effects, [] if reason else ["new"])
+
+    async def test_an_error_in_the_past_holds(self):
+        await self.deploy("a ?go")
+        self.assertEqual(await self.deploy(lambda ctx: 1 / 0), "would fail, but has not reached its recorded `a`")
+
+    async def test_a_step_added_to_a_loop_does_not_run_for_past_turns(self):
+        self.ctx.signal("turn")
+        await self.deploy("?turn reply " * 2)
+        self.assertEqual(await self.deploy("?turn reply bill " * 2), skipping("bill", "turn"))
+        self.ctx.signal("turn")
+        self.assertIsNone(await self.deploy("?turn reply +bill " * 2))
+        self.assertEqual(self.effects, ["reply", "reply"])
+
+    async def test_a_patch_applies_to_a_task_that_has_not_passed_it_and_can_be_removed(self):
+        await self.deploy("a !")
+        await self.deploy("a +new b ?go")
+        self.ctx.signal("go")
+        self.assertIsNone(await self.deploy("a new b ?go c"))
+        self.assertEqual(self.effects, ["a", "+new", "b", "c"])
+
+    async def test_a_patch_hides_no_rename_and_ignores_other_branches(self):
+        await self.deploy(self.together("a", "b c ?go"))
+        self.assertIsNone(await self.deploy(self.together("a +new", "b c ?go")))
+        self.assertEqual(await self.deploy(self.together("a +new", "b +old d ?go")), skipping("d", "c"))
+        self.assertEqual(self.effects, ["a", "b", "c", "+new"])
+
+    async def test_an_acceptance_passes_one_change(self):
+        await self.deploy("a b !")
+        for reason in (skipping("x", "a"), skipping("y", "b")):
+            self.assertEqual(await self.deploy("x y c"), reason)
+            self.ctx.accept(reason)
+        self.assertIsNone(await self.deploy("x y c"))
+        self.assertEqual(self.effects, ["a", "b", "x", "y", "c"])
+
+    async def test_an_accepted_addition_hides_no_rename_with_the_same_arguments(self):
+        await self.deploy("pay:ann !")
+        self.ctx.accept(await self.deploy("audit transfer:ann"))
+        self.assertEqual(await self.deploy("audit transfer:ann"), skipping("transfer", "pay"))
+
+    async def test_an_acceptance_is_no_signal_and_does_not_cover_later_entries(self):
+        self.ctx.accept(skipping("x", "a"))
+        await self.deploy("a ?accept b")
+        self.assertEqual(await self.deploy("x"), skipping("x", "a"))
+        self.assertEqual(self.effects, ["a"])
+
+    async def test_calls_in_another_order_are_held(self):
+        await self.deploy("pay:ann pay:bob !")
+        reason = "would confuse the calls of `pay`, whose arguments were recorded in another order"
+        for edited in ("pay:cy pay:bob pay:ann", "pay:bob pay:ann"):
+            self.assertEqual(await self.deploy(edited), reason)
+        self.assertIsNone(await self.deploy("pay:ann pay:bob pay:ann"))
+        self.assertEqual(self.effects, ["pay:ann", "pay:bob", "pay:ann"])
+
+    async def test_a_step_that_has_only_tries_cannot_be_renamed(self):
+        charge = mock.AsyncMock(side_effect=[ConnectionError, Crash])
+
+        async def handler(ctx):
+            await ctx.step("charge", charge)
+
+        await self.deploy(handler)
+        self.assertEqual(await self.deploy("pay"), skipping("pay", "charge"))
+
+    async def test_a_renamed_winner_of_a_race_is_held(self):
+        def racing(name):
+            async def handler(ctx):
+                await ctx.race(self.script(name)(ctx), self.script("slow")(ctx))
+                await ctx.wait("go")
+
+            return handler
+
+        await self.deploy("fast slow !")
+        self.assertEqual(await self.deploy(racing("quick")), skipping("quick", "fast"))
+
+    async def test_a_held_handler_has_no_effect(self):
+        def stubborn(ctx):
+            calls = [
+                lambda: ctx.spawn("child", "other"),
+                lambda: ctx.step("b", self.effect("b")),
+                lambda: ctx.submit("other"),
+                lambda: ctx.request("other"),
+                lambda: ctx.defer("undo", "other"),
+                lambda: ctx.progress("busy"),
+                lambda: ctx.emit("text"),
+                lambda: ctx.client.cancel("other@1"),
+            ]
+            for call in calls:
+                with suppress(Held):
+                    call()
+                    self.effects.append(call)
+
+        self.ctx = TestContext(client=mock.Mock())
+        await self.deploy("a !")
+        self.assertEqual(await self.deploy(stubborn), skipping("child", "a"))
+        self.assertEqual((self.effects, self.ctx.submitted, len(self.ctx.steps)), (["a"], [], 1))
+
+    async def test_a_new_call_waits_for_a_slow_branch(self):
+        async def late(ctx):
+            await asyncio.sleep(0.05)
+            await self.script("a b")(ctx)
+
+        async def handler(ctx):
+            branch = asyncio.create_task(late(ctx))
+            await self.script("crashed")(ctx)
+            await branch
+
+        await self.deploy("a b !")
+        with quiet_for(PATIENCE_S):
+            self.assertIsNone(await self.deploy(handler))
+        self.assertEqual(self.effects, ["a", "b", "crashed"])
+
+    async def test_a_new_call_waits_for_other_threads(self):
+        def handler(ctx):
+            with ThreadPoolExecutor(2) as pool:
+                list(pool.map(lambda name: ctx.step(name, self.effect(name)), ["crashed", "a", "b"]))
+
+        await self.deploy("a b !")
+        with quiet_for(PATIENCE_S):
+            self.assertIsNone(await self.deploy(handler))
+        self.assertEqual(self.effects, ["a", "b", "crashed"])
+
+    async def test_a_spawn_that_records_nothing_does_not_hold(self):
+        def handler(ctx):
+            ctx.spawn_many("none", "other", [])
+            with suppress(InvalidPayload):
+                ctx.spawn("bad", Queue[int, None]("other"), "text")
+            ctx.sleep("nap", 1)
+
+        self.assertIsNone(await self.deploy(handler))
+
+    async def test_a_worker_warns_and_goes_on(self):
+        await self.deploy("charge ?go", worker)
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertIsNone(await self.deploy("pay ?go", worker))
+        self.assertIn(skipping("pay", "charge"), logs.output[0])
+        self.assertEqual([entry.name for entry in self.ctx.steps], ["charge", "pay"])
+
+    async def test_a_task_changes_its_decorator_in_both_directions(self):
+        handler = self.together("a ?go b ?go c", "d ?other")
+        with self.assertNoLogs("danube_tasks", "WARNING"):
+            for decorator in (worker, workflow, worker):
+                self.assertIsNone(await self.deploy(handler, decorator))
+                self.ctx.signal("go")
+        self.assertEqual(self.effects, ["a", "d", "b", "c"])
+
+
+@dataclass
+class Order:
+    items: object
+
+
+class Fingerprints(unittest.TestCase):
+    def test_the_stored_form(self):
+        self.assertEqual(fingerprint_of(["ann", {"b": 1, "a": None}]), "ef7ef3daa3a59ef4")
+
+    def test_the_order_of_sets_and_keys_does_not_count(self):
+        self.assertEqual(fingerprint_of([Order({0, 8}), {1: 1, "a": 2}]), fingerprint_of([Order({8, 0}), {"a": 2, 1: 1}]))
+        self.assertNotEqual(fingerprint_of([{1: 1, "a": Order(1)}]), fingerprint_of([{1: 1, "a": Order(2)}]))
+
+    def test_what_cannot_be_encoded_is_left_out_and_untouched(self):
+        items = iter([1])
+        cycle = []
+        cycle.append(cycle)
+        self.assertEqual(fingerprint_of([items, cycle, object()]), "")
+        self.assertEqual(fingerprint_of([object(), Order(items)]), fingerprint_of([Order(None)]))
+        self.assertEqual(list(items), [1])
