@@ -4,13 +4,15 @@ The graph runs from its start on each delivery, and its nodes get the recorded v
 """
 
 import asyncio
-from typing import TypedDict
+from collections.abc import Callable
+from typing import Any, TypedDict
 
 from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.func import task as graph_task
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
 
-from danube_tasks import Client, Context, current_task, worker
+from danube_tasks import Client, Context, current_task, workflow
 from danube_tasks.testing import local_broker
 
 
@@ -25,30 +27,38 @@ def estimate(order: int) -> int:
     return 120
 
 
+@graph_task
+async def node_step(name: str, function: Callable[..., Any], *args: Any) -> Any:
+    """After an `interrupt`, LangGraph runs its node again, but not the node's tasks. A bare `ctx.step` would be a second step."""
+    return await current_task().step(name, function, *args)
+
+
 async def assess(state: Refund) -> Refund:
-    return {"amount": await current_task().step("assess", estimate, state["order"])}
-
-
-def approve(state: Refund) -> Refund:
-    return {"approved": interrupt(f"refund {state['amount']} EUR for order {state['order']}?") is True}
+    amount = await node_step("assess", estimate, state["order"])
+    answer = interrupt({"signal": "approval", "text": f"refund {amount} EUR for order {state['order']}?"})
+    return {"amount": amount, "approved": answer is True}
 
 
 async def pay(state: Refund) -> Refund:
-    await current_task().step("pay", print, f"paid {state['amount']} EUR" if state["approved"] else "declined")
+    await node_step("pay", print, f"paid {state['amount']} EUR" if state["approved"] else "declined")
     return {}
 
 
-GRAPH = StateGraph(Refund).add_sequence([assess, approve, pay]).add_edge(START, "assess")
+GRAPH = StateGraph(Refund).add_sequence([assess, pay]).add_edge(START, "assess")
 
 
-@worker("refunds", concurrency=4)
+@workflow("refunds", concurrency=4)
 async def refund(ctx: Context) -> None:
     graph, config = GRAPH.compile(checkpointer=InMemorySaver()), {"configurable": {"thread_id": ctx.id}}
     state = await graph.ainvoke(ctx.data, config)
     while questions := state.get("__interrupt__"):
-        await ctx.step("ask", print, "a person is asked:", questions[0].value)
-        answer = await ctx.wait("approval", timeout="3d", default=False)
-        state = await graph.ainvoke(Command(resume={questions[0].id: answer}), config)
+        # Parallel nodes interrupt in any order, so each names a signal of its own.
+        answers = {}
+        for question in sorted(questions, key=lambda question: question.value["signal"]):
+            signal = question.value["signal"]
+            await ctx.step(f"ask {signal}", print, "a person is asked:", question.value["text"])
+            answers[question.id] = await ctx.wait(signal, timeout="3d", default=False)
+        state = await graph.ainvoke(Command(resume=answers), config)
 
 
 async def work_until(client: Client, task: str, state: str) -> None:
@@ -68,4 +78,5 @@ async def main() -> None:
         await work_until(client, task, "done")
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main())

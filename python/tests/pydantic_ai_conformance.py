@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from danube_tasks import Context, worker
+from danube_tasks import Context, workflow
 from danube_tasks.pydantic_ai import DanubeDurability
 from danube_tasks.testing import TestContext
 from pydantic_ai import Agent
@@ -29,7 +29,7 @@ class Engine:
         return await self._deliver(agent, task)
 
     async def _deliver(self, agent: Agent[None, str], task: TestContext) -> EngineRun:
-        @worker("agents")
+        @workflow("agents")
         async def handler(ctx: Context[str]) -> str:
             return (await agent.run(ctx.data)).output
 

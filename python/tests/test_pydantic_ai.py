@@ -19,7 +19,7 @@ import pydantic_ai
 # Pydantic AI's codec decodes only the event classes that exist at its first use.
 import pydantic_ai.capabilities.conformance
 import pydantic_ai.models
-from danube_tasks import Context, StepFailed, SyncContext, Worker, current_task, worker
+from danube_tasks import Context, StepFailed, SyncContext, Worker, current_task, worker, workflow
 from danube_tasks.pydantic_ai import DanubeDurability
 from danube_tasks.testing import TestContext
 from pydantic_ai import Agent, ModelRetry, RunContext, Tool
@@ -72,8 +72,8 @@ def durable(model: FunctionModel, *tools: Any, **options: Any) -> Agent:
     return Agent(model, name="a", tools=tools, capabilities=[DanubeDurability(**options)])
 
 
-def handler_of(agent: Agent) -> Worker:
-    @worker(JOBS)
+def handler_of(agent: Agent, decorator: Any = worker) -> Worker:
+    @decorator(JOBS)
     async def handler(ctx: Context[str]) -> str:
         return (await agent.run(ctx.data)).output
 
@@ -303,7 +303,9 @@ def fatal(n: int) -> int:
 
 
 killed_model = Script([call("fatal", "x", n=1), call("double", "y", n=2)])
-killed = handler_of(durable(killed_model, fatal, Tool(double, requires_approval=True), stream=True, approval_timeout="1d"))
+killed = handler_of(
+    durable(killed_model, fatal, Tool(double, requires_approval=True), stream=True, approval_timeout="1d"), workflow
+)
 
 
 class RealWorkers(Case):

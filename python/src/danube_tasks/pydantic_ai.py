@@ -31,7 +31,8 @@ except ImportError as error:
 
 from ._current import current_task
 from ._step_errors import OutputTooLarge, WaitTimeout
-from ._steps.agents import AgentSteps, StepBackend, is_in_step
+from ._steps.agents.backend import StepBackend
+from ._steps.agents.runs import AgentSteps, is_in_step
 from ._transport.io import log
 from ._values.duration import Duration, millis
 from ._workers.outcome import Parked
@@ -94,9 +95,9 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
         return StepBackend()
 
     async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
-        # The public `get_default_run_id` does not get the prompt, which tells concurrent runs apart.
+        # The public `get_default_run_id` does not get the prompt, which tells runs apart.
         steps = AgentSteps.here()
-        return steps.begin_run(self.name, lambda: get_inputs()["prompt"]) if steps else None
+        return await steps.begin_run(self.name, get_inputs()) if steps else None
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         return conversation_id_from_run_id(run_id) if AgentSteps.here() else None
@@ -106,17 +107,26 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
             return datetime.now(UTC).isoformat()
 
         steps = AgentSteps.here()
-        return datetime.fromisoformat(await steps.step(steps.name(run_id, "start"), now)) if steps else None
+        return datetime.fromisoformat(await steps.step(run_id, steps.name(run_id, "start"), now)) if steps else None
 
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        if not AgentSteps.here():
+        if not (steps := AgentSteps.here()):
             return await super().wrap_run(ctx, handler=handler)
         token = _run_id.set(ctx.run_id)
         try:
             with replay_scope():
-                return await super().wrap_run(ctx, handler=handler)
+                result = await super().wrap_run(ctx, handler=handler)
+            await steps.record_handled_errors(ctx.run_id)
+            return result
         finally:
+            steps.end_run(ctx.run_id)
             _run_id.reset(token)
+
+    async def on_run_error(self, ctx: RunContext[AgentDepsT], *, error: BaseException) -> AgentRunResult[Any]:
+        # Unlike `wrap_run`, this hook can replace the error.
+        if isinstance(error, Exception) and (steps := AgentSteps.here()):
+            await steps.fail_run(ctx.run_id, error)
+        raise error
 
     def external_event_waiter(self) -> ExternalEventWaiter | None:
         steps = AgentSteps.here()
@@ -144,7 +154,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
             await _emit(question)
             return question
 
-        await steps.step(f"{signal}/ask", ask)
+        await steps.step(ctx.run_id, f"{signal}/ask", ask)
         answer = await steps.task.wait(signal, timeout=self._approval_timeout, default="No approval has arrived in time.")
         return ToolDenied(answer) if isinstance(answer, str) and answer else answer is True
 
@@ -169,7 +179,7 @@ class _SignalWaiter(ExternalEventWaiter):
 
     async def wait(self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None) -> JsonValue:
         signal = self._steps.take(self._steps.name(self._run_id, name))
-        answer: JsonValue = await self._steps.step(f"{signal}/ask", lambda: ask(signal))
+        answer: JsonValue = await self._steps.step(self._run_id, f"{signal}/ask", lambda: ask(signal))
         try:
             return await self._steps.task.wait(signal, timeout=timeout) if answer is None else answer
         except WaitTimeout:

@@ -14,6 +14,7 @@ from .._retry import Retry
 from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 
 RESULT_LEN_MAX = 1 << 20
+_PERMANENT = "_danube_is_permanent"
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _LIBRARY = os.path.dirname(traceback.format_tb.__code__.co_filename)
 # The code through which this package calls handlers and steps.
@@ -115,6 +116,15 @@ def _within_limit(success: Success) -> Success:
     return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, success.is_stored)
 
 
+def mark_permanent(error: Exception) -> None:
+    """Makes another library's error fail its task like a `PermanentError`, while a handler still catches it by its class."""
+    vars(error)[_PERMANENT] = True
+
+
+def _is_permanent(error: BaseException) -> bool:
+    return isinstance(error, PermanentError) or _PERMANENT in vars(error)
+
+
 def of_exception(error: BaseException) -> Failure | Parked:
     """An exception group parks the task only if it holds no other error, and is permanent if any of its errors is.
 
@@ -125,7 +135,7 @@ def of_exception(error: BaseException) -> Failure | Parked:
     if not errors and isinstance(leaves[0], Parked):
         return leaves[0]
     unplanned = [leaf for leaf in errors if not isinstance(leaf, Retry)]
-    cause = next((leaf for leaf in errors if isinstance(leaf, PermanentError)), (unplanned or errors)[0])
+    cause = next((leaf for leaf in errors if _is_permanent(leaf)), (unplanned or errors)[0])
     delays = [leaf.delay for leaf in errors if isinstance(leaf, Retry) and leaf.delay is not None]
     delay_ms = max(1, round(1000 * max(delays))) if delays else 0
     try:
@@ -133,7 +143,7 @@ def of_exception(error: BaseException) -> Failure | Parked:
     except Exception:
         trace = "".join(traceback.format_tb(error.__traceback__))
     description = (type(cause).__name__, _text(cause), encodable(trace[-16_384:]))
-    return Failure(*description, isinstance(cause, PermanentError), delay_ms, is_retry=not unplanned)
+    return Failure(*description, _is_permanent(cause), delay_ms, is_retry=not unplanned)
 
 
 def _formatted(error: BaseException) -> str:

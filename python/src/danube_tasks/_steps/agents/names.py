@@ -1,0 +1,89 @@
+"""Names the runs of agents and their steps. The names are stored, so they must never change.
+
+A name does not depend on the order in which concurrent work proceeds, because a replay has another order.
+Each entry's fingerprint identifies its run and that run's prompt, so that another run does not take its name.
+"""
+
+import hashlib
+import itertools
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from pydantic_ai.messages import UserPromptPart
+from pydantic_core import to_json
+
+# Leaves room, within the limit on a step's name, for numbers and for `/ask`.
+_NAME_LEN = 160
+_FINGERPRINT = re.compile(r"run:(\w+):(\w+)")
+_STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:\d+/)?(?P<operation>[^/]+).*", re.DOTALL)
+
+ANY_PROMPT = "any"
+"""Stands for the prompt of a run that has a `run_id`."""
+
+
+def digest(data: bytes, digits: int = 16) -> str:
+    return hashlib.sha256(data).hexdigest()[:digits]
+
+
+def step_name(*parts: object) -> str:
+    name = "/".join(str(part) for part in parts if part).encode(errors="replace")
+    if len(name) <= _NAME_LEN:
+        return name.decode()
+    return f"{name[: _NAME_LEN - 17].decode(errors='ignore')}~{digest(name)}"
+
+
+def parse_step_name(name: str) -> re.Match[str] | None:
+    """Finds the groups `run`, `agent` and `operation`."""
+    return _STEP_NAME.fullmatch(name)
+
+
+def numbered(name: str) -> Iterator[str]:
+    yield name
+    for number in itertools.count(2):
+        yield f"{name}#{number}"
+
+
+def concurrent_name(agent: str, prompt: object) -> str:
+    return f"{agent}:{digest(to_json(prompt, bytes_mode='base64'), 12)}"
+
+
+def prompt_digest(inputs: Mapping[str, Any]) -> str:
+    """A run without a prompt answers the last one in its history."""
+    prompt = inputs["prompt"]
+    if prompt is None:
+        parts = (part for message in reversed(inputs["messages"]) for part in reversed(message.parts))
+        prompt = next((part.content for part in parts if isinstance(part, UserPromptPart)), "")
+    contents = [prompt] if isinstance(prompt, str) else prompt
+    return digest(" ".join(digest(_bytes_of(content)) for content in contents).encode())
+
+
+def fingerprint(run: str, prompt: str) -> str:
+    return f"run:{_run_digest(run)}:{prompt}"
+
+
+class RecordedPrompts:
+    """The digest of the prompt with which each run in a log has begun."""
+
+    def __init__(self, fingerprints: Iterable[str]) -> None:
+        self._by_run: dict[str, str] = {}
+        for found in filter(None, map(_FINGERPRINT.fullmatch, fingerprints)):
+            self._by_run.setdefault(found[1], found[2])
+
+    def of(self, run: str) -> str | None:
+        """Returns None for a new run, and for one that a release without fingerprints has recorded."""
+        return self._by_run.get(_run_digest(run))
+
+
+def _run_digest(run: str) -> str:
+    return digest(run.encode(errors="replace"))
+
+
+def _bytes_of(content: object) -> bytes:
+    """Leaves out identifiers and metadata, which may be random, or change with the version of Pydantic AI."""
+    for value in (content, *(getattr(content, field, None) for field in ("content", "data", "url", "file_id"))):
+        if isinstance(value, str):
+            return value.encode(errors="surrogatepass")
+        if isinstance(value, bytes):
+            return value
+    return type(content).__name__.encode()

@@ -1,0 +1,232 @@
+"""Matches the runs of agents with those in the step log, and carries out their calls as steps.
+
+The error of a call is raised to the agent, which may fall back to another model or tell the model about it. A workflow records
+the error once its outcome is known: as the step's value if the run goes on, and as a failed try if it ends the run.
+"""
+
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, NoReturn
+from weakref import WeakKeyDictionary
+
+from pydantic_ai import durable_exec as durable
+
+from ..._context import Context
+from ..._current import current_task
+from ..._errors import LeaseLost, PermanentError
+from ..._step_errors import StepFailed
+from ..._transport.io import log
+from ..._workers.outcome import mark_permanent
+from ..branches import current_branch
+from . import errors, names
+
+
+class Position(NamedTuple):
+    """Where a call is in its run: the number of the model's request, and the id of the tool call that it belongs to."""
+
+    request: int
+    tool_call: str | None
+
+    def follows(self, other: "Position") -> bool:
+        """The tool calls of one response run in parallel, so none of them follows another."""
+        if self.request != other.request:
+            return self.request > other.request
+        return self.tool_call is not None and other.tool_call in (None, self.tool_call)
+
+
+class _Unrecorded(NamedTuple):
+    error: Exception
+    position: Position | None
+
+
+@dataclass
+class _Run:
+    name: str
+    prompt: str = names.ANY_PROMPT
+    is_new: bool = False
+    """Whether the log had none of its entries, or has them only through an accepted change."""
+    mark: int | None = None
+    """The place in the log at which it began, until it has made a call. Other runs may replay far meanwhile."""
+    unrecorded: dict[str, _Unrecorded] = field(default_factory=dict)
+    failures: dict[str, StepFailed] = field(default_factory=dict)
+
+    @property
+    def fingerprint(self) -> str:
+        return names.fingerprint(self.name, self.prompt)
+
+
+@dataclass
+class _Delivery:
+    taken: set[str] = field(default_factory=set)
+    agents: set[str] = field(default_factory=set)
+    runs: dict[str, _Run] = field(default_factory=dict)
+    prompts: names.RecordedPrompts | None = None
+
+    def describe(self, name: str) -> str:
+        """Leaves out numbers, digests and call ids, so that the tasks that one change holds have one reason."""
+        parts = names.parse_step_name(name)
+        if not parts or parts["agent"] not in self.agents:
+            return name
+        run = self.runs.get(parts["run"])
+        return f"{parts['agent']} (new prompt)" if run and run.is_new else f"{parts['agent']}/{parts['operation']}"
+
+
+_deliveries: WeakKeyDictionary[Context[Any], _Delivery] = WeakKeyDictionary()
+_lock = threading.Lock()
+
+
+def is_in_step() -> bool:
+    task = current_task()
+    return bool(task and task._steps and task._steps.current)
+
+
+class AgentSteps:
+    """The steps of all agents in one delivery of a task."""
+
+    def __init__(self, task: Context[Any]) -> None:
+        self.task = task
+        self._steps = task._durable()
+        # Makes a run's id differ between tasks, which may pass on their message histories.
+        self._id_suffix = f"@{names.digest(task.idempotency_key.encode(), 32)}"
+        with _lock:
+            self._delivery = _deliveries.setdefault(task, _Delivery())
+        self._steps.path.describe = self._delivery.describe
+
+    @staticmethod
+    def here() -> "AgentSteps | None":
+        """Returns None outside a task, and inside a step, which records all that it does as one value."""
+        task = current_task()
+        return AgentSteps(task) if task and not is_in_step() else None
+
+    async def begin_run(self, agent: str, inputs: Mapping[str, Any]) -> str:
+        """Returns the id of a run. Only the runs of the handler's own branch begin in the same order on a replay."""
+        delivery = self._delivery
+        delivery.agents.add(agent)
+        if current_branch() != self.task._main_branch:
+            agent = names.concurrent_name(agent, inputs["prompt"])
+        prompt = names.prompt_digest(inputs)
+        mark = self._steps.mark()
+        recorded = delivery.prompts = delivery.prompts or names.RecordedPrompts(await self._steps.fingerprints())
+
+        def is_own(name: str) -> bool:
+            return recorded.of(name) in (None, prompt)
+
+        name = self.take(agent, is_own) if self._steps.is_workflow else self.take(agent)
+        if not is_own(name):
+            text = 'task %s gives the run "%s" the steps of a run with another prompt; a workflow would be held'
+            log.warning(text, self.task.id, name)
+        response = self._first_response(name)
+        is_new = response.is_inserted if response else recorded.of(name) is None
+        delivery.runs[name] = _Run(name, prompt, is_new, mark)
+        return name + self._id_suffix
+
+    def name(self, run_id: str | None, *parts: object) -> str:
+        return names.step_name(self._run(run_id).name, *parts)
+
+    def take(self, name: str, is_suitable: Callable[[str], bool] = bool) -> str:
+        """Returns the first of `name`, `name#2` and so on that this delivery has not used."""
+        with _lock:
+            taken = self._delivery.taken
+            free = next(each for each in names.numbered(name) if each not in taken and is_suitable(each))
+            taken.add(free)
+        return free
+
+    async def step(
+        self,
+        run_id: str | None,
+        name: str,
+        call: Callable[[], Awaitable[Any]],
+        position: Position | None = None,
+        is_read_only: bool = False,
+    ) -> Any:
+        """A call without a position follows all others. One that is read-only may be added to a run that has passed it."""
+        run = self._run(run_id)
+        has_run = False
+
+        async def execute() -> Any:
+            nonlocal has_run
+            has_run = True
+            return await call()
+
+        if name in run.failures:
+            # It was recorded after the agent's own retries and fallbacks, so a replay must not call those either.
+            raise run.failures[name]
+        name = self.take(name)
+        run.unrecorded.pop(name, None)
+        await self.record_handled_errors(run_id, position)
+        # An operator accepts a new run as a whole.
+        response = self._first_response(run.name)
+        may_insert = bool(response and (is_read_only or response.is_inserted))
+        mark, run.mark = run.mark, None
+        try:
+            value = await self._steps.step(name, Any, execute, run.fingerprint, may_insert=may_insert, mark=mark)
+        except StepFailed as failure:
+            if self._steps.is_workflow:
+                run.failures[name] = failure
+            raise
+        except PermanentError:
+            raise
+        except Exception as error:
+            # A fallback or a retry takes this name, so that a replay finds its value at the first try.
+            self._release(name)
+            if self._steps.is_workflow and has_run and not isinstance(error, LeaseLost):
+                run.unrecorded[name] = _Unrecorded(error, position)
+            raise
+        durable.record_durable_unit(executed=has_run)
+        if handled := errors.of_value(value):
+            raise handled
+        return value
+
+    async def record_handled_errors(self, run_id: str | None, position: Position | None = None) -> None:
+        """Records the errors that the run has left behind at this position, or else all of them."""
+        run = self._run(run_id)
+        for name, failed in list(run.unrecorded.items()):
+            is_behind = position is None or failed.position is None or position.follows(failed.position)
+            if is_behind and run.unrecorded.pop(name, None) is not None:
+                await self._record_handled(run, name, failed.error)
+
+    async def fail_run(self, run_id: str | None, error: Exception) -> NoReturn:
+        """Raises what the handler gets for the error that ends a run. A workflow parks instead while the call has tries left."""
+        is_permanent = isinstance(error, PermanentError) or durable.is_non_retryable(error)
+        if not self._steps.is_workflow:
+            if durable.is_non_retryable(error):
+                text = "task %s: a retry cannot fix %s; raise a PermanentError for it, or use @workflow"
+                log.warning(text, self.task.id, type(error).__name__)
+            raise error
+        run = self._run(run_id)
+        for cause in errors.causes(error):
+            if cause in run.failures.values():
+                raise cause
+            for name, failed in list(run.unrecorded.items()):
+                if failed.error is cause:
+                    await self._steps.fail_try(self.take(name), error, run.fingerprint, is_permanent)
+        await self.record_handled_errors(run_id)
+        if is_permanent:
+            mark_permanent(error)
+        raise error
+
+    def end_run(self, run_id: str | None) -> None:
+        """Frees the run's errors, whose tracebacks refer to the task."""
+        run = self._run(run_id)
+        run.unrecorded.clear()
+        run.failures.clear()
+
+    def _run(self, run_id: str | None) -> _Run:
+        name = (run_id or "").removesuffix(self._id_suffix)
+        return self._delivery.runs.setdefault(name, _Run(name))
+
+    def _first_response(self, run: str) -> Any:
+        return self._steps.log.replay.find("step", names.step_name(run, 1, "model"))
+
+    def _release(self, name: str) -> None:
+        self._steps.release(name)
+        with _lock:
+            self._delivery.taken.discard(name)
+
+    async def _record_handled(self, run: _Run, name: str, error: Exception) -> None:
+        async def describe() -> Any:
+            return errors.as_value(error)
+
+        # The call has already run, so there is nothing left to hold.
+        await self._steps.step(self.take(name), Any, describe, run.fingerprint, may_insert=True)
