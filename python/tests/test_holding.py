@@ -157,15 +157,27 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         await self.deploy(handler)
         self.assertEqual(await self.deploy("pay"), skipping("pay", "charge"))
 
+    async def test_the_arguments_of_a_failed_try_are_not_forgotten(self):
+        pay = mock.AsyncMock(side_effect=[ConnectionError, Crash])
+
+        async def handler(ctx):
+            await ctx.step("pay", pay, "ann")
+
+        await self.deploy(handler)
+        await self.deploy("pay:bob !")
+        self.assertIn("would confuse the calls of `pay`", await self.deploy("pay:bob pay:ann"))
+
     async def test_a_renamed_winner_of_a_race_is_held(self):
         def racing(name):
             async def handler(ctx):
-                await ctx.race(self.script(name)(ctx), self.script("slow")(ctx))
+                await ctx.race(ctx.sleep("deadline", 1), self.script(name)(ctx))
+                await ctx.sleep("later", 2)
                 await ctx.wait("go")
 
             return handler
 
-        await self.deploy("fast slow !")
+        await self.deploy(racing("fast"))
+        self.ctx.signal("go")
         self.assertEqual(await self.deploy(racing("quick")), skipping("quick", "fast"))
 
     async def test_a_held_handler_has_no_effect(self):

@@ -3,6 +3,7 @@
 import runpy
 import shutil
 import subprocess
+from dataclasses import replace
 
 from support import HOME, PATIENCE_S, Case, soon
 
@@ -21,9 +22,16 @@ class StoredSteps(Case):
         return [chunk async for event in self.client.output(task) if event.kind == "chunks" for chunk in event.data]
 
     async def test_the_tasks_of_e7afb8c6_continue_behind_their_steps(self):
+        await self.continue_tasks(is_workflow=False)
+
+    async def test_the_tasks_of_e7afb8c6_continue_as_workflows(self):
+        await self.continue_tasks(is_workflow=True)
+
+    async def continue_tasks(self, is_workflow):
         app = await self.restore("e7afb8c6")
         finished, unapproved, joining, sleeping, unstarted = (f"/default/agents@{offset}" for offset in range(5))
-        await soon(self.enterAsyncContext(self.client.working(app["agent"], app["search"])))
+        workers = [replace(app[name], is_workflow=is_workflow) for name in ("agent", "search")]
+        await soon(self.enterAsyncContext(self.client.working(*workers)))
         await self.client.signal("/default/searches@5", "go")
         for task in (sleeping, unapproved, joining):
             await self.client.signal(task, "approval", "late")

@@ -18,6 +18,7 @@ from danube_tasks import (
     Worker,
     outbox,
     run,
+    step,
     worker,
 )
 from danube_tasks.testing import TestContext
@@ -178,6 +179,10 @@ async def steps(ctx: Context[str], blocking: SyncContext[str]) -> None:
     assert_type(children, list[Child[Receipt]])
     assert_type(await ctx.join(children, return_errors=True), list[Receipt | ChildFailed])
     assert_type(await TestContext(Email("a")).run(send), Receipt)
+    assert_type(await ctx.step("once", step(retries=0)(fetch), "url"), dict[str, Any])
+    assert_type((await ctx.race(ctx.wait("email", value_type=Email), ctx.sleep("nap", 1))).value, Email | None)
+    await ctx.defer("undo", send, Email("a"), on=("failed", "cancelled"))
+    await ctx.defer("wrong", send, 1)  # type: ignore[arg-type]
     await ctx.step("wrong", fetch, 1)  # type: ignore[arg-type]
     await ctx.spawn("wrong", send, 1)  # type: ignore[arg-type]
     await ctx.spawn_many("wrong", send, [1])  # type: ignore[list-item]

@@ -21,7 +21,7 @@ from ._steps.store import StepStore
 from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
 from ._transport.io import block, is_blocking, unblocked
-from ._values.codec import decode, encode, encode_labelled
+from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled
 from ._values.duration import Duration, millis
 from ._wire import Message, Settle
 from ._wire import StepEntry as EntryMessage
@@ -219,13 +219,16 @@ class TestContext(Context[Any]):
         """Takes from a saved task what the test has not given."""
         self.id = task.id
         self.idempotency_key = task.idempotency_key if idempotency_key is None else idempotency_key
+        saved = dict(task.attributes)
         given = dict(self.attributes)
         if data is None:
             if task.has_schema:
                 raise ValueError(f"task {task.id} has a schema, which only a broker knows; give its data to the test context")
             self.payload = task.payload
-            given.pop("content-type", None)
-        self.attributes = {**task.attributes, **given}
+        # The content type belongs to the payload that is used.
+        for label in (CONTENT_TYPE, PAYLOAD_TYPE):
+            (given if data is None else saved).pop(label, None)
+        self.attributes = {**saved, **given}
 
     def _step_store(self) -> StepStore:
         return self._store

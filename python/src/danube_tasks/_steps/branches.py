@@ -84,6 +84,8 @@ class Branches:
         # An ordered set. Its first waiter reads the log and decides for all.
         self._waiters: dict[_Waiter, None] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+        self.entries_passed = 0
+        """The number of entries before the latest turn that a call has had."""
         self._holds = 0
         # The position and the time of the log when no waiter could continue.
         self._all_waited_at = (0, 0)
@@ -204,6 +206,7 @@ class Branches:
             if loop not in self._turns:
                 self._turns[loop] = Turns(self._catch_up)
             await self._turns[loop].take(end)
+            self.entries_passed = max(self.entries_passed, end.entries)
 
     async def take_turn_after_sleep(self, name: str) -> None:
         """An entry that is being written may have a time before the end of the sleep."""

@@ -69,6 +69,11 @@ class Steps:
         """The numbered name of the step whose function runs here."""
         return self._tries.current
 
+    def mark(self) -> int:
+        """Returns the current branch's place in the log, for a step that another asyncio task makes on its behalf."""
+        with self._lock:
+            return self._gate.mark()
+
     async def begin(self) -> None:
         """Call it before a workflow's handler, which is held even if it makes none of its recorded calls."""
         if not self.log.is_loaded:
@@ -102,11 +107,12 @@ class Steps:
         fingerprint: str = "",
         policy: StepPolicy | None = None,
         may_insert: bool = False,
+        mark: int | None = None,
     ) -> Any:
         """Without a policy, an error that is not permanent is raised unrecorded. A step that `may_insert` is never held."""
         cause = None
         async with self._open("step", name):
-            call = await self._ask("step", name, fingerprint)
+            call = await self._ask("step", name, fingerprint, mark)
             while not (entry := self._replay.find("step", call.name)):
                 cause = await self._try(call, function, policy, may_insert)
             await self._branches.take_turn(self._replay.end_of("step", call.name))
@@ -377,10 +383,10 @@ class Steps:
             with self._branches.holding_turns():
                 await self.log.load()
 
-    async def _ask(self, kind: str, name: str, fingerprint: str = "") -> Call:
+    async def _ask(self, kind: str, name: str, fingerprint: str = "", mark: int | None = None) -> Call:
         await self._load()
         with self._lock:
-            return self.path.ask(kind, self._replay.number(kind, name), fingerprint, self._gate.mark())
+            return self.path.ask(kind, self._replay.number(kind, name), fingerprint, self._gate.mark() if mark is None else mark)
 
     async def _record(self, step: Any, call: Call | None = None) -> None:
         await self.log.record(step, call)

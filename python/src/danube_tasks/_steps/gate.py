@@ -87,7 +87,7 @@ class Gate:
             yield
         except asyncio.CancelledError:
             with self._lock:
-                self._path.abandon(call)
+                self._path.abandon(call, self._branches.entries_passed)
             raise
 
     async def admit(self, call: Call, may_insert: bool = False) -> None:

@@ -7,7 +7,7 @@ is recorded after the mark at which it began, so an unused call after the mark o
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 START = -1
@@ -43,8 +43,9 @@ class Recorded:
     name: str
     first: int
     last: int
-    fingerprint: str
     is_inserted: bool
+    fingerprints: set[str] = field(default_factory=set)
+    """Each try may have had other arguments, and its effect."""
 
 
 class _Arguments(NamedTuple):
@@ -55,8 +56,8 @@ class _Arguments(NamedTuple):
     fingerprint: str
 
 
-def _arguments_of(call: Call | Recorded) -> _Arguments:
-    return _Arguments(call.kind, _USE_NUMBER.sub("", call.name), call.fingerprint)
+def _arguments_of(call: Call | Recorded, fingerprint: str) -> _Arguments:
+    return _Arguments(call.kind, _USE_NUMBER.sub("", call.name), fingerprint)
 
 
 class Path:
@@ -77,7 +78,7 @@ class Path:
         self._accepted: dict[str, int] = {}
         # By fingerprint, the calls that were given up for an accepted one with other arguments.
         self._doubtful: dict[str, Recorded] = {}
-        # The new calls that were cancelled before they could run, with the mark at that time.
+        # The new calls that were cancelled before they could run, with the number of entries before that.
         self._abandoned: dict[Call, int] = {}
 
     def add(self, entry: Any) -> None:
@@ -87,19 +88,15 @@ class Path:
         key = (kind, entry.name)
         if recorded := self._recorded.get(key):
             recorded.last = entry.index
-            if key not in self._unused:
-                return
-            # A later try may have had other arguments.
-            self._match_entry(recorded)
-            recorded.fingerprint = entry.fingerprint
         else:
-            recorded = Recorded(kind, entry.name, entry.index, entry.index, entry.fingerprint, entry.is_inserted)
+            recorded = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
             self._recorded[key] = recorded
             if call := self._asked.get(key):
                 return self._match_call(call)
             self._unused[key] = recorded
-        if recorded.fingerprint:
-            self._unmatched_entries.setdefault(_arguments_of(recorded), set()).add(recorded)
+        if entry.fingerprint and key in self._unused:
+            recorded.fingerprints.add(entry.fingerprint)
+            self._unmatched_entries.setdefault(_arguments_of(recorded, entry.fingerprint), set()).add(recorded)
 
     def accept(self, reason: str, entries: int) -> None:
         """Takes an operator's acceptance, which follows that many entries of workers."""
@@ -113,10 +110,10 @@ class Path:
             call.is_new = False
             if recorded.is_inserted:
                 self._insert(call)
-            if recorded.fingerprint in ("", fingerprint):
-                self._match_entry(recorded)
+            if fingerprint in recorded.fingerprints or not recorded.fingerprints:
+                self._match_entry(recorded, fingerprint)
                 return call
-        if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call)) in self._unmatched_entries:
+        if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
         return call
@@ -131,10 +128,10 @@ class Path:
         recorded = self._recorded.get((call.kind, call.name))
         self.mark = call.mark if recorded is None or recorded.is_inserted else recorded.last
 
-    def abandon(self, call: Call) -> None:
-        """Notes that a new call has lost a race without running. Under its old name, it may have been the winner."""
-        if call.is_new and (skipped := self.next_unused(call.mark)) and skipped.first < self.mark:
-            self._abandoned[call] = self.mark
+    def abandon(self, call: Call, entries: int) -> None:
+        """Notes that a new call has lost a race to one that ended after that many entries. Under its old name it may have won."""
+        if call.is_new and (skipped := self.next_unused(call.mark)) and skipped.first < entries:
+            self._abandoned[call] = entries
 
     def is_clear(self, call: Call) -> bool:
         """Returns whether the call may go on, however far the other branches have replayed."""
@@ -156,9 +153,9 @@ class Path:
 
     def later_hold(self) -> str | None:
         """Returns the reason that would hold any further call, or None."""
-        for call, mark in self._abandoned.items():
+        for call, entries in self._abandoned.items():
             skipped = self.next_unused(call.mark)
-            if skipped and skipped.first < mark and not self._is_accepted(call, skipped):
+            if skipped and skipped.first < entries and not self._is_accepted(call, skipped):
                 return self._reason(call, skipped)
         for arguments in self._confused:
             for recorded in self._unmatched_entries[arguments]:
@@ -201,8 +198,7 @@ class Path:
         candidates = self._unused_after(call.mark) if self._accepted else ()
         if replaced := next((old for old in candidates if old.kind == call.kind and self._is_accepted(call, old)), None):
             del self._unused[replaced.kind, replaced.name]
-            if replaced.fingerprint not in ("", call.fingerprint):
-                self._doubtful[replaced.fingerprint] = replaced
+            self._doubtful.update(dict.fromkeys(replaced.fingerprints - {call.fingerprint}, replaced))
 
     def _is_accepted(self, call: Call, skipped: Recorded) -> bool:
         return skipped.first < self._accepted.get(self._reason(call, skipped), 0)
@@ -214,15 +210,15 @@ class Path:
     def _shown(self, call: Call | Recorded) -> str:
         return _USE_NUMBER.sub("", self.describe(call.name))
 
-    def _match_entry(self, recorded: Recorded) -> None:
-        if recorded.fingerprint and (entries := self._unmatched_entries.get(arguments := _arguments_of(recorded))):
+    def _match_entry(self, recorded: Recorded, fingerprint: str) -> None:
+        if fingerprint and (entries := self._unmatched_entries.get(arguments := _arguments_of(recorded, fingerprint))):
             entries.discard(recorded)
             if not entries:
                 del self._unmatched_entries[arguments]
                 self._confused.pop(arguments, None)
 
     def _match_call(self, call: Call) -> None:
-        if self._confused and (arguments := _arguments_of(call)) in self._confused:
+        if self._confused and (arguments := _arguments_of(call, call.fingerprint)) in self._confused:
             self._unmatched_calls[arguments] -= 1
             if not self._unmatched_calls[arguments]:
                 del self._confused[arguments]
