@@ -1,4 +1,4 @@
-//! Step `workers`: runs the scenarios in `interop/workers` on the Python and TypeScript packages.
+//! The steps that run `interop/workers` on the Python and TypeScript packages.
 
 use super::dist::npm::{self, package_shell};
 use super::{build, interop, test_command, tools};
@@ -32,6 +32,13 @@ pub fn run_agents(workspace: &Workspace, rounds: u32) -> Result<()> {
     shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
     let python = interop::tasks_python(workspace)?;
     Ok(cmd!(shell, "{python} -m agents").run()?)
+}
+
+/// Runs the long form of the property test for workflows.
+pub fn replays(workspace: &Workspace) -> Result<()> {
+    let shell = suite_shell(workspace)?;
+    let python = interop::tasks_python(workspace)?;
+    Ok(cmd!(shell, "{python} -m replays").run()?)
 }
 
 fn suite_shell(workspace: &Workspace) -> Result<Shell> {

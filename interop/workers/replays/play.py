@@ -1,0 +1,147 @@
+"""Takes the task of a case to its end, and says which findings break a guarantee."""
+
+import asyncio
+import random
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from .cases import SAFE_EDITS, Case, simpler
+from .oracle import ACTED_ON, CHANGED_KEY, IN_THE_PAST, REPEATED, SKIPPED, WRONG_VALUE
+from .programs import Json, Scope, show, unroll
+from .world import Delivery, Task
+
+HELD = "held"
+HELD_BY_OWN_CODE = "held by the code that wrote its whole log"
+BROKEN = "stranded, or an unexpected error"
+
+CRASH_CHANCE = 0.35
+CRASH_POINTS = 12
+ATTEMPTS_MAX = 3
+DELIVERIES_MAX = 200
+DELIVERY_LIMIT_S = 90
+# A held task is delivered this often before the operator gives up.
+HOLDS_MAX = 6
+SEEDS_PER_SIMPLIFICATION = 8
+
+
+class Library(Protocol):
+    async def deliver(self, decorator: str, code: list[Json], delivery: Delivery) -> Json:
+        """Runs a handler. The `end` of the result is `done`, `failed`, `retry`, `parked`, `held`, `crashed` or `error`."""
+
+
+@dataclass
+class Played:
+    case: Case
+    findings: dict[str, str]
+    story: list[str]
+
+    @property
+    def violations(self) -> set[str]:
+        return self.findings.keys() - allowed(self.case)
+
+    def __str__(self) -> str:
+        lines = [f"{kind}: {self.findings[kind]}" for kind in sorted(self.violations)]
+        lines += [f"  version {number}: {show(version)}" for number, version in enumerate(self.case.versions())]
+        return "\n".join(lines + self.story)
+
+
+def allowed(case: Case) -> set[str]:
+    """Returns the findings that a workflow's rules do not exclude. They are counted."""
+    if case.family == "unordered sets":
+        return {HELD, HELD_BY_OWN_CODE, ACTED_ON, CHANGED_KEY}
+    if case.edits <= set(SAFE_EDITS):
+        return set()
+    if case.family == "repeated names" or case.renames_and_moves_a_call:
+        return {HELD, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
+    found = {HELD}
+    if "rename" in case.edits:
+        # A run that has left no record is unknown to the next worker.
+        found.add(CHANGED_KEY)
+    if case.accepts or "reorder" in case.edits:
+        found.add(IN_THE_PAST)
+    return found
+
+
+class Player:
+    def __init__(self, case: Case, library: Library, decorator: str) -> None:
+        self._case = case
+        self._library = library
+        self._decorator = decorator
+        self._dice = random.Random(case.seed)
+        self._task = Task(random.Random(f"task {case.seed}"))
+        self._findings = self._task.oracle.findings
+        self._versions = case.versions()
+        self._version = 0
+        self._undeployed = list(range(1, len(self._versions)))
+        self._writers: set[int] = set()
+        self._holds = 0
+        self._failed_attempts = 0
+        self._story: list[str] = []
+
+    async def play(self) -> Played:
+        for _ in range(DELIVERIES_MAX):
+            if not self._continue_after(await self._deliver()):
+                break
+        else:
+            self._findings[BROKEN] = "it does not end"
+        return Played(self._case, self._findings, self._story)
+
+    async def _deliver(self) -> Json:
+        task = self._task
+        recorded = task.recorded
+        code = unroll(self._versions[self._version], self._dice, Scope())
+        delivery = Delivery(task, self._dice.randrange(CRASH_POINTS) if self._dice.random() < CRASH_CHANCE else None)
+        try:
+            ending = await asyncio.wait_for(self._library.deliver(self._decorator, code, delivery), DELIVERY_LIMIT_S)
+        except TimeoutError:
+            ending = {"end": "error", "reason": "the handler hangs"}
+        delivery.kill()
+        if task.recorded > recorded:
+            self._writers.add(self._version)
+            self._failed_attempts = 0
+        if ending["end"] == "retry":
+            self._failed_attempts += 1
+            if self._failed_attempts >= ATTEMPTS_MAX:
+                ending = {"end": "failed"}
+        task.oracle.end_delivery(ending["end"])
+        # Losing the ack lets every deploy meet its task.
+        if ending["end"] in ("done", "failed") and (self._undeployed or self._dice.random() < CRASH_CHANCE):
+            ending = {"end": "crashed", "reason": f"before reporting {ending['end']}"}
+        self._story.append(f"  v{self._version}: {', '.join(task.trace)} -> {ending['end']} {ending.get('reason', '')}")
+        task.trace.clear()
+        return ending
+
+    def _continue_after(self, ending: Json) -> bool:
+        end = ending["end"]
+        if end == "error" or (end == "parked" and not self._task.resume(ending)):
+            self._findings[BROKEN] = ending["reason"]
+            return False
+        if end == "held":
+            return self._continue_held(ending["reason"])
+        # Workers can be down for longer than any timer.
+        self._task.advance(self._dice.choice([0, 0, 0, 1_000_000]))
+        if self._undeployed and self._dice.random() < 0.5:
+            self._version = self._undeployed.pop(0)
+        return end not in ("done", "failed")
+
+    def _continue_held(self, reason: str) -> bool:
+        self._findings.setdefault(HELD, reason)
+        if self._writers <= {self._version}:
+            self._findings.setdefault(HELD_BY_OWN_CODE, reason)
+        self._holds += 1
+        if self._case.accepts:
+            self._task.accept(reason)
+        else:
+            self._version = max(0, self._version - 1)
+            self._undeployed.clear()
+        return self._holds < HOLDS_MAX
+
+
+async def shrink(played: Played, library: Library) -> Played:
+    """Returns the simplest case found with one of the same violations. A simpler one may need other crashes."""
+    for case in simpler(played.case):
+        seeds = [case.seed, *map(str, range(1, SEEDS_PER_SIMPLIFICATION))]
+        tries = await asyncio.gather(*(Player(replace(case, seed=seed), library, "workflow").play() for seed in seeds))
+        if failing := [tried for tried in tries if tried.violations & played.violations]:
+            return await shrink(min(failing, key=lambda tried: len(tried.story)), library)
+    return played

@@ -1,0 +1,174 @@
+"""Generates workflows, and unrolls them into the calls that an interpreter makes."""
+
+import itertools
+import random
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any, TypeAlias
+
+Block: TypeAlias = tuple["Node", ...]
+Json: TypeAlias = dict[str, Any]
+
+DEPTH_MAX = 2
+ITEMS = ("a", "b", "c")
+SHARED_NAMES = ("x", "y")
+CALL_WEIGHTS = {"step": 12, "sleep": 2, "wait": 3, "child": 2, "defer": 1}
+STRUCTURE_WEIGHTS = {"loop": 3, "recorded_set": 1, "gather": 4, "race": 3, "try": 3}
+
+
+@dataclass(frozen=True)
+class Node:
+    kind: str
+    id: int
+    """Says which effect the programmer means. No edit changes it."""
+    name: str = ""
+    mode: str = ""
+    """How a call fails, or which construct of the language runs the branches."""
+    argument: str = ""
+    """A step's argument, in which `{}` stands for the call. Empty if it has none."""
+    blocks: tuple[Block, ...] = ()
+    """A race has its two contestants, and then the block that follows the win of each."""
+
+
+class Generator:
+    def __init__(self, dice: random.Random, shares_names: bool = False) -> None:
+        self.dice = dice
+        self._shares_names = shares_names
+        self._ids = itertools.count(1)
+
+    def new_id(self) -> int:
+        return next(self._ids)
+
+    def program(self) -> Block:
+        may_fail = self.dice.random() < 0.1
+        return tuple(self._node(0, may_fail) for _ in range(self.dice.randint(3, 5)))
+
+    def branching_program(self) -> Block:
+        """Returns a short program with branches inside another structure, where the order of a replay is hardest to keep."""
+        outer = self._structure(self.dice.choice(["loop", "try", "gather"]), DEPTH_MAX - 1, may_fail=False)
+        inner = self._structure(self.dice.choice(["race", "gather"]), DEPTH_MAX - 1, may_fail=outer.kind == "try")
+        first, *others = outer.blocks
+        return (replace(outer, blocks=((inner, first[0]), *others)), self.call())
+
+    def unordered_loop(self) -> Node:
+        body = [replace(self.call("step"), argument="{}") for _ in range(self.dice.randint(1, 2))]
+        if self.dice.random() < 0.3:
+            body.append(self.call("sleep"))
+        return Node("unordered_set", self.new_id(), blocks=(tuple(body),))
+
+    def call(self, kind: str = "", may_fail: bool = False) -> Node:
+        kind = kind or self._choose(CALL_WEIGHTS)
+        number = self.new_id()
+        node = Node(kind, number, f"{kind}{number}")
+        fails = may_fail and self.dice.random() < 0.5
+        if kind == "step":
+            mode = self._choose({"fails_always": 1, "fails_permanently": 1} if fails else {"": 7, "fails_once": 1})
+            name = self.dice.choice([node.name, *SHARED_NAMES]) if self._shares_names else node.name
+            return replace(node, name=name, mode=mode, argument=self._choose({"{}": 3, "constant": 1, "": 1}))
+        if kind == "wait":
+            return replace(node, mode="timeout" if fails else self.dice.choice(["", "", "default"]))
+        if kind == "child" and fails:
+            return replace(node, mode="fails_permanently")
+        return node
+
+    def _block(self, depth: int, may_fail: bool, shortest: int = 1) -> Block:
+        return tuple(self._node(depth, may_fail) for _ in range(self.dice.randint(shortest, shortest + 1)))
+
+    def _node(self, depth: int, may_fail: bool) -> Node:
+        if depth == DEPTH_MAX or self.dice.random() > 0.35 / (depth + 1):
+            return self.call(may_fail=may_fail)
+        return self._structure(self._choose(STRUCTURE_WEIGHTS), depth, may_fail)
+
+    def _structure(self, kind: str, depth: int, may_fail: bool) -> Node:
+        number = self.new_id()
+        mode = ""
+        if kind == "gather":
+            mode = self.dice.choice(["", "", "settled", "group"])
+            blocks = [self._block(depth + 1, may_fail) for _ in range(self.dice.choice([2, 2, 3]))]
+        elif kind == "race":
+            mode = self.dice.choice(["", "native"])
+            blocks = [self._contestant(), self._contestant()]
+            blocks += [self._block(depth + 1, may_fail, shortest=0) for _ in range(2)]
+        elif kind == "try":
+            blocks = [self._block(depth + 1, may_fail=True), self._block(depth + 1, may_fail, shortest=0)]
+        else:
+            blocks = [self._block(depth + 1, may_fail)]
+        return Node(kind, number, f"{kind}{number}", mode, blocks=tuple(blocks))
+
+    def _contestant(self) -> Block:
+        length = self.dice.choice([1, 1, 1, 2])
+        return tuple(self.call(self._choose({"step": 2, "sleep": 3, "wait": 3, "child": 1})) for _ in range(length))
+
+    def _choose(self, weights: dict[str, int]) -> str:
+        return self.dice.choices(list(weights), list(weights.values()))[0]
+
+
+@dataclass(frozen=True)
+class Scope:
+    items: str = ""
+    """The items of the enclosing loops."""
+    is_concurrent: bool = False
+    names_items: bool = False
+    """Whether names include the items. A branch that can outlive its iteration needs that."""
+
+
+def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
+    """Returns the code of one delivery. `dice` orders the unordered sets, as the hash seed of a process would."""
+    code = []
+    for node in block:
+        if node.kind in ("loop", "unordered_set"):
+            for item in ITEMS[:2] if node.kind == "loop" else dice.sample(ITEMS, len(ITEMS)):
+                code += unroll(node.blocks[0], dice, replace(scope, items=scope.items + item))
+            continue
+        call = f"{node.id}{scope.items}"
+        code.append(
+            {
+                "kind": node.kind,
+                "call": call,
+                "name": _name(node, scope),
+                "mode": node.mode,
+                "args": [node.argument.format(call)] if node.argument else [],
+                "is_concurrent": scope.is_concurrent,
+                "blocks": [unroll(inner, dice, inner_scope) for inner, inner_scope in _scopes(node, scope)],
+            }
+        )
+    return code
+
+
+def _name(node: Node, scope: Scope) -> str:
+    # The libraries refuse a name that concurrent branches share.
+    name = f"{node.name}{node.id}" if node.name in SHARED_NAMES and scope.is_concurrent else node.name
+    return name + scope.items if scope.names_items else name
+
+
+def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
+    for number, block in enumerate(node.blocks):
+        if node.kind == "recorded_set":
+            yield from ((block, replace(scope, items=scope.items + item)) for item in ITEMS)
+        elif node.kind == "gather":
+            yield block, replace(scope, is_concurrent=True)
+        elif node.kind == "race" and number < 2:
+            only_waits = len(block) == 1 and block[0].kind in ("sleep", "wait")
+            yield block, replace(scope, is_concurrent=True, names_items=scope.names_items or not only_waits)
+        else:
+            yield block, replace(scope, names_items=scope.names_items or node.kind == "try")
+
+
+def walk(block: Block) -> Iterator[Node]:
+    for node in block:
+        yield node
+        for inner in node.blocks:
+            yield from walk(inner)
+
+
+def show(block: Block) -> str:
+    return "; ".join(map(_show_node, block))
+
+
+def _show_node(node: Node) -> str:
+    words = [node.name or node.kind]
+    if node.argument:
+        words[0] += f"({node.argument.format(node.id)})"
+    if node.mode:
+        words.append(node.mode)
+    return " ".join(words + [f"[{show(block)}]" for block in node.blocks])

@@ -1,0 +1,76 @@
+"""Step logs that a release's packages and broker have written replay in each kind of handler, under both decorators."""
+
+import asyncio
+import gzip
+import json
+import random
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from replays.libraries import DECORATORS, LIBRARIES
+from replays.oracle import TOKEN
+from replays.play import DELIVERIES_MAX, DELIVERY_LIMIT_S
+from replays.world import Delivery, Task
+
+RELEASED = Path(__file__).parent / "replays/released"
+
+
+class WatchedDelivery(Delivery):
+    def __init__(self, task, ran, values):
+        super().__init__(task, crash_point=None)
+        self._ran = ran
+        self._values = values
+
+    def run(self, node, key):
+        self._ran.add(node["call"])
+        return super().run(node, key)
+
+    def got(self, node, text):
+        self._values[node["call"]] = value_in(text)
+
+
+def value_in(text):
+    token = TOKEN.search(text)
+    return token[0] if token else text
+
+
+class ReleasedLogs(unittest.IsolatedAsyncioTestCase):
+    async def test_the_logs_of_e7afb8c6_replay_whole_and_cut_short(self):
+        logs = json.loads(gzip.decompress((RELEASED / "e7afb8c6.json.gz").read_bytes()))
+        asyncio.get_running_loop().set_debug(False)
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(logs)))
+        for name, open_library in LIBRARIES.items():
+            async with open_library() as library:
+                for decorator in DECORATORS:
+                    with self.subTest(library=name, decorator=decorator):
+                        await asyncio.gather(*(self.check(library, decorator, log, number) for number, log in enumerate(logs)))
+
+    async def check(self, library, decorator, log, number):
+        dice = random.Random(f"{decorator} {number}")
+        entries = log["entries"]
+        expected = {call: value_in(text) for call, text in log["values"].items()}
+        for length in (len(entries), dice.randrange(1, len(entries))):
+            place = f"log {number}, {length} of {len(entries)} entries"
+            task = Task(dice)
+            task.load(entries, length)
+            texts = [entry["value"]["text"] for entry in task.entries if entry.get("tag") == "step"]
+            recorded = {token[1]: token[0] for token in map(TOKEN.search, texts)}
+            ran, values = await self.finish(library, decorator, log["code"], task, place)
+            self.assertFalse(ran & recorded.keys(), place)
+            # Only one of the packages may let the loser of a race see its value.
+            known = expected if length == len(entries) else recorded
+            for call in values.keys() & known.keys():
+                self.assertEqual(values[call], known[call], f"{place}, call {call}")
+
+    async def finish(self, library, decorator, code, task, place):
+        ran = set()
+        values = {}
+        for _ in range(DELIVERIES_MAX):
+            delivery = WatchedDelivery(task, ran, values)
+            ending = await asyncio.wait_for(library.deliver(decorator, code, delivery), DELIVERY_LIMIT_S)
+            delivery.kill()
+            if ending["end"] != "parked" or not task.resume(ending):
+                break
+        self.assertEqual(ending["end"], "done", f"{place}: {ending}")
+        return ran, values

@@ -1,0 +1,19 @@
+"""The short form of the property test for workflows."""
+
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+
+class Replays(unittest.TestCase):
+    def play(self, *options):
+        command = [sys.executable, "-m", "replays", *options]
+        played = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True)
+        self.assertEqual(played.returncode, 0, played.stdout + played.stderr)
+
+    def test_a_workflow_repeats_no_effect_and_confuses_no_value(self):
+        self.play("--decorator=workflow", "--percent=2")
+
+    def test_the_same_checks_find_both_under_a_worker(self):
+        self.play("--decorator=worker", "--percent=4", "--family=unordered sets", "--family=own names")
