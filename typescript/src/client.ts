@@ -1,6 +1,5 @@
 // The client: the public methods, and their options.
 
-import { bounded } from "./context.js";
 import { Refused, TimeoutError } from "./errors.js";
 import type { StoredMessage } from "./message.js";
 import { Backend } from "./messaging/backend.js";
@@ -34,6 +33,7 @@ import { onAbort } from "./transport/async.js";
 import { baseUrl } from "./transport/brokers.js";
 import { events, type EventsOptions } from "./transport/events.js";
 import type { Logger, Settings, Token } from "./transport/transport.js";
+import { bounded } from "./values/checkpoint.js";
 import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
 import { parseTaskId, topicName, topicPath } from "./values/names.js";
@@ -236,7 +236,7 @@ export class Client implements AsyncDisposable {
   /** Lists unfinished tasks, those of a tree, those in a state, or the latest with a fairness, routing or deduplication key. */
   async tasks(
     topic = "",
-    options: Optional<{ root: string; key: string; state: TaskState | "failed"; limit: number }> = {},
+    options: Optional<{ root: string; key: string; state: TaskState | "failed" | "held"; limit: number }> = {},
   ): Promise<TaskInfo[]> {
     checkNames(options, ["root", "key", "state", "limit"]);
     const { transport } = this.#backend;

@@ -1,22 +1,28 @@
 // What a handler sees of its task.
 
 import type { Client } from "./client.js";
-import { runAsTask } from "./current.js";
-import { type ChildFailed, Parked, Refused, StepRefused } from "./errors.js";
+import { currentStep, runAsTask } from "./current.js";
+import { type ChildFailed, isPermanent, Parked, Refused, StepRefused } from "./errors.js";
 import { StoredMessage } from "./message.js";
+import { below, passedOn, sendChild, withTenant } from "./messaging/lineage.js";
 import { isRequest, type RequestOptions } from "./messaging/requests.js";
 import { type DataAnd, type Given, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
 import { StepRun } from "./steps/branches.js";
-import { type Child, type JoinOptions, type Signal, type StepOptions, Steps, type WaitOptions } from "./steps/calls.js";
+import { never } from "./steps/call.js";
+import { Steps } from "./steps/calls.js";
+import type { Child, DeferOptions, JoinOptions, ParentEnd } from "./steps/children.js";
+import type { OptionsWithArgs, StepFunction, StepOptions } from "./steps/function.js";
+import type { WorkflowPolicy } from "./steps/policy.js";
+import type { RaceEntry, WinnerOf } from "./steps/race.js";
 import { brokerHost, type StepHost } from "./steps/store.js";
+import type { Signal, WaitOptions } from "./steps/waits.js";
 import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./transport/wire.js";
-import { bytesOf, type DataType, decode, dropStaleLabel, encode, shortened, toBase64 } from "./values/codec.js";
+import { bounded, checkpointOf, savedBytes, savedValue } from "./values/checkpoint.js";
+import { type DataType, shortened, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
 import type { IntegerReader } from "./values/json.js";
 import { topicName } from "./values/names.js";
 import { checkNames, type Optional, type Options, PREFIX } from "./values/options.js";
-
-const CHECKPOINT_LEN_MAX = 64 << 10;
 
 export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown; yesOrNo: boolean }>;
 
@@ -28,6 +34,8 @@ export interface Delivery {
   /** @internal */
   countOwnWait?(change: number): Promise<void>;
   /** @internal */
+  allowTime?(ms: number): Promise<void>;
+  /** @internal */
   host?: StepHost;
 }
 
@@ -38,20 +46,18 @@ type Results<Children extends readonly Child[], Also = never> = {
 /** The options of a join that throws the first failure. */
 type Throwing<R> = JoinOptions<R> & { returnErrors?: false | undefined };
 
-const ANCESTORS_LEN_MAX = 1024;
-/** A handler may pass on all its attributes, but these describe only its own task. */
-const OWN_ATTRIBUTES = [
-  ...["parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64"],
-  ...["reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription"],
-]
-  .map((name) => PREFIX + name)
-  .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt");
-
 export class Context<T = unknown> extends StoredMessage<T> {
   /** Counts from 1. Parking uses none. */
   readonly attempt: number;
   /** @internal */
   parked: Parked | undefined;
+  /** @internal */
+  workflow: WorkflowPolicy | undefined;
+  /**
+   * Whether the log says that the task has failed. That entry would renew the retries, so the nack must be permanent.
+   * @internal
+   */
+  hasFailedForGood = false;
   readonly #delivery: Delivery;
   readonly #client: Client;
   readonly #readInteger: IntegerReader;
@@ -59,7 +65,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   #abort: AbortController | undefined;
   /** Created by the first durable call. */
   #steps: Steps | undefined;
-  #subscription = "";
+  /** Set by `drive`. A test may call a handler without that. */
+  #subscription: string | undefined;
   /** The calls of `progress`, `submit` and `request` that are under way. */
   #calls = 0;
   /** Ends the innermost `leavable`. */
@@ -81,10 +88,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /**
    * Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler, and with `Parked` when
-   * the handler is left at a `sleep`, `wait` or `join`.
+   * the handler is left at a `sleep`, `wait` or `join`. Inside a step, it is also aborted by the step's `timeout`.
    */
   get signal(): AbortSignal {
-    return (this.#abort ??= new AbortController()).signal;
+    const { signal } = (this.#abort ??= new AbortController());
+    const step = currentStep();
+    if (!step?.limit || step.owner !== this.#steps?.calls) return signal;
+    return (step.signal ??= AbortSignal.any([signal, step.limit.signal]));
   }
 
   get cancelled(): boolean {
@@ -109,6 +119,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** The task's tree, which has the task's id unless it was submitted into one. */
   get root(): string {
     return this.attributes[`${PREFIX}root-msg-id`] ?? this.id;
+  }
+
+  /** How the task that has deferred this one has ended. */
+  get parentEnd(): ParentEnd | undefined {
+    const task = this.attributes[`${PREFIX}deferred-by`];
+    const state = this.attributes[`${PREFIX}parent-end`];
+    return task && state ? { task, state } : undefined;
   }
 
   /** The last checkpoint of this or an earlier attempt. Read a binary one from `checkpointBytes`. */
@@ -147,7 +164,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   park(reason: string, options: ParkOptions = {}): Promise<never> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);
-    this.#steps?.checkOutsideStep("park");
+    this.#steps?.calls.checkOutsideStep("park");
     if (this.parked?.wait) return this.#never();
     const yesOrNo = !!options.yesOrNo;
     const fallback = yesOrNo ? (options.default ?? false) : options.default;
@@ -175,9 +192,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submit(topic: string, data?: unknown, options?: Options): Promise<string>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
   submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
-    const child = this.#below(data, options);
+    const child = withTenant(this, below(this, data, options));
     return this.#counted(() =>
-      sendChild(this, child, (below) => this.client.submit<unknown, unknown>(target, data, below)),
+      sendChild(this, child, (final) => this.client.submit<unknown, unknown>(target, data, final)),
     );
   }
 
@@ -185,28 +202,52 @@ export class Context<T = unknown> extends StoredMessage<T> {
   request<R = unknown>(topic: string, data?: unknown, options?: RequestOptions<R>): Promise<R>;
   request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
   request(target: Named, data?: unknown, options: RequestOptions = {}): Promise<unknown> {
-    const child = this.#below(data, { ...options, signal: options.signal ?? this.signal });
+    const child = below(this, data, { ...options, signal: options.signal ?? this.signal });
     return this.#counted(() =>
-      sendChild(this, child, (below) => this.client.request<unknown, unknown>(target, data, below)),
+      sendChild(this, child, (final) => this.client.request<unknown, unknown>(target, data, final)),
     );
   }
 
   /**
    * Runs `fn` and records its value, or returns the value that an earlier delivery has recorded. The value is encoded
    * and decoded like a result, also the first time. A `PermanentError` is recorded too, and thrown as `StepFailed`.
+   * In a workflow, or with `retries`, `backoff` or `timeout`, so is any other error once the retries are used up.
    */
   step<R>(name: string, fn: () => unknown, options: StepOptions<R> & { resultType: DataType<R> }): Promise<R>;
   step<R>(name: string, fn: () => R | PromiseLike<R>, options?: StepOptions<R>): Promise<R>;
-  step<R>(name: string, fn: () => unknown, options: StepOptions<R> = {}): Promise<R> {
-    return this.#durable((steps) => steps.step(name, fn, options));
+  step<R, Args extends unknown[]>(
+    name: string,
+    fn: (...args: Args) => unknown,
+    options: OptionsWithArgs<R, Args> & { resultType: DataType<R> },
+  ): Promise<R>;
+  step<R, Args extends unknown[]>(
+    name: string,
+    fn: (...args: Args) => R | PromiseLike<R>,
+    options: OptionsWithArgs<R, Args>,
+  ): Promise<R>;
+  step<R>(name: string, fn: StepFunction, options: StepOptions<R> | OptionsWithArgs<R> = {}): Promise<R> {
+    return this.#durable((steps) => steps.functions.step(name, fn, options));
   }
 
   /** A key for the side effects of the running step, which is the same whenever that step runs. */
   get stepKey(): string {
-    const step = this.#steps?.current;
+    const step = this.#steps?.calls.current;
     if (step === undefined) throw new StepRefused("stepKey", "Invalid", "only the function of a step has a key");
-    const hash = process.getBuiltinModule("node:crypto").createHash("sha256");
-    return hash.update(`${this.idempotencyKey}:${step}`).digest("hex").slice(0, 32);
+    return this.#ownSteps().keyOf(this.idempotencyKey, step);
+  }
+
+  /** Guards code that a deploy adds. Resolves to false for a task that had already passed this place, and else to true. */
+  patched(id: string): Promise<boolean> {
+    return this.#durable((steps) => steps.patched(id));
+  }
+
+  /**
+   * Resolves to the first of several calls, or of functions that make calls, and cancels the others. A wait that has
+   * lost takes no signal. A step that is running ends and is recorded, but is not tried again.
+   */
+  race<const Calls extends readonly RaceEntry[]>(calls: Calls): Promise<WinnerOf<Calls>> {
+    const { run, races } = this.#ownSteps();
+    return run.hasEnded ? this.#never() : handled(races.race(calls) as Promise<WinnerOf<Calls>>);
   }
 
   /**
@@ -214,14 +255,14 @@ export class Context<T = unknown> extends StoredMessage<T> {
    * The handler is later called again from the top.
    */
   sleep(name: string, duration: Duration): Promise<void> {
-    return this.#durable((steps) => steps.sleep(name, duration));
+    return this.#durable((steps) => steps.waits.sleep(name, duration));
   }
 
   /** Returns the value of the next signal with this name. After `timeout`, returns `default` or throws `WaitTimeout`. */
   wait<V = unknown, D = V>(name: string, options: WaitOptions<V> & { default: D }): Promise<V | D>;
   wait<V = unknown>(name: string, options?: WaitOptions<V>): Promise<V>;
   wait(name: string, options: WaitOptions = {}): Promise<unknown> {
-    return this.#durable((steps) => steps.wait([name], options, ({ value }) => value));
+    return this.#durable((steps) => steps.waits.wait([name], options, ({ value }) => value));
   }
 
   /** Like `wait`, but returns the name and the value of the earliest of several signals. */
@@ -234,7 +275,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     options?: WaitOptions<V>,
   ): Promise<Signal<V, Name>>;
   waitAny(names: readonly string[], options: WaitOptions = {}): Promise<unknown> {
-    return this.#durable((steps) => steps.wait(names, options, (signal) => signal));
+    return this.#durable((steps) => steps.waits.wait(names, options, (signal) => signal));
   }
 
   /** Has the broker submit a child once, however often the handler runs. */
@@ -274,7 +315,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   join<C extends readonly Child[] | []>(children: C, options: JoinOptions): Promise<Results<C, ChildFailed>>;
   join(children: Child | readonly Child[], options: JoinOptions = {}): Promise<unknown> {
     return this.#durable(async (steps) => {
-      const results = await steps.join([children].flat(), options);
+      const results = await steps.children.join([children].flat(), options);
       return Array.isArray(children) ? results : results[0];
     });
   }
@@ -284,14 +325,30 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
   submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
     return this.#durable((steps) =>
-      steps.submitWithAck(topicName(nameOf(target)), () => this.#encodeChildren(steps, target, [data], options)),
+      steps.children.submitWithAck(topicName(nameOf(target)), () =>
+        this.#encodeChildren(steps, target, [data], options),
+      ),
+    );
+  }
+
+  /** Has the broker submit a task once this one has ended, even by a cancellation. Call it before the step that it undoes. */
+  defer(name: string, topic: string, data?: unknown, options?: DeferOptions): Promise<void>;
+  defer<T>(name: string, topic: string | Target<T, unknown>, ...rest: DataAnd<T, DeferOptions>): Promise<void>;
+  defer(name: string, target: Named, data?: unknown, given: DeferOptions = {}): Promise<void> {
+    return this.#durable(({ children, run }) =>
+      children.defer(name, topicName(nameOf(target)), data, given, (options) => {
+        const task = { topic: resolve(target, data, options), data, options };
+        const attributes = passedOn(this, data, options);
+        return runAsTask(this, () => run.host.encodeChild(task, { ...options, attributes }));
+      }),
     );
   }
 
   /** Adds a JSON value to the task's output, and resolves once it is buffered. The default `part` is the step, or "main". */
   emit(chunk: unknown, options: Optional<{ part: string }> = {}): Promise<void> {
-    if (this.#isLeft) return this.#never();
+    if (this.#isLeft || this.parked?.isHold) return this.#never();
     const emit = async () => {
+      currentStep()?.limit?.signal.throwIfAborted();
       this.#abort?.signal.throwIfAborted();
       await this.#ownSteps().emit(chunk, options);
     };
@@ -304,14 +361,18 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   async drive<R>(subscription: string, work: () => Promise<R>): Promise<R> {
     this.#subscription = subscription;
-    let hasReturned = false;
+    let ending: PromiseSettledResult<R>;
     try {
-      const result = await this.leavable(work);
-      hasReturned = true;
-      return result;
-    } finally {
-      if (this.#steps) await this.#finishSteps(this.#steps, hasReturned);
+      ending = { status: "fulfilled", value: await this.leavable(work) };
+    } catch (reason) {
+      ending = { status: "rejected", reason };
     }
+    // A handler that no longer makes any durable call has left its path too.
+    const checksLog = this.#delivery.message.steps && (this.workflow ?? this.#delivery.host?.dryRun);
+    if (this.#steps || checksLog) await this.#finishSteps(this.#ownSteps(), ending);
+    if (this.parked?.isHold) throw this.parked;
+    if (ending.status === "rejected") throw ending.reason;
+    return ending.value;
   }
 
   /**
@@ -340,7 +401,17 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** @internal */
   get namedCalls(): ReadonlySet<string> {
-    return this.#steps?.names.taken ?? new Set();
+    return this.#steps?.calls.names.taken ?? new Set();
+  }
+
+  /** @internal */
+  unreached(): { tag: string; name: string }[] {
+    return this.#steps?.run.log.path.unused().map(({ kind, name }) => ({ tag: kind, name })) ?? [];
+  }
+
+  /** @internal */
+  laterHold(): string | undefined {
+    return this.#steps?.laterHold(!!this.parked && !this.parked.wait);
   }
 
   /** @internal */
@@ -351,7 +422,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** @internal */
   entriesWithAck(): Entries["record"] | undefined {
-    const entries = this.#steps?.entriesWithAck();
+    const entries = this.#steps?.children.entriesWithAck();
     return entries?.length ? entries : undefined;
   }
 
@@ -362,7 +433,19 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   #ownSteps(): Steps {
     if (this.#steps) return this.#steps;
-    const run = new StepRun(this.#delivery.host ?? brokerHost(this.client, this.#delivery, this.#subscription), {
+    const run = new StepRun(this.#delivery.host ?? brokerHost(this.client, this.#delivery, this.#subscription ?? ""), {
+      id: this.id,
+      isOldBroker: !!this.#delivery.message.isFromOldBroker,
+      workflow: () => this.workflow,
+      allowTime: (ms) => {
+        // The attempt of a child process may have ended.
+        if (this.workflow?.options.timeout) this.#delivery.allowTime?.(ms).catch(() => undefined);
+      },
+      hold: (held) => {
+        this.parked ??= held;
+        this.#leave?.(this.parked);
+        return this.#subscription !== undefined;
+      },
       signal: this.signal,
       hasLog: !!this.#delivery.message.steps,
       isBusy: () => this.#calls > 0,
@@ -378,24 +461,25 @@ export class Context<T = unknown> extends StoredMessage<T> {
   #durable<R>(call: (steps: Steps) => Promise<R>): Promise<R> {
     const steps = this.#ownSteps();
     // A step that is still running gets the error for its misuse.
-    if (steps.run.hasEnded && steps.current === undefined) return this.#never();
+    if (steps.run.hasEnded && steps.calls.current === undefined) return this.#never();
     const checked = async () => {
       // The handler has caught what `park` has thrown.
       if (this.parked) throw this.parked;
       return call(steps);
     };
-    return handled(checked());
+    return handled(steps.races.track(checked));
   }
 
   /** Stops a branch that has outlived its handler. If it is a middleware, the attempt must not wait for it. */
   #never(): Promise<never> {
     if (this.parked) this.#leave?.(this.parked);
-    return new Promise(() => undefined);
+    return never();
   }
 
   /** Keeps the task from parking during a call, after which its branch may have another step. */
   async #counted<R>(call: () => Promise<R>): Promise<R> {
-    if (this.#isLeft) return this.#never();
+    if (this.#isLeft || this.parked?.isHold) return this.#never();
+    currentStep()?.limit?.signal.throwIfAborted();
     this.#calls++;
     try {
       return await call();
@@ -405,15 +489,19 @@ export class Context<T = unknown> extends StoredMessage<T> {
     }
   }
 
-  async #finishSteps(steps: Steps, hasReturned: boolean): Promise<void> {
+  async #finishSteps(steps: Steps, ending: PromiseSettledResult<unknown>): Promise<void> {
     try {
-      await steps.finish();
+      await steps.finish(this.parked || this.cancelled ? undefined : ending);
       const loss = steps.run.writer.unreportedLoss(undefined);
       // The error of a handler that has failed says more.
-      if (loss && (hasReturned || this.parked)) throw loss;
+      if (loss && (ending.status === "fulfilled" || this.parked)) throw loss;
     } catch (error) {
       this.parked = undefined;
       throw error;
+    }
+    if (ending.status === "rejected" && steps.run.log.nextIndex && this.#endsWorkflow(ending.reason)) {
+      await steps.recordFailure(ending.reason);
+      this.hasFailedForGood = true;
     }
     if (!this.parked?.wait) return;
     steps.warnOfCaughtError();
@@ -421,14 +509,19 @@ export class Context<T = unknown> extends StoredMessage<T> {
     this.abort(this.parked);
   }
 
+  #endsWorkflow(error: unknown): boolean {
+    if (!this.workflow || this.parked || isRequest(this.attributes)) return false;
+    return isPermanent(error) || this.isLastAttempt;
+  }
+
   #spawn(steps: Steps, name: string, target: Named, items: unknown[], options: Options): Promise<Child[]> {
     const encodeFrom = (from: number) => this.#encodeChildren(steps, target, items.slice(from), options);
-    return steps.spawn(name, topicName(nameOf(target)), items.length, encodeFrom);
+    return steps.children.spawn(name, topicName(nameOf(target)), items, encodeFrom);
   }
 
   #encodeChildren({ run }: Steps, target: Named, items: unknown[], options: Options): Promise<NewMessage[]> {
     const encodeChild = async (data: unknown) =>
-      run.host.encodeChild({ topic: resolve(target, data, options), data, options }, this.#below(data, options));
+      run.host.encodeChild({ topic: resolve(target, data, options), data, options }, below(this, data, options));
     return runAsTask(this, () => Promise.all(items.map(encodeChild)));
   }
 
@@ -442,59 +535,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
     });
     this.#checkpoint = checkpoint ?? this.#checkpoint;
   }
-
-  #below<O extends Options>(data: unknown, options: O): O {
-    const lineage: Record<string, string> = { [`${PREFIX}parent-msg-id`]: this.id };
-    const above = this.attributes[`${PREFIX}ancestors`] ?? this.attributes[`${PREFIX}parent-msg-id`] ?? "";
-    if (above || this.root !== this.id) {
-      // The space at the end lets a list within the limit keep its last id.
-      const ancestors = `${`${this.id} ${above}`.trim()} `;
-      lineage[`${PREFIX}ancestors`] = ancestors.slice(0, ancestors.lastIndexOf(" ", ANCESTORS_LEN_MAX));
-    }
-    const given = Object.entries(options.attributes ?? {}).filter(
-      ([name, value]) => !OWN_ATTRIBUTES.includes(name) || value !== this.attributes[name],
-    );
-    const attributes = { ...lineage, ...Object.fromEntries(given) };
-    dropStaleLabel(data, attributes, this.attributes);
-    return { ...options, root: options.root ?? this.root, attributes };
-  }
 }
 
 /** Keeps the rejection of a promise that the handler does not await from ending the process. */
 function handled<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => undefined);
   return promise;
-}
-
-function savedValue(base64: string | undefined, readInteger: IntegerReader): unknown {
-  return base64 === undefined ? undefined : decode({ base64 }, "", readInteger);
-}
-
-function savedBytes(base64: string | undefined): Uint8Array | undefined {
-  return base64 === undefined ? undefined : bytesOf({ base64 });
-}
-
-/** Encodes a checkpoint. A handler may set the key 17 in one that it has read back with "17". */
-export function checkpointOf(value: unknown): Uint8Array {
-  return bounded(value, true);
-}
-
-/** Encodes a checkpoint or an answer. */
-export function bounded(value: unknown, mergesKeys = false): Uint8Array {
-  const bytes = bytesOf(encode(value, undefined, mergesKeys));
-  if (bytes.length > CHECKPOINT_LEN_MAX) {
-    throw new RangeError(`a checkpoint or answer has ${bytes.length} bytes; at most ${CHECKPOINT_LEN_MAX} are kept`);
-  }
-  return bytes;
-}
-
-/** Leaves out the list of ancestors if a child is too large with it. A cancellation also finds it by its parent. */
-async function sendChild<O extends Options, R>(ctx: Context, options: O, send: (options: O) => Promise<R>): Promise<R> {
-  try {
-    return await runAsTask(ctx, () => send(options));
-  } catch (error) {
-    const { [`${PREFIX}ancestors`]: ancestors, ...attributes } = options.attributes ?? {};
-    if (!ancestors || !(error instanceof Refused) || !error.message.includes("max_message_size")) throw error;
-    return runAsTask(ctx, () => send({ ...options, attributes }));
-  }
 }

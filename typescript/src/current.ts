@@ -47,6 +47,10 @@ export interface CurrentStep {
   owner: object;
   name: string;
   isRunning: boolean;
+  /** Aborted when the time of this try is up. */
+  limit?: AbortController;
+  /** Combines `limit` with the signal of the task. Created on first use. */
+  signal?: AbortSignal;
 }
 
 /** Costs nothing until the first step runs. */
@@ -59,4 +63,23 @@ export function runAsStep<T>(step: CurrentStep, work: () => T): T {
 /** Returns the step whose function has started the running code. */
 export function currentStep(): CurrentStep | undefined {
   return steps?.getStore();
+}
+
+/** A function that takes part in `ctx.race`. */
+export interface Contestant {
+  owner: object;
+  hasLost: boolean;
+  onLoss(listener: () => void): void;
+}
+
+const contestants = hooks && new hooks.AsyncLocalStorage<Contestant>();
+
+export function runAsContestant<T>(contestant: Contestant, work: () => T): T {
+  return contestants ? contestants.run(contestant, work) : work();
+}
+
+/** Returns the function in a race of `owner` that has started the running code. */
+export function currentContestant(owner: object): Contestant | undefined {
+  const contestant = contestants?.getStore();
+  return contestant?.owner === owner ? contestant : undefined;
 }

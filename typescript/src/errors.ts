@@ -61,6 +61,8 @@ export interface TaskError {
   type: string;
   message: string;
   traceback: string;
+  /** The step whose error it is, if any. */
+  step?: string;
 }
 
 /** The task ended without a result. */
@@ -88,9 +90,12 @@ export class ResultExpired extends DanubeError {
   override name = "ResultExpired";
 }
 
-/** The function of a step has thrown a `PermanentError`, or its value cannot be stored. That is recorded. */
+/** A step has used up its retries or thrown a `PermanentError`, or its value cannot be stored. That is recorded. */
 export class StepFailed extends PermanentError {
   override name = "StepFailed";
+  /** The stack trace of the last try. Empty for a step without a retry policy. */
+  readonly traceback: string;
+  readonly tries: number;
 
   constructor(
     readonly step: string,
@@ -98,8 +103,11 @@ export class StepFailed extends PermanentError {
     /** The message of the recorded error. */
     readonly reason: string,
     cause?: unknown,
+    { traceback = "", tries = 1 } = {},
   ) {
     super(`step ${JSON.stringify(step)} failed: ${type}: ${reason}`, cause === undefined ? undefined : { cause });
+    this.traceback = traceback;
+    this.tries = tries;
   }
 }
 
@@ -148,6 +156,7 @@ export class OutputTooLarge extends PermanentError {
 /** Thrown by `ctx.park` to leave the handler. The task is parked even if the handler catches it. */
 export class Parked extends Error {
   override name = "Parked";
+  readonly isHold: boolean = false;
   /**
    * Set if the task waits for its step log.
    * @internal
@@ -162,6 +171,41 @@ export class Parked extends Error {
   ) {
     super(reason);
   }
+}
+
+/** The replay of a workflow has left its recorded path. The task waits for other code, or for an operator. */
+export class Held extends Parked {
+  override name = "Held";
+  override readonly isHold = true;
+}
+
+const CAUSES_MAX = 100;
+const blamedSteps = new WeakMap<object, string>();
+
+/** Remembers the step whose function has thrown an error that is not recorded. */
+export function blameStep(thrown: unknown, step: string): void {
+  blamedSteps.set(Object(thrown) as object, step);
+}
+
+/** Returns the step from which an error or one of its causes comes. */
+export function stepOf(thrown: unknown): string | undefined {
+  for (const error of causesOf(thrown)) {
+    const isRecorded = error instanceof StepFailed || error instanceof WaitTimeout || error instanceof ChildFailed;
+    const step = isRecorded ? error.step : blamedSteps.get(error as object);
+    if (step) return step;
+  }
+  return undefined;
+}
+
+/** Returns a thrown value with its causes and aggregated errors, the nearest first. */
+export function causesOf(thrown: unknown): unknown[] {
+  const found = new Set([thrown]);
+  for (const error of found) {
+    if (found.size > CAUSES_MAX) break;
+    if (error instanceof Error) found.add(error.cause);
+    if (error instanceof AggregateError) error.errors.forEach((each) => found.add(each));
+  }
+  return [...found];
 }
 
 export function isPermanent(thrown: unknown): boolean {

@@ -65,6 +65,8 @@ export interface TaskInfo {
   events?: TaskEvent[];
   /** Present if the task is parked with a yes-or-no question. */
   yesOrNo?: boolean;
+  /** Present if the task is parked because its replay has left its recorded path. `detail` has the reason. */
+  heldSince?: Date;
 }
 
 export function hasEnded(task: Task): boolean {
@@ -98,6 +100,7 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     })),
     ...(events.length > 0 && { events }),
     ...(task.duplicate_of && { duplicateOf: task.duplicate_of }),
+    ...(!!task.held_since && { heldSince: new Date(task.held_since) }),
     ...(task.yes_or_no && { yesOrNo: true }),
   };
 }

@@ -1,14 +1,16 @@
 // A context for calling a handler in a unit test, without a broker.
 
+import { readLog } from "./check/saved-log.js";
 import type { Client, ScheduleOptions } from "./client.js";
-import { bounded, checkpointOf, Context } from "./context.js";
+import { Context, type Delivery } from "./context.js";
 import { asError, LeaseLost, NoResponder } from "./errors.js";
 import type { RequestOptions } from "./messaging/requests.js";
 import { type StepEntry, stepEntryOf } from "./messaging/task-steps.js";
 import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
 import { Simulation, type TestTask } from "./steps/simulation.js";
 import type { Submitted } from "./steps/store.js";
-import { convert, decode, encode, encodeLabelled, toBase64 } from "./values/codec.js";
+import { bounded, checkpointOf } from "./values/checkpoint.js";
+import { CONTENT_TYPE, convert, decode, encode, encodeLabelled, PAYLOAD_TYPE, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
 import { type IntegerReader, integerReader, parseJson } from "./values/json.js";
 import { topicName } from "./values/names.js";
@@ -36,6 +38,11 @@ export type TestContextOptions = Optional<{
   workers: readonly Worker[];
   /** Becomes `ctx.client`. */
   client: Partial<Client> | Partial<CallsByName>;
+  /**
+   * A file with a response of the HTTP route `:unfinished` or `:steps`, whose task the test then continues.
+   * `id` selects one of several tasks.
+   */
+  log: string | URL;
 }>;
 
 /** Gives types to the parameters of a stub, which a method with overloads does not. */
@@ -51,7 +58,7 @@ interface CallsByName {
  */
 export class TestContext<T = unknown> extends Context<T> {
   readonly statuses: string[];
-  /** Also has the spawned children, and the tasks of `submitWithAck`. */
+  /** Also has the spawned children, the tasks of `submitWithAck`, and after the end of `run` the deferred ones. */
   readonly submitted: Submitted[];
   readonly #replies: Map<string, unknown>;
   readonly #readInteger: IntegerReader;
@@ -73,6 +80,7 @@ export class TestContext<T = unknown> extends Context<T> {
       "signals",
       "workers",
       "client",
+      "log",
     ]);
     const { id = "/default/test@0", attempt = 1, checkpoint, answer, signals = {}, workers = [] } = options;
     const attributes = { ...options.attributes };
@@ -81,7 +89,7 @@ export class TestContext<T = unknown> extends Context<T> {
     const stub = (ctx: Context, task: TestTask) => this.#stub(ctx, task);
     const readInteger = integerReader(options.bigints, console);
     const simulation = new Simulation({ client, readInteger, workers, replies, stub });
-    const task = simulation.newTask({
+    const message = {
       id,
       attempt,
       is_last_attempt: options.isLastAttempt ?? false,
@@ -91,7 +99,10 @@ export class TestContext<T = unknown> extends Context<T> {
       ...encodeLabelled(data, attributes),
       ...(checkpoint !== undefined && { checkpoint: toBase64(checkpointOf(checkpoint)) }),
       ...(answer !== undefined && { answer: toBase64(bounded(answer)) }),
-    });
+    };
+    const saved = options.log === undefined ? undefined : readLog(options.log, options.id);
+    const task = simulation.newTask(saved?.task ? continued(saved.task, message, data, options) : message);
+    if (saved) simulation.load(task, saved.entries, saved.now);
     super(client, simulation.deliveryOf(task), readInteger);
     this.#readInteger = readInteger;
     this.statuses = task.statuses;
@@ -130,12 +141,18 @@ export class TestContext<T = unknown> extends Context<T> {
     this.#simulation.after(millis(options.after ?? 0), () => this.#task.log.add(entry));
   }
 
+  /** Accepts the change for which `run` has thrown `Held` with this reason, as an operator would. */
+  accept(reason: string): void {
+    const value = { text: reason, content_type: "text/plain" };
+    this.#task.log.add({ kind: "signal", tag: "accept", name: "x-danube-accept", value, is_failure: false });
+  }
+
   /**
    * Runs a worker or a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
    * entry too, which shows what the handler does outside its steps.
    *
    * Throws what the handler throws; the next call is then the next attempt. Throws `Parked` if the task needs a signal
-   * that was not sent.
+   * that was not sent, and `Held` if a workflow has left the path of an earlier call of `run`.
    */
   async run<R>(
     worker: (ctx: Context<T>) => R | PromiseLike<R>,
@@ -187,6 +204,24 @@ export class TestContext<T = unknown> extends Context<T> {
     });
     if (this.cancelled) ctx.abort(asError(this.signal.reason));
   }
+}
+
+type Message = Delivery["message"];
+
+/** Takes from a saved task what the test has not given. */
+function continued(saved: Message, given: Message, data: unknown, options: TestContextOptions): Message {
+  if (data === undefined && saved.schema_id !== undefined)
+    throw new RangeError(`task ${saved.id} has a schema, which only a broker knows; give its data to the test context`);
+  const key = options.idempotencyKey ?? saved.idempotency_key ?? "";
+  const message = { ...saved, ...given, id: saved.id, publish_time: saved.publish_time, idempotency_key: key };
+  delete message.text;
+  delete message.base64;
+  const { text = "", base64, attributes } = data === undefined ? saved : given;
+  // The content type belongs to the payload that is used.
+  const isLabel = ([name]: [string, string]) => name === CONTENT_TYPE || name === PAYLOAD_TYPE;
+  const others = Object.entries({ ...saved.attributes, ...given.attributes }).filter((each) => !isLabel(each));
+  message.attributes = Object.fromEntries([...others, ...Object.entries(attributes).filter(isLabel)]);
+  return base64 === undefined ? { ...message, text } : { ...message, base64 };
 }
 
 /** Checks a task as a client would, lists it, and returns an id. */

@@ -2,8 +2,10 @@
 
 import type { Context } from "./context.js";
 import { DEFAULT_SUBSCRIPTION, type Given, Queue } from "./queue.js";
+import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
+import { checkPositive, checkTryOptions } from "./steps/tries.js";
 import { checkDataType, type DataType } from "./values/codec.js";
-import { type Duration, millis } from "./values/duration.js";
+import type { Duration } from "./values/duration.js";
 import { topicName } from "./values/names.js";
 import { checkNames, checkWhole, type Optional } from "./values/options.js";
 
@@ -19,7 +21,7 @@ export type WorkerOptions<T = unknown> = Optional<{
   retries: number;
   /** The delay before the first redelivery, which then doubles. */
   backoff: Duration;
-  /** The time limit of one attempt. */
+  /** The time limit of one attempt. In a workflow, that of each try of a step. */
   timeout: Duration;
   /** How long a task stays with this worker without a renewal. The default is the subscription's ack timeout. */
   lease: Duration;
@@ -41,11 +43,15 @@ export interface Worker<R = unknown, T = unknown> extends Readonly<WorkerOptions
   readonly concurrency: number;
   readonly subscription: string;
   readonly storeResult: boolean;
+  readonly isWorkflow: boolean;
+  /** @internal */
+  readonly policy: WorkflowPolicy | undefined;
   /** The options as they were given. */
   readonly options: Readonly<WorkerOptions>;
 }
 
 type Handler<T, R> = (ctx: Context<T>) => R | Promise<R>;
+type Definition<T, R> = [Handler<T, R>] | [WorkerOptions<T>, Handler<T, R>];
 
 /**
  * Makes a function the worker of a topic, a pattern or a `Queue`. Its return value is the task's result. An exception
@@ -63,10 +69,32 @@ export function worker<T, R>(
   options: WorkerOptions<Given<T>>,
   handler: Handler<Given<T>, Given<R>>,
 ): Worker<R, T>;
-export function worker<T, R>(
-  queue: string | Queue<T, R>,
-  ...rest: [Handler<T, R>] | [WorkerOptions<T>, Handler<T, R>]
-): Worker<R, T> {
+export function worker<T, R>(queue: string | Queue<T, R>, ...rest: Definition<T, R>): Worker<R, T> {
+  return define(queue, rest, false);
+}
+
+/**
+ * Like `worker`, for a handler with steps. A replay that leaves its recorded path holds the task before it has an
+ * effect. Each step is tried again by itself, with `retries`, `backoff` and `timeout` as its defaults, and the handler
+ * sees only its value or a `StepFailed`.
+ */
+export function workflow<T = unknown, R = unknown>(topic: string, handler: Handler<T, R>): Worker<R, T>;
+export function workflow<T = unknown, R = unknown>(
+  topic: string,
+  options: WorkerOptions<T>,
+  handler: Handler<T, R>,
+): Worker<R, T>;
+export function workflow<T, R>(queue: Queue<T, R>, handler: Handler<Given<T>, Given<R>>): Worker<R, T>;
+export function workflow<T, R>(
+  queue: Queue<T, R>,
+  options: WorkerOptions<Given<T>>,
+  handler: Handler<Given<T>, Given<R>>,
+): Worker<R, T>;
+export function workflow<T, R>(queue: string | Queue<T, R>, ...rest: Definition<T, R>): Worker<R, T> {
+  return define(queue, rest, true);
+}
+
+function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRules: boolean): Worker<R, T> {
   const [given, handler]: [WorkerOptions<T>, Handler<T, R>] = rest.length === 1 ? [{}, rest[0]] : rest;
   if (typeof handler !== "function" || handler.constructor.name.includes("Generator")) {
     throw new TypeError("a handler is a function without `yield`: write worker(topic, options, (ctx) => ...)");
@@ -74,14 +102,23 @@ export function worker<T, R>(
   checkOptions(given);
   const topic = queue instanceof Queue ? queue.topic : queue;
   const options = queue instanceof Queue ? withQueue(given, queue) : given;
+  // The command wraps a workflow in order to override its options.
+  const wrapped = isWorker(handler) ? handler.policy : undefined;
+  const policy = hasRules ? { options: { ...options }, recentHolds: new RecentHolds() } : wrapped;
   const call = async (ctx: Context) => {
+    if (policy) ctx.workflow ??= policy;
     if (options.dataType) ctx.decodeAs(options.dataType);
     return handler(ctx as Context<T>);
   };
   Object.defineProperty(call, "name", { value: handler.name || "anonymous" });
   const { concurrency = 1, subscription = DEFAULT_SUBSCRIPTION, storeResult = true } = options;
   const members = { ...options, concurrency, subscription, storeResult, function: handler as Handler<unknown, R> };
-  return Object.assign(call, members, { topic: topicName(topic), options: { ...options } });
+  return Object.assign(call, members, {
+    topic: topicName(topic),
+    options: { ...options },
+    policy,
+    isWorkflow: !!policy,
+  });
 }
 
 export function isWorker(value: unknown): value is Worker {
@@ -106,12 +143,7 @@ function checkOptions(options: WorkerOptions): void {
     "dataType",
   ]);
   checkWhole("concurrency", options.concurrency ?? 1, 1, LEASES_MAX);
-  checkWhole("retries", options.retries ?? 0, 0, 2 ** 32 - 1);
+  checkTryOptions(options);
   checkDataType(options.dataType);
-  for (const name of ["backoff", "timeout", "lease"] as const) {
-    const duration = options[name];
-    if (duration !== undefined && !millis(duration) && (name !== "backoff" || Number(duration) < 0)) {
-      throw new RangeError(`${name} is ${duration}; give a positive duration, or leave it out`);
-    }
-  }
+  checkPositive("lease", options.lease);
 }

@@ -41,9 +41,11 @@ test("the classes, members and arguments of Python exist in camel case", () => {
   const missing = ["index", "testing"].flatMap((module) => {
     const declared = new Set(declaredNames(`${DIST}/${module}.d.ts`));
     // `arguments` is reserved in JavaScript, and a context's `signal` is its `AbortSignal`.
+    // The options of the decorator `step` belong to the call.
     const translated = (name) =>
       name
         .replace(/_(.)/g, (_, next) => next.toUpperCase())
+        .replace(/^step\b/, "Context.step")
         .replace("(arguments)", "(args)")
         .replace("TestContext.signal", "TestContext.sendSignal");
     return expected[module].filter((name) => !declared.has(translated(name)));
@@ -51,6 +53,7 @@ test("the classes, members and arguments of Python exist in camel case", () => {
   assert.ok(expected.index.includes("Client.submit(dedup_window)"));
   // Python refuses these options too, and here no handler runs in a thread.
   const refused = ["delay", "at", "schema"].map((option) => `Client.schedule(${option})`);
+  refused.push("Context.defer(delay)", "Context.defer(expires)");
   const blocking = ["", "(worker)", "(replay)"].map((argument) => `TestContext.run_sync${argument}`);
   assert.deepEqual(missing, [...refused, "Worker.is_blocking", ...blocking]);
 });

@@ -1,7 +1,7 @@
 // Right and wrong calls, for the compiler. It reports a `@ts-expect-error` that is not needed.
 
 import type { Child, ChildFailed, Signal } from "danube-tasks";
-import { Client, type Context, Queue, Retry, run, type TaskId, type Worker, worker } from "danube-tasks";
+import { Client, type Context, Queue, Retry, run, type TaskId, type Worker, worker, workflow } from "danube-tasks";
 import * as outbox from "danube-tasks/outbox";
 import { TestContext } from "danube-tasks/testing";
 
@@ -99,6 +99,24 @@ const agent = worker("agents", async (ctx: Context<Email>) => {
 const tested = await new TestContext({ to: "a" }, { workers: [send, tick] }).run(agent, { replay: true });
 is<Receipt>()(tested);
 for await (const { data } of client.output<string>(task, { signal: AbortSignal.timeout(1) })) is<string[]>()(data);
+
+declare function deliver(email: Email, copies: number): Promise<Receipt>;
+workflow(emails, { retries: 2 }, async (ctx) => {
+  await ctx.defer("apologize", send, ctx.data, { on: ["failed"] });
+  // @ts-expect-error
+  await ctx.defer("apologize", send, 1);
+  // @ts-expect-error
+  await ctx.step("deliver", deliver, { args: [ctx.data, "one"] });
+  // @ts-expect-error
+  await ctx.step("deliver", deliver);
+  const receipt = await ctx.step("deliver", deliver, { args: [ctx.data, 1], timeout: "30s" });
+  is<Receipt>()(receipt);
+  const doubled = await ctx.step("double", (count) => 2 * count, { args: [21] });
+  is<number>()(doubled);
+  const winner = await ctx.race([ctx.wait<string>("reply"), () => ctx.sleep("limit", "1d")]);
+  if (winner.index === 0) is<string>()(winner.value);
+  return receipt;
+});
 
 declare const db: outbox.Database;
 is<string>()(await outbox.submit(db, send, { to: "a" }, { delay: "10 min", track: true }));

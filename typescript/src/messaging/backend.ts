@@ -3,7 +3,7 @@
 import { Refused } from "../errors.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
 import { topicName, topicPath } from "../values/names.js";
-import { attributesOf, type Options, PREFIX } from "../values/options.js";
+import { attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
 import { Settler } from "../workers/settler.js";
 import { draftOf, Encoder } from "./encoder.js";
 import { Publisher } from "./publisher.js";
@@ -35,10 +35,11 @@ export class Backend {
   }
 
   /** Checks and encodes a task. Returns the function that submits it. */
-  prepare(topic: string, data: unknown, options: Options, mustStore = true): (limits?: Limits) => Promise<string> {
+  prepare(topic: string, data: unknown, options: ChildOptions, mustStore = true): (limits?: Limits) => Promise<string> {
     const name = topicName(topic);
-    const attributes = attributesOf(options);
-    const draft = draftOf(data, attributes, attributes[`${PREFIX}fairness-key`], true);
+    const own = attributesOf(options);
+    const attributes = options[INHERITED] ? { ...options[INHERITED], ...own } : own;
+    const draft = draftOf(data, attributes, own[`${PREFIX}fairness-key`], true);
     const send = (limits?: Limits) =>
       this.encoder.send(name, draft, { must_store: mustStore, schema: options.schema }, limits);
     if (options.expires == null || this.#enforcesExpires) return send;

@@ -15,7 +15,7 @@ import { failureOf } from "../workers/outcome.js";
 export const CHANNEL_DESCRIPTOR = 3;
 
 /** What a child's context may call on its lease, which the supervisor holds. Arguments and results are JSON. */
-export type LeaseMethod = "report" | "append" | "countOwnWait";
+export type LeaseMethod = "report" | "append" | "countOwnWait" | "allowTime";
 
 export interface SentError {
   name: string;

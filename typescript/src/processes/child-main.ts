@@ -63,6 +63,7 @@ async function run({ worker: index, message, schemaError }: Message<"run">): Pro
     message,
     report: remote("report"),
     append: remote("append"),
+    allowTime: remote("allowTime"),
     countOwnWait: remote("countOwnWait"),
   });
   running = ctx;

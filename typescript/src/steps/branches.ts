@@ -7,7 +7,9 @@ import { asError, LeaseLost, Parked, Refused, StepRefused } from "../errors.js";
 import { Condition, Deferred, nextTurn } from "../transport/async.js";
 import { type LogPage, type NewStep, REASON_LEN_MAX } from "../transport/wire.js";
 import { shortened } from "../values/codec.js";
+import type { Call } from "./call.js";
 import { StepWriter } from "./log.js";
+import type { WorkflowPolicy } from "./policy.js";
 import { type Decision, type Moment, type Need, StepLog } from "./replay.js";
 import type { StepHost } from "./store.js";
 import { Turns } from "./turns.js";
@@ -23,13 +25,21 @@ const REFUSAL_TYPES: Record<string, string> = {
 
 /** The context's side of a run. */
 export interface RunOwner {
+  id: string;
   signal: AbortSignal;
+  /** Whether the broker refuses the fields that came with workflows. */
+  isOldBroker: boolean;
+  workflow(): WorkflowPolicy | undefined;
+  /** Keeps the next `ms` from counting towards the time limit of a workflow's delivery. */
+  allowTime(ms: number): void;
   /** Whether the log had entries when the task was delivered. */
   hasLog: boolean;
   /** Whether a call such as `progress` or `submit` is under way. */
   isBusy(): boolean;
   /** Ends the attempt. Returns false if the handler was called directly, and so cannot be left. */
   leave(parked: Parked): boolean;
+  /** Like `leave`, but also overrides the outcome of a handler that has ended. */
+  hold(held: Parked): boolean;
 }
 
 interface Waiter {
@@ -44,6 +54,8 @@ export class StepRun {
   readonly writer: StepWriter;
   /** Whether the handler has ended or is parked. */
   hasEnded = false;
+  /** Counts the times that a call has begun, continued, waited or ended. */
+  changes = 0;
   readonly #changed = new Condition();
   readonly #waiters = new Set<Waiter>();
   readonly #turns = new Turns((end) => this.#catchUp(end));
@@ -53,11 +65,13 @@ export class StepRun {
   #starts = 0;
   #isWatching = false;
   #loaded: Promise<void> | undefined;
+  /** The number of the workers' entries that earlier deliveries have recorded. */
+  #loadedLength: number | undefined;
   #readFailure: Error | undefined;
 
   constructor(
     readonly host: StepHost,
-    private readonly owner: RunOwner,
+    readonly owner: RunOwner,
   ) {
     this.writer = new StepWriter(host, this.log);
   }
@@ -66,12 +80,13 @@ export class StepRun {
   async call<T>(step: string, work: () => Promise<T>): Promise<T> {
     this.#start();
     try {
-      this.#check();
+      this.check();
       if (this.owner.hasLog) {
         await (this.#loaded ??= this.#read()).catch((error: unknown) => {
           throw this.#explain(step, error);
         });
       }
+      this.#loadedLength ??= this.log.nextIndex;
       return await work();
     } finally {
       this.#stop();
@@ -79,13 +94,14 @@ export class StepRun {
   }
 
   async record(step: NewStep): Promise<void> {
-    this.#check();
+    this.check();
     await this.writer.record(step);
     if (this.host.simulation?.restarts) await this.until(() => ({ need: { step: step.name } }));
   }
 
-  /** Blocks a call until `decide` has a value for it. */
-  async until<T>(decide: () => Decision<T>): Promise<T> {
+  /** Blocks a call until `decide` has a value for it, or `call` is cancelled. */
+  async until<T>(decide: () => Decision<T>, call?: Call): Promise<T> {
+    if (call?.cancellation) throw call.cancellation;
     const first = decide();
     if (!first.need) return first.value;
     const decided = new Deferred<T>();
@@ -102,6 +118,7 @@ export class StepRun {
       this.#waiters.delete(waiter);
       this.#start();
     });
+    if (call) call.interrupt = (error) => decided.reject(error);
     this.#waiters.add(waiter);
     this.#stop();
     void this.#watch();
@@ -117,8 +134,23 @@ export class StepRun {
     });
   }
 
-  /** Does the same for a sleep. An entry that is being written may have a time before its end. */
-  async takeTurnAfterSleep(step: string): Promise<void> {
+  /** Blocks a call until those that have ended before the entry at `index` have returned. That part must be read. */
+  takeTurnBefore(index: number): Promise<void> {
+    return this.#turns.take([index, Number.MAX_SAFE_INTEGER, 0]);
+  }
+
+  /** Blocks a call until the other branches have replayed as far as they can. */
+  takeTurnAfterReplay(): Promise<void> {
+    return this.takeTurnBefore(this.#loadedLength ?? 0);
+  }
+
+  /** Lets no call return during `work`. */
+  holdTurns(work: () => Promise<void>): Promise<void> {
+    return this.#turns.hold(work);
+  }
+
+  /** Returns when a sleep has ended. An entry that is being written may have a time before that. */
+  async endOfSleep(step: string): Promise<Moment> {
     if (!this.log.hasRead(this.log.endOfSleep(step)[0] + 1)) {
       await this.#turns.hold(async () => {
         await this.writer.lastWrite?.catch(() => undefined);
@@ -128,7 +160,7 @@ export class StepRun {
         });
       });
     }
-    await this.takeTurn(step, this.log.endOfSleep(step));
+    return this.log.endOfSleep(step);
   }
 
   /** Forgets the calls that the handler has left behind, so that they cannot park the task while middleware runs. */
@@ -136,9 +168,16 @@ export class StepRun {
     this.#waiters.clear();
   }
 
-  /** Notes that a call of the owner has ended. */
+  /** Notes that a call has ended, or has left the gate. */
   notify(): void {
+    this.changes++;
     this.#changed.notify();
+  }
+
+  /** Waits for the next `notify`, or for `ms`. */
+  nextChange(ms: number): Promise<void> {
+    const seen = this.changes;
+    return this.#changed.until(() => this.changes !== seen, ms);
   }
 
   /** Waits for the running steps, and sends the output. Throws if the log is in doubt, whatever the handler has caught. */
@@ -147,10 +186,16 @@ export class StepRun {
     this.#changed.notify();
     await this.#changed.until(() => !this.#running);
     await this.writer.flush();
-    this.#check();
+    this.check();
   }
 
-  #check(): void {
+  /** Whether nothing is under way, apart from `blocked` calls in the gate. */
+  isIdle(blocked = 0): boolean {
+    return this.#running === blocked && !this.owner.isBusy();
+  }
+
+  /** Throws if the attempt was interrupted, or the log is in doubt. */
+  check(): void {
     this.owner.signal.throwIfAborted();
     const failure = this.writer.failure ?? this.#readFailure;
     if (failure) throw failure;
@@ -159,15 +204,12 @@ export class StepRun {
   #start(): void {
     this.#running++;
     this.#starts++;
+    this.changes++;
   }
 
   #stop(): void {
     this.#running--;
-    this.#changed.notify();
-  }
-
-  #isIdle(): boolean {
-    return !this.#running && !this.owner.isBusy();
+    this.notify();
   }
 
   async #watch(): Promise<void> {
@@ -187,7 +229,7 @@ export class StepRun {
   /** Waits until all calls wait, or it is time to poll. Returns false if the handler has ended. */
   async #nextRead(): Promise<boolean> {
     const pollAt = performance.now() + POLL_MS;
-    const isDue = () => this.hasEnded || this.#isIdle() || performance.now() >= pollAt;
+    const isDue = () => this.hasEnded || this.isIdle() || performance.now() >= pollAt;
     do {
       await this.#changed.until(isDue, pollAt - performance.now());
       // A branch whose call has just ended makes its next one.
@@ -198,11 +240,11 @@ export class StepRun {
 
   async #continueOrPark(): Promise<void> {
     // A park needs a read that has begun after the last write, because only a read tells the time of a timer.
-    const idleAt = this.#isIdle() ? this.#starts : undefined;
-    this.#check();
+    const idleAt = this.isIdle() ? this.#starts : undefined;
+    this.check();
     await this.#refresh();
     if (this.hasEnded) return;
-    if (idleAt !== this.#starts || !this.#isIdle() || !this.#waiters.size) return;
+    if (idleAt !== this.#starts || !this.isIdle() || !this.#waiters.size) return;
     const { reason, timeoutMs, wait } = this.log.park([...this.#waiters].map(({ need }) => need));
     const parked = new Parked(shortened(reason, REASON_LEN_MAX), timeoutMs, new Uint8Array());
     parked.wait = wait;

@@ -78,6 +78,11 @@ export class StepWriter {
     else await this.#changed.until(() => !this.#output.isFull);
   }
 
+  /** Lets a step's next try replace the output of its last one. */
+  restartOutput(step: string): void {
+    this.#output.restart(step);
+  }
+
   /** Sends what is buffered, and all later output, without a delay. */
   async flush(): Promise<void> {
     this.#isFlushing = true;
@@ -138,17 +143,16 @@ export class StepWriter {
   async #send(outputs: BufferedRecord[], waiting: WaitingStep[]): Promise<void> {
     const steps = this.#dropped.size ? waiting.filter((step) => !this.#failsForItsOutput(step)) : waiting;
     if (!outputs.length && !steps.length) return;
+    const record = steps.map(({ step }, offset) => ({ ...step, index: this.log.nextIndex + offset }));
     const refusal = await this.host.append({
       emit: outputs.map(({ output }, offset) => ({ ...output, index: this.#outputIndex + offset })),
-      record: steps.map(({ step }, offset) => ({ ...step, index: this.log.nextIndex + offset })),
+      record,
     });
     if (!refusal) {
       this.#outputIndex += outputs.length;
-      for (const { step, written } of steps) {
-        this.hasRecorded = true;
-        this.log.addWritten(step);
-        written.resolve(undefined);
-      }
+      this.hasRecorded ||= record.length > 0;
+      for (const step of record) this.log.addWritten(step);
+      for (const { written } of steps) written.resolve(undefined);
     } else if (outputs.length + steps.length > 1) {
       // A refusal does not say which entry has caused it.
       for (const output of outputs) {

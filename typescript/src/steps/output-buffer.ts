@@ -26,7 +26,8 @@ export class OutputBuffer {
   readonly #records: BufferedRecord[] = [];
   /** The record that takes the next chunk of each part. */
   readonly #open = new Map<string, BufferedRecord>();
-  readonly #begun = new Set<string>();
+  /** The parts that have a record, each with its step if no other code has emitted there. */
+  readonly #begun = new Map<string, Emitter>();
   #length = 0;
   /** What the task's limits leave. The broker also counts the output of earlier deliveries. */
   #lengthLeft = OUTPUT_LEN_MAX;
@@ -56,15 +57,25 @@ export class OutputBuffer {
       record = { output: { part, begin: !this.#begun.has(part), chunks: [] }, length: 0, emitters: new Set() };
       this.#records.push(record);
       this.#open.set(part, record);
-      this.#begun.add(part);
       this.#recordsLeft--;
     }
+    const isShared = this.#begun.has(part) && this.#begun.get(part) !== emitter;
+    this.#begun.set(part, isShared ? undefined : emitter);
     record.output.chunks.push(chunk);
     record.emitters.add(emitter);
     record.length += length;
     this.#length += length;
     this.#lengthLeft -= storedLength;
     return true;
+  }
+
+  /** Begins the parts anew to which only this step has emitted. */
+  restart(step: string): void {
+    for (const [part, emitter] of this.#begun) {
+      if (emitter !== step) continue;
+      this.#begun.delete(part);
+      this.#open.delete(part);
+    }
   }
 
   /** Removes the oldest record if `fits` accepts its length. */

@@ -2,13 +2,14 @@
 //
 // The tags, names and values of the entries are those of the Python package, so either can continue the other's task.
 
-import type { LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
-import { decode, JSON_TYPE } from "../values/codec.js";
+import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
+import { decode, JSON_TYPE, textOf } from "../values/codec.js";
+import { Path } from "./path.js";
 
-export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit";
+export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit" | "try" | "patch" | "defer" | "key";
 
 /** A worker's entry. One that this run has written has no time until it is read back. */
-export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & {
+export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted"> & {
   index: number;
   at?: number;
   position?: number;
@@ -24,6 +25,8 @@ export interface Need {
   /** The number of missing outcomes. */
   children?: number;
   deadline?: number | undefined;
+  /** Whether a step waits for its next try. */
+  isBackoff?: boolean;
 }
 
 export type Decision<T> = { value: T; need?: undefined } | { need: Need };
@@ -48,6 +51,7 @@ export function compareMoments(a: Moment, b: Moment): number {
 const PARK_MS_MAX = 365 * 86_400_000;
 
 export class StepLog {
+  readonly path = new Path();
   /** The position of the last entry that was read. */
   seen = 0;
   /** The index of the workers' next entry. */
@@ -58,7 +62,9 @@ export class StepLog {
   readonly #recorded = new Map<string, Recorded>();
   readonly #signals = new Map<string, LogEntry[]>();
   readonly #signalIds = new Set<string>();
-  readonly #takenSignals = new Set<string>();
+  /** The wait that has taken each signal last. */
+  readonly #takers = new Map<string, string>();
+  readonly #cancelledWaits = new Set<string>();
   readonly #outcomes = new Map<string, LogEntry>();
   readonly #outcomeEnds = new Map<LogEntry, Moment>();
   /** The times of the workers' entries that were read. They never decrease. */
@@ -73,15 +79,16 @@ export class StepLog {
       if (entry.kind === "signal") this.#addSignal(entry);
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
-        this.#add(entry.tag, entry.name, entry as Recorded);
+        this.#add(entry.tag ?? "", entry.name, entry as Recorded);
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
     }
   }
 
-  /** Adds the entry that the broker has confirmed at `nextIndex`. */
-  addWritten({ tag, name, value, is_failure = false, spawn }: NewStep): void {
-    const entry = { index: this.nextIndex, is_failure, ...(value && { value }) };
+  /** Adds an entry that the broker has confirmed, unless a read has overtaken the confirmation. */
+  addWritten({ index, tag, name, value, is_failure = false, spawn }: Indexed<NewStep>): void {
+    if (index < this.nextIndex) return;
+    const entry = { index, is_failure, ...(value && { value }) };
     this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
   }
 
@@ -124,6 +131,17 @@ export class StepLog {
     return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline } };
   }
 
+  /** Ends the backoff after a step's last recorded try. */
+  decideBackoff(step: string): Decision<undefined> {
+    const deadline = this.#deadline("try", step);
+    return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline, isBackoff: true } };
+  }
+
+  /** Lets other waits take the signal of a cancelled one, even if its entry names that signal. */
+  giveBackSignals(step: string): void {
+    this.#cancelledWaits.add(step);
+  }
+
   /** Takes the earliest signal that no other wait has taken, if it came in time. */
   decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
     const deadline = this.#deadline("timer", step);
@@ -131,7 +149,7 @@ export class StepLog {
       .flatMap((name) => this.#firstFree(name))
       .sort((a, b) => a.entry.position - b.entry.position);
     if (first && first.entry.at <= (deadline ?? Infinity)) {
-      this.#takenSignals.add(keyOf(first.entry.name, first.number));
+      this.#takers.set(keyOf(first.entry.name, first.number), step);
       return { value: { signal: first.entry.name, number: first.number } };
     }
     return this.#hasPassed(deadline) ? { value: { timed_out: true } } : { need: { step, signals, deadline } };
@@ -163,16 +181,19 @@ export class StepLog {
     };
   }
 
-  #add(tag: string | undefined, name: string, entry: Recorded): void {
+  #add(tag: string, name: string, entry: Recorded): void {
+    // A read that began before a write may bring an earlier try of the same step.
+    if (entry.index < (this.#recorded.get(keyOf(tag, name))?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
-      this.#children += entry.count ?? 0;
+      this.path.add(tag, name, entry);
+      if (tag !== "defer") this.#children += entry.count ?? 0;
       this.nextIndex = entry.index + 1;
     }
     if (tag === "timer" && fieldsOf(entry).expired) this.#recorded.delete(keyOf("timer", name));
-    if (tag !== "wait") return;
+    if (tag !== "wait" || this.#cancelledWaits.has(name)) return;
     const end = fieldsOf(entry);
-    this.#takenSignals.add(keyOf(end.signal, end.number));
+    this.#takers.set(keyOf(end.signal, end.number), name);
   }
 
   #addOutcome(entry: LogEntry): void {
@@ -181,6 +202,9 @@ export class StepLog {
   }
 
   #addSignal(entry: LogEntry): void {
+    if (entry.tag === "accept") this.path.addAcceptance(textOf(entry.value ?? {}), this.#times.length);
+    // Only the broker gives a signal a tag.
+    if (entry.tag) return;
     const key = keyOf(entry.name, entry.id);
     if (entry.id && this.#signalIds.has(key)) return;
     this.#signalIds.add(key);
@@ -195,15 +219,20 @@ export class StepLog {
     return this.find("spawn", name) ? name : entry;
   }
 
+  #isTaken(name: string, number: number): boolean {
+    const taker = this.#takers.get(keyOf(name, number));
+    return taker !== undefined && !this.#cancelledWaits.has(taker);
+  }
+
   #firstFree(name: string): { entry: LogEntry; number: number }[] {
     let number = 1;
-    while (this.#takenSignals.has(keyOf(name, number))) number++;
+    while (this.#isTaken(name, number)) number++;
     const entry = this.signal(name, number);
     return entry ? [{ entry, number }] : [];
   }
 
   /** Returns nothing for a timer that has not been read back, since all that was read came before it. */
-  #deadline(tag: "sleep" | "timer", step: string): number | undefined {
+  #deadline(tag: "sleep" | "timer" | "try", step: string): number | undefined {
     const entry = this.find(tag, step);
     return entry?.at === undefined ? undefined : entry.at + (Number(fieldsOf(entry).ms) || 0);
   }
@@ -245,7 +274,8 @@ export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unk
 function reasonOf(needs: readonly Need[]): string {
   const signals = new Set(needs.flatMap((need) => need.signals ?? []));
   if (signals.size) return `waiting for signal ${[...signals].map((name) => JSON.stringify(name)).join(" or ")}`;
-  const { step, children } = needs.find((need) => need.children) ?? needs[0] ?? {};
+  const { step, children, isBackoff } = needs.find((need) => need.children) ?? needs[0] ?? {};
+  if (isBackoff) return `retrying step ${JSON.stringify(step)}`;
   if (!children) return `sleeping in ${JSON.stringify(step)}`;
   return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
 }

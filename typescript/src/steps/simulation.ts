@@ -3,7 +3,7 @@
 import type { Client } from "../client.js";
 import { Context, type Delivery } from "../context.js";
 import { runAsTask } from "../current.js";
-import { NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
+import { isPermanent, NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
 import type { Entries, Indexed, LogEntry, NewMessage, NewStep, Refusal } from "../transport/wire.js";
 import { encodeLabelled } from "../values/codec.js";
 import { millis, unixMs } from "../values/duration.js";
@@ -23,6 +23,8 @@ export interface TestTask {
   message: Delivery["message"];
   statuses: string[];
   submitted: Submitted[];
+  /** The tasks that are submitted if this one ends in one of the ways `on`. */
+  deferred: { on: string[]; task: Submitted }[];
   deliveries: number;
   /** The calls that the last delivery has reached. */
   namedCalls: ReadonlySet<string>;
@@ -32,6 +34,8 @@ interface TestChild extends TestTask {
   topic: string;
   parent: SimulatedTask;
   place: Pick<LogEntry, "name"> & { index: number; child: number };
+  /** A loaded log lacks the data of its children, so no worker can run them. */
+  isLoaded?: boolean;
 }
 
 export interface Surroundings {
@@ -47,7 +51,7 @@ export interface Surroundings {
 type Ending<R> = { value: R; parked?: undefined } | { parked: Parked };
 
 export class Simulation {
-  readonly began = Date.now();
+  began = Date.now();
   now = this.began;
   #workers: readonly Worker[];
   #restarts = false;
@@ -67,9 +71,27 @@ export class Simulation {
       message: { ...message, steps: 1 },
       statuses: [],
       submitted: [],
+      deferred: [],
       deliveries: 0,
       namedCalls: new Set(),
     };
+  }
+
+  /** Continues the log of a real task, at the broker's time. */
+  load(task: TestTask, entries: readonly LogEntry[], now: number): void {
+    this.began = now;
+    this.now = now;
+    task.log.load(entries);
+    for (const { index = 0, name, topic = "", count = 0 } of entries.filter(({ tag }) => tag === "spawn")) {
+      const related = entries.filter((entry) => entry.index === index);
+      const ids = related.find(({ kind }) => kind === "spawned")?.children ?? [];
+      const ended = new Set(related.map(({ child }) => child));
+      for (let child = 0; child < count; child++) {
+        if (ended.has(child)) continue;
+        const open = this.newTask({ id: ids[child] ?? "", attempt: 1, attributes: {}, publish_time: now });
+        this.#children.add({ ...open, topic, parent: task.log, place: { index, name, child }, isLoaded: true });
+      }
+    }
   }
 
   after(ms: number, fire: () => void): void {
@@ -96,11 +118,13 @@ export class Simulation {
   /** Delivers a task until its handler ends. After a failure, the next call is the next attempt. */
   async run<R>(task: TestTask, handler: Handler<R>, restarts: boolean): Promise<R> {
     this.#restarts = restarts;
+    // The code may have changed since the last run, and a workflow judges that itself.
+    if (isWorker(handler) && handler.isWorkflow) task.namedCalls = new Set();
     this.#workers = isWorker(handler) ? [...this.surroundings.workers, handler] : this.surroundings.workers;
     for (;;) {
       const ending = await this.#deliver(task, handler);
       if (!ending.parked) return ending.value;
-      if (!ending.parked.wait) throw ending.parked;
+      if (!ending.parked.wait || ending.parked.isHold) throw ending.parked;
       await this.#wait(task, ending.parked);
     }
   }
@@ -118,9 +142,12 @@ export class Simulation {
         const record = ctx.entriesWithAck() ?? [];
         const refusal = this.#append(task, { emit: [], record });
         if (refusal) throw new StepRefused(record[0]?.name ?? "", refusal.type, refusal.message);
+        submitDeferred(task, "done");
         return { value };
       } catch (error) {
+        if (ctx.parked?.isHold) return { parked: ctx.parked };
         if (!ctx.parked) {
+          if (ctx.hasFailedForGood || isPermanent(error) || ctx.isLastAttempt) submitDeferred(task, "failed");
           task.message = { ...task.message, attempt: task.message.attempt + 1 };
           task.namedCalls = new Set();
           throw error;
@@ -156,8 +183,9 @@ export class Simulation {
     return undefined;
   }
 
-  #isServed({ topic }: TestChild): boolean {
-    return this.surroundings.replies.has(topic) || this.#workers.some((worker) => serves(worker, topic));
+  #isServed({ topic, isLoaded }: TestChild): boolean {
+    if (this.surroundings.replies.has(topic)) return true;
+    return !isLoaded && this.#workers.some((worker) => serves(worker, topic));
   }
 
   /** Moves to the next time at which something happens. Returns false if there is none. */
@@ -165,6 +193,10 @@ export class Simulation {
     const children = [...this.#children];
     const unserved = children.find((child) => !this.#isServed(child));
     const isJoining = [task, ...children].some(({ log }) => log === unserved?.parent && log.isJoining);
+    if (unserved?.isLoaded && isJoining)
+      throw new NoResponder(
+        `a loaded log lacks the data of its child on ${unserved.topic}; add the child's result to \`replies\``,
+      );
     if (unserved && isJoining)
       throw new NoResponder(`the test context has no entry for "${unserved.topic}" in \`workers\` or \`replies\``);
     const waiting = [task, ...children.filter((child) => this.#isServed(child))];
@@ -230,8 +262,13 @@ export class Simulation {
 
   #publish(parent: TestTask, { index, name, spawn }: Indexed<NewStep>): void {
     if (!spawn) return;
+    const { on, messages } = spawn;
+    if (on) {
+      for (const task of messages.flatMap((each) => this.#origins.get(each) ?? [])) parent.deferred.push({ on, task });
+      return;
+    }
     const topic = topicName(spawn.topic);
-    const children = spawn.messages.map((message, number) => {
+    const children = messages.map((message, number) => {
       const id = `${topic}@${++this.#childCount}`;
       const task = this.newTask({ ...message, id, attempt: 1, publish_time: this.now, idempotency_key: `test:${id}` });
       const origin = this.#origins.get(message);
@@ -242,6 +279,12 @@ export class Simulation {
       return id;
     });
     parent.log.add({ kind: "spawned", index, name, is_failure: false, children });
+  }
+}
+
+function submitDeferred({ deferred, submitted }: TestTask, end: string): void {
+  for (const { on, task } of deferred.splice(0)) {
+    if (on.includes(end)) submitted.push(task);
   }
 }
 

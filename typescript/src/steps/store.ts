@@ -25,6 +25,12 @@ export interface StepHost {
   /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
   encodeChild(child: Submitted, options: Options): Promise<NewMessage>;
   warn(message: string): void;
+  /** Only in `danube-tasks check`. A step then waits for ever instead of running its function. */
+  dryRun?: {
+    diverged(reason: string): void;
+    /** Reports a recorded value, or a signal, that does not fit its type. */
+    misfit(tag: string, name: string, message: string): void;
+  };
   /** Only in tests. */
   simulation?: {
     /** Whether the handler is left after each entry, to be run again. */

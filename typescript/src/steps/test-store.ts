@@ -28,6 +28,16 @@ export class SimulatedTask {
     return this.#isWaiting && this.#missingOutcomes < Infinity;
   }
 
+  /** Continues the log of a real task. */
+  load(entries: readonly LogEntry[]): void {
+    for (const entry of entries) {
+      this.entries.push(entry);
+      if (entry.kind === "step" || entry.kind === "spawn") this.recorded++;
+      if (entry.kind === "spawn") this.#reserved += 1 + (entry.count ?? 0);
+      if (entry.kind === "spawned" || entry.kind === "outcome") this.#reserved--;
+    }
+  }
+
   read(after: number): LogPage {
     return { entries: this.entries.slice(after), len: this.entries.length, now: this.clock.now, is_expired: false };
   }
@@ -42,11 +52,13 @@ export class SimulatedTask {
       this.output.set(part, earlier);
     }
     for (const { spawn, is_failure = false, ...step } of record) {
-      const children = spawn && { topic: spawn.topic, count: spawn.messages.length };
-      this.add({ ...step, kind: spawn ? "spawn" : "step", is_failure, attempt, ...children });
-      this.#reserved += spawn ? 1 + spawn.messages.length : 0;
+      const children = spawn && { topic: spawn.topic, count: spawn.messages.length, ...(spawn.on && { on: spawn.on }) };
+      const isSpawn = spawn && !spawn.on;
+      this.add({ ...step, kind: isSpawn ? "spawn" : "step", is_failure, attempt, ...children });
+      this.#reserved += isSpawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
-      this.retryBase = attempt - 1;
+      // The nack that follows a `failed` entry is permanent.
+      if (step.tag !== "failed") this.retryBase = attempt - 1;
     }
     return undefined;
   }

@@ -4,6 +4,7 @@ import type { TaskError } from "../errors.js";
 import type { Attributes } from "../values/options.js";
 
 export const REASON_LEN_MAX = 1024;
+export const NO_WORKFLOWS = "the broker does not know workflows; upgrade it, and finalize the upgrade of a cluster";
 
 export interface Body {
   text?: string;
@@ -46,6 +47,8 @@ export interface Stored extends NewMessage {
   idempotency_key?: string;
   /** The length of the step log, if it has entries. */
   steps?: number;
+  /** Added by this package if the broker refuses the fields that came with workflows. */
+  isFromOldBroker?: boolean;
 }
 
 export interface Leased extends Stored {
@@ -72,7 +75,11 @@ export interface NewStep {
   value?: Content;
   is_failure?: boolean;
   ran_ms?: number;
-  spawn?: { topic: string; messages: NewMessage[] };
+  /** With `on`, the message is published only when the task ends in one of those ways. */
+  spawn?: { topic: string; messages: NewMessage[]; on?: string[] };
+  fingerprint?: string;
+  is_workflow?: boolean;
+  is_inserted?: boolean;
 }
 
 export interface NewOutput {
@@ -100,6 +107,7 @@ export interface Refusal {
 export interface StepWait {
   seen: number;
   outcomes: number;
+  is_hold?: boolean;
 }
 
 /** Which of the optional fields an entry has depends on its kind. */
@@ -112,6 +120,10 @@ export interface LogEntry {
   index?: number;
   value?: Content;
   tag?: string;
+  fingerprint?: string;
+  is_workflow?: boolean;
+  is_inserted?: boolean;
+  on?: string[];
   ran_ms?: number;
   attempt?: number;
   id?: string;
@@ -162,6 +174,7 @@ export interface Task {
   history: { number: number; worker: string; started: number; ended: number; error?: TaskError }[];
   events?: { kind: string; at: number; principal: string; detail: string; worker: string; started: number }[];
   yes_or_no?: boolean;
+  held_since?: number;
   duplicate_of?: string;
   is_expired: boolean;
 }

@@ -33,6 +33,10 @@ export type Options = Optional<{
   schema: string;
 }>;
 
+/** The key of the attributes that a task inherits from a workflow. Its own win, and only its own key routes it. */
+export const INHERITED = Symbol("inherited attributes");
+export type ChildOptions = Options & { [INHERITED]?: Attributes };
+
 const CONVERSIONS: Record<string, [attribute: string, convert: (value: never) => string | number]> = {
   key: ["fairness-key", String],
   weight: ["fairness-weight", String],

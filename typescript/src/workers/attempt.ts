@@ -31,6 +31,7 @@ export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<V
     };
     const fail = (error: unknown) => {
       const failure = failureOf(error);
+      failure.permanent ||= ctx.hasFailedForGood;
       if (!hasEnded && !ctx.cancelled && !ctx.parked) reportFailure(logger, ctx, failure, error);
       end({ failure });
     };
@@ -51,8 +52,8 @@ export function interrupt(ctx: Context, reason: Error): void {
   runAsTask(ctx, () => ctx.abort(reason));
 }
 
-function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait }: Parked): Actions["park"] {
-  if (wait) return { reason, timeout_ms: timeoutMs, ...wait };
+function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait, isHold }: Parked): Actions["park"] {
+  if (wait) return { reason, timeout_ms: timeoutMs, ...wait, ...(isHold && { is_hold: true }) };
   // An older broker refuses the field, so it is sent only if it is needed.
   const question = yesOrNo && { yes_or_no: true };
   return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };

@@ -10,12 +10,14 @@ import { afterReading } from "../transport/async.js";
 import type { Logger } from "../transport/transport.js";
 import type { Failure } from "../transport/wire.js";
 import type { Worker } from "../worker.js";
-import { reasonOf } from "./outcome.js";
+import { framesOf, reasonOf } from "./outcome.js";
 
 const FLUSH_MS = 2_000;
 
 /** Calls a handler as the current task, within its span, Sentry scope and middleware. */
 export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
+  // A middleware may have steps too.
+  ctx.workflow = worker.policy;
   const inMiddleware = () => handlerMiddleware.run(ctx, () => ctx.leavable(() => worker(ctx)));
   const handle = () => ctx.drive(worker.subscription, handlerMiddleware.isEmpty ? () => worker(ctx) : inMiddleware);
   const inScope = () => (sentry ? sentry.inScope(ctx, handle) : handle());
@@ -47,8 +49,8 @@ export function reportFailure(logger: Logger, ctx: Context, failure: Failure, th
 function logFailure(logger: Logger, ctx: Context, failure: Failure): void {
   const suffix = failure.permanent ? ", and will not be retried" : "";
   // The message may quote a task's data, so it is escaped.
-  const frames = failure.isRetry ? "" : (failure.traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "");
   const reason = JSON.stringify(reasonOf(failure));
+  const frames = framesOf(failure);
   const level = failure.isRetry && !ctx.isLastAttempt ? "warn" : "error";
   logger[level](`task ${ctx.id} failed at attempt ${ctx.attempt}${suffix}: ${reason}${frames}`, logFields(ctx));
 }

@@ -1,6 +1,7 @@
 // A group of workers that start and stop together.
 
 import type { Client } from "../client.js";
+import { Refused } from "../errors.js";
 import type { Backend } from "../messaging/backend.js";
 import { Deferred } from "../transport/async.js";
 import { type Duration, millis } from "../values/duration.js";
@@ -13,6 +14,8 @@ import { Runner } from "./runner.js";
 export type Workers = Worker | readonly Worker[];
 
 export class Working implements AsyncDisposable {
+  /** @internal Why this process must not run workers, if that is so. */
+  static refusal = "";
   readonly #ended = new Deferred<undefined>();
   /** Resolves when the workers have stopped. Rejects if the broker has refused one of them, which stops all. */
   readonly ended: Promise<void> = this.#ended.promise;
@@ -26,6 +29,7 @@ export class Working implements AsyncDisposable {
 
   /** @internal */
   constructor(client: Client, backend: Backend, workers: Workers, grace: Duration = 10, executor?: Executor) {
+    if (Working.refusal) throw new Refused(Working.refusal);
     this.#workers = [workers].flat();
     if (!this.#workers.length || !this.#workers.every(isWorker))
       throw new TypeError("pass a result of `worker()`, or an array of them");

@@ -27,6 +27,8 @@ export class Lease {
   /** The handler's waits for tasks of its own queue. */
   ownWaits = 0;
   onOwnWait: ((lease: Lease) => void) | undefined;
+  /** The time limit of the attempt counts from this time, if it is later than the attempt's start. */
+  excusedUntil = -Infinity;
   #isRenewed = true;
   #hasWarned = false;
   #cancelTimer: (() => void) | undefined;
@@ -69,6 +71,12 @@ export class Lease {
   countOwnWait(change: number): Promise<void> {
     this.ownWaits += change;
     this.onOwnWait?.(this);
+    return Promise.resolve();
+  }
+
+  /** Notes work of up to `ms` that has a time limit of its own. */
+  allowTime(ms: number): Promise<void> {
+    this.excusedUntil = Math.max(this.excusedUntil, performance.now() + ms);
     return Promise.resolve();
   }
 

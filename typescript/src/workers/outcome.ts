@@ -1,10 +1,12 @@
 // Converts whatever leaves a handler to a stored result or an error, in the forms of the Python package.
 
-import { isPermanent, type TaskError } from "../errors.js";
+import { DanubeError, isPermanent, StepFailed, stepOf, type TaskError } from "../errors.js";
 import { Retry } from "../retry.js";
 import type { Actions, Content, Failure } from "../transport/wire.js";
 import { encode, exceeds, shortened } from "../values/codec.js";
 
+/** The folder of this package, as stack traces show it. In a bundle, its frames cannot be told from the application's. */
+const OWN_FOLDER = /\((.+[/\\])workers[/\\]outcome\.js:/.exec(ownStack())?.[1];
 const RESULT_LEN_MAX = 1 << 20;
 const UNENCODABLE = "text/plain; charset=utf-8; error=unencodable";
 const TOO_LARGE = "text/plain; charset=utf-8; error=too-large";
@@ -36,14 +38,19 @@ export function storedFailure({ type, message, traceback }: TaskError): Content 
   return { ...encode({ error: { type, message, traceback } }), content_type: REQUEST_FAILED };
 }
 
-export function nackOf(failure: Failure): Actions["nack"] {
-  const { type, message, traceback, permanent, delayMs } = failure;
-  const error = { type, message, traceback, permanent };
+export function nackOf(failure: Failure, isOldBroker = false): Actions["nack"] {
+  const { type, message, traceback, permanent, delayMs, step } = failure;
+  const error = { type, message, traceback, permanent, ...(step && !isOldBroker && { step }) };
   return { reason: reasonOf(failure), error, ...(!!delayMs && { delay_ms: delayMs }) };
 }
 
 export function reasonOf({ type, message }: TaskError): string {
   return shortened([type, message].filter(Boolean).join(": "), 1024);
+}
+
+/** Returns the frames of a failure for a log line. They leave out its message, which may quote a task's data. */
+export function framesOf({ isRetry, traceback }: Failure): string {
+  return isRetry ? "" : (traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "");
 }
 
 /** Describes any thrown value. An `AggregateError` is permanent if one of its errors is, and has their longest delay. */
@@ -54,11 +61,13 @@ export function failureOf(thrown: unknown): Failure {
     const retries = errors.filter((each) => each instanceof Retry);
     // A subclass inherits its parent's `name` unless it sets one.
     const isUnnamed = thrown instanceof Error && ["Error", "PermanentError", "Retry"].includes(thrown.name);
+    const step = stepOf(thrown);
     return {
       type: shortened((isUnnamed ? thrown.constructor.name : error.name) || "Error", 256),
       message: shortened(messageOf(thrown), 4096),
       traceback: shortened(stacksOf(error).join("\nCaused by: "), 16_384),
       permanent: isPermanent(thrown),
+      ...(step && { step: shortened(step, 256) }),
       ...(retries.length > 0 && {
         delayMs: Math.max(...retries.map(({ delay }) => (delay === undefined ? 0 : Math.round(1000 * delay) || 1))),
         isRetry: retries.length === errors.length,
@@ -77,6 +86,24 @@ function messageOf(thrown: unknown): string {
   return typeof thrown === "object" ? JSON.stringify(thrown) : shortened(thrown, Infinity);
 }
 
-function stacksOf({ stack = "", cause }: Partial<Error>, causesMax = 8): string[] {
-  return [stack, ...(cause instanceof Error && causesMax ? stacksOf(cause, causesMax - 1) : [])];
+function stacksOf(error: Partial<Error>, causesMax = 8): string[] {
+  const stack = applicationStack(error);
+  // In a replay, only the log knows where the step has failed.
+  if (error instanceof StepFailed && error.traceback) return [stack, error.traceback];
+  return [stack, ...(error.cause instanceof Error && causesMax ? stacksOf(error.cause, causesMax - 1) : [])];
+}
+
+/** Removes the frames of this package and of Node.js, unless an unexpected error has no others. */
+function applicationStack(error: Partial<Error>): string {
+  const { stack } = error;
+  if (typeof stack !== "string") return "";
+  const isFrame = (line: string) => line.startsWith("    at ");
+  const isOwn = (line: string) =>
+    /[( ]node:|\(<anonymous>\)$/.test(line) || (!!OWN_FOLDER && line.includes(OWN_FOLDER));
+  const kept = stack.split("\n").filter((line) => !isFrame(line) || !isOwn(line));
+  return kept.some(isFrame) || error instanceof DanubeError ? kept.join("\n") : stack;
+}
+
+function ownStack(): string {
+  return new Error().stack ?? "";
 }

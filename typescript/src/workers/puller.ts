@@ -5,7 +5,7 @@ import { decodeTagged } from "../messaging/registry.js";
 import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
 import { RESPONSE_MS, type Transport } from "../transport/transport.js";
-import type { Leased } from "../transport/wire.js";
+import { type Leased, NO_WORKFLOWS } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Optional } from "../values/options.js";
 import { Lease } from "./lease.js";
@@ -23,6 +23,8 @@ const INTERRUPT_AGAIN_MS = 50;
 const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
+/** How often a workflow asks whether its broker has been upgraded. */
+const UPGRADE_POLL_MS = 1_000;
 const ISOLATES_SUSPECTS = { "x-danube-isolates-suspects": "true" };
 
 export interface Receiver {
@@ -62,6 +64,7 @@ export type Source = { topic: string; subscription: string; worker: string } & O
   lease_ms: number;
   retries: number;
   backoff_ms: number;
+  isWorkflow: boolean;
 }>;
 
 export class Puller implements Feed {
@@ -73,6 +76,8 @@ export class Puller implements Feed {
   #hasSetPolicy = false;
   /** Whether the broker knows peeks and interrupts. It is presumed to, until a response shows otherwise. */
   #isExact = true;
+  /** Whether the last response came from a broker that does not know workflows. */
+  #isOldBroker = false;
   #next: Call | undefined;
   #request: { sentAt: number; waits: boolean; isInterrupted: boolean } | undefined;
   #warning: string | undefined;
@@ -163,8 +168,15 @@ export class Puller implements Feed {
         return;
       }
       try {
-        await this.#perform({ max: Math.min(BATCH_MAX, call.max), waits: call.waits && this.#hasJoined && !failures });
-        if (failures) logger.info(`pulling from ${this.source.topic} again`);
+        const neededUpgrade = this.#needsUpgrade();
+        const max = neededUpgrade && this.#isExact ? 0 : Math.min(BATCH_MAX, call.max);
+        await this.#perform({ max, waits: call.waits && this.#hasJoined && !failures && !neededUpgrade });
+        if (this.#needsUpgrade()) {
+          if (!neededUpgrade) logger.error(`the workflow of ${this.source.topic} takes no tasks: ${NO_WORKFLOWS}`);
+          await sleep(UPGRADE_POLL_MS, this.#abort.signal);
+          continue;
+        }
+        if (failures || neededUpgrade) logger.info(`pulling from ${this.source.topic} again`);
         failures = 0;
       } catch (error) {
         if (!(error instanceof Unavailable)) throw error;
@@ -174,11 +186,15 @@ export class Puller implements Feed {
     }
   }
 
+  #needsUpgrade(): boolean {
+    return this.#isOldBroker && !!this.source.isWorkflow;
+  }
+
   async #perform(call: Call): Promise<void> {
     let hasMore = false;
     try {
       const { messages, ready = false } = await this.#post(call);
-      hasMore = call.max ? messages.length >= call.max : ready;
+      hasMore = !this.#needsUpgrade() && (call.max ? messages.length >= call.max : ready);
       await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
     } catch (error) {
       if (error instanceof Refused) this.#isExact = false;
@@ -203,6 +219,7 @@ export class Puller implements Feed {
         { timeoutMs: wait_ms + RESPONSE_MS, signal: this.#abort.signal, headers: ISOLATES_SUSPECTS },
         (response, answer) => {
           this.#isExact = response.headers.get("x-danube-pull-options")?.includes("interrupt") ?? false;
+          this.#isOldBroker = response.headers.get("x-danube-knows-workflows") !== "true";
           return answer as Pulled;
         },
       );
@@ -220,7 +237,12 @@ export class Puller implements Feed {
   /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */
   async #deliver(batch: Lease[]): Promise<void> {
     for (const lease of batch) this.leases.add(lease);
+    if (this.#needsUpgrade()) {
+      for (const lease of batch) lease.release();
+      return;
+    }
     const messages = batch.map(({ message }) => message);
+    for (const message of messages) message.isFromOldBroker = this.#isOldBroker;
     await decodeTagged(this.transport, messages, this.#abort.signal);
     // A suspect comes first, so that it need not wait for the rest of its batch.
     batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));

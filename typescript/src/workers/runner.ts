@@ -50,7 +50,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     private readonly onFailure: (error: Error) => void,
     private readonly executor?: Executor,
   ) {
-    const { concurrency, subscription, retries, backoff, timeout, lease } = worker;
+    const { concurrency, subscription, retries, backoff, timeout, lease, isWorkflow } = worker;
     const [backoff_ms, lease_ms, timeoutMs] = [backoff, lease, timeout].map((given) =>
       given === undefined ? undefined : millis(given),
     );
@@ -61,7 +61,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const name = uniqueName();
     const target = { topic: worker.topic, subscription, consumer: name, type: "shared" };
     this.#fallback = new Consumer(backend.transport, backend.settler, target, this);
-    this.source = { topic: worker.topic, subscription, worker: name, retries, backoff_ms, lease_ms };
+    this.source = { topic: worker.topic, subscription, worker: name, retries, backoff_ms, lease_ms, isWorkflow };
     this.#puller = new Puller(backend.transport, backend.settler, this.source, this);
     this.#feed = this.#puller;
     addWorker(this, { concurrency: this.concurrency, isPooled: !!executor });
@@ -164,7 +164,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const expire = () => {
       const { pausedMs } = task;
       if (pausedMs > excusedMs) {
-        cancelTimer = after(Math.max(EXTENSION_MS_MIN, pausedMs - excusedMs), expire);
+        cancelTimer = this.#limit(lease, Math.max(EXTENSION_MS_MIN, pausedMs - excusedMs), expire);
         excusedMs = pausedMs;
         return;
       }
@@ -174,7 +174,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
       const cause = `${OVERDUE_MAX} timed-out handlers are still running`;
       this.#logger.error(`task ${ctx.id} keeps its slot, because ${cause}`, logFields(ctx));
     };
-    let cancelTimer = after(this.#timeoutMs, expire);
+    let cancelTimer = this.#limit(lease, this.#timeoutMs, expire);
     const verdict = await attempt(this.worker, ctx, this.#logger);
     cancelTimer();
     return verdict;
@@ -185,11 +185,22 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     let cancelTimer: (() => void) | undefined;
     let timedOut: Verdict | undefined;
     const onStart = () => {
-      cancelTimer = after(this.#timeoutMs, () => (timedOut = this.#timeOut(ctx)));
+      cancelTimer = this.#limit(lease, this.#timeoutMs, () => (timedOut = this.#timeOut(ctx)));
     };
     const verdict = await executor.run({ worker: this.worker, ctx, lease, onStart });
     cancelTimer?.();
     return timedOut ?? verdict;
+  }
+
+  /** Like `after`, but waits longer for a workflow whose steps have time limits of their own. */
+  #limit(lease: Lease, ms: number, expire: () => void): () => void {
+    const check = () => {
+      const leftMs = lease.excusedUntil + this.#timeoutMs - performance.now();
+      if (leftMs > 0) cancel = after(leftMs, check);
+      else expire();
+    };
+    let cancel = after(ms, check);
+    return () => cancel();
   }
 
   /** Returns nothing if the attempt has ended otherwise. */
@@ -236,7 +247,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const entries = record ? { record } : {};
     // A failed request is acknowledged too, because its caller decides about a retry.
     if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
-    else if (failure) return lease.finish("nack", nackOf(failure));
+    else if (failure) return lease.finish("nack", nackOf(failure, lease.message.isFromOldBroker));
     const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
     if (!isStored || (!failure && value == null)) return lease.finish("ack", entries);
     return this.#ack(lease, failure ? storedFailure(failure) : storedResult(value), entries).catch((error: unknown) => {

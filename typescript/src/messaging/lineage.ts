@@ -1,0 +1,62 @@
+// What a task passes on to the tasks that it submits: its tree, and for a workflow its tenant.
+
+import type { Context } from "../context.js";
+import { runAsTask } from "../current.js";
+import { Refused } from "../errors.js";
+import { dropStaleLabel } from "../values/codec.js";
+import { type Attributes, INHERITED, type Options, PREFIX } from "../values/options.js";
+
+const TENANT_ATTRIBUTES = [`${PREFIX}priority`, `${PREFIX}fairness-key`];
+const ANCESTORS_LEN_MAX = 1024;
+/** A handler may pass on all its attributes, but these describe only its own task. */
+const OWN_ATTRIBUTES = [
+  ...["parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64"],
+  ...["reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription", "deferred-by", "parent-end"],
+]
+  .map((name) => PREFIX + name)
+  .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt");
+
+/** Returns the options of a task below `ctx`, in its tree. */
+export function below<O extends Options>(ctx: Context, data: unknown, options: O): O {
+  const lineage: Attributes = { [`${PREFIX}parent-msg-id`]: ctx.id };
+  const above = ctx.attributes[`${PREFIX}ancestors`] ?? ctx.attributes[`${PREFIX}parent-msg-id`] ?? "";
+  if (above || ctx.root !== ctx.id) {
+    // The space at the end lets a list within the limit keep its last id.
+    const ancestors = `${`${ctx.id} ${above}`.trim()} `;
+    lineage[`${PREFIX}ancestors`] = ancestors.slice(0, ancestors.lastIndexOf(" ", ANCESTORS_LEN_MAX));
+  }
+  const attributes = { ...lineage, ...passedOn(ctx, data, options) };
+  return { ...options, root: options.root ?? ctx.root, attributes };
+}
+
+/** Returns the given attributes, without those that describe only the task of `ctx`. */
+export function passedOn(ctx: Context, data: unknown, options: Options): Attributes {
+  const given = Object.entries(options.attributes ?? {}).filter(
+    ([name, value]) => !OWN_ATTRIBUTES.includes(name) || value !== ctx.attributes[name],
+  );
+  const attributes = Object.fromEntries(given);
+  dropStaleLabel(data, attributes, ctx.attributes);
+  return attributes;
+}
+
+/** Adds a workflow's priority and fairness key. For the tasks that it publishes itself, the broker does that. */
+export function withTenant<O extends Options>(ctx: Context, options: O): O {
+  if (!ctx.workflow) return options;
+  const tenant = Object.entries(ctx.attributes).filter(([name]) => TENANT_ATTRIBUTES.includes(name));
+  return { ...options, [INHERITED]: Object.fromEntries(tenant) };
+}
+
+/** Leaves out the list of ancestors if a child is too large with it. A cancellation also finds it by its parent. */
+export async function sendChild<O extends Options, R>(
+  ctx: Context,
+  options: O,
+  send: (options: O) => Promise<R>,
+): Promise<R> {
+  try {
+    return await runAsTask(ctx, () => send(options));
+  } catch (error) {
+    const { [`${PREFIX}ancestors`]: ancestors, ...attributes } = options.attributes ?? {};
+    if (!ancestors || !(error instanceof Refused) || !error.message.includes("max_message_size")) throw error;
+    return runAsTask(ctx, () => send({ ...options, attributes }));
+  }
+}

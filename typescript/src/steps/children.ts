@@ -1,0 +1,221 @@
+// The calls that have the broker publish other tasks, and the one that waits for them.
+
+import { ChildFailed, StepRefused } from "../errors.js";
+import { storedError } from "../task.js";
+import { type Indexed, type LogEntry, type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
+import { byteLength, type DataType } from "../values/codec.js";
+import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
+import { reasonOf } from "../workers/outcome.js";
+import type { Call } from "./call.js";
+import { fingerprintOf } from "./fingerprint.js";
+import { storedFailure } from "./function.js";
+import { REQUEST_LEN_MAX } from "./log.js";
+import { SPAWN_CHILDREN_MAX } from "./replay.js";
+import type { CallTracker } from "./tracker.js";
+
+const SUBMIT_WITH_ACK = "submit_with_ack";
+const ENDS = ["done", "failed", "cancelled", "expired", "purged"] as const;
+
+/** A task that `spawn` has started, and that returns an `R`. Pass it to `join`. */
+export interface Child<R = unknown> {
+  /** The name of the entry that has spawned it. */
+  readonly name: string;
+  /** Its place in that entry, from 0. */
+  readonly number: number;
+  /** Only for the compiler. */
+  readonly "~result"?: [R];
+}
+
+export type JoinOptions<R = unknown> = Optional<{ returnErrors: boolean; resultType: DataType<R> }>;
+
+export type DeferOptions = Omit<Options, "delay" | "expires"> &
+  Optional<{
+    /** The ends of this task after which the other runs. The default is any. */
+    on: readonly (typeof ENDS)[number][];
+  }>;
+
+/** The task that has deferred this one, and the state in which it has ended. */
+export interface ParentEnd {
+  task: string;
+  state: string;
+}
+
+/** Encodes the children from an index on. */
+type ChildEncoder = (from: number) => Promise<NewMessage[]>;
+
+/** @internal */
+export class Children {
+  readonly #recordedJoins = new Map<string, Promise<void>>();
+  readonly #withAck = new Map<string, NewMessage[]>();
+
+  constructor(private readonly calls: CallTracker) {}
+
+  /** Records the children that the log does not have yet, in as many entries as they need. */
+  spawn(name: string, topic: string, items: readonly unknown[], encodeFrom: ChildEncoder): Promise<Child[]> {
+    const { calls } = this;
+    const { log } = calls.run;
+    return calls.named("spawn", name, fingerprintOf(items), async (call) => {
+      if (items.length > 1 && !log.find("spawn", call.name)) this.#checkRoom(call.name, items.length);
+      const children: Child[] = [];
+      let batches: NewMessage[][] | undefined;
+      for (let part = 1; ; part++) {
+        const entry = part === 1 ? call.name : `${call.name}/${part}`;
+        let size = log.find("spawn", entry)?.count;
+        if (size === undefined && children.length >= items.length) break;
+        const piece = part === 1 ? call : this.#furtherPiece(call, entry);
+        if (size === undefined) {
+          if (!batches) {
+            // A refusal comes before the gate, because a handler that catches it goes on without an entry.
+            batches = split(this.#checkDuplicates(call.name, await encodeFrom(children.length)));
+            await calls.admit(piece);
+          }
+          const messages = batches.shift() ?? [];
+          await calls.record(piece, { tag: "spawn", spawn: { topic, messages } });
+          size = messages.length;
+        }
+        for (let number = 0; number < size; number++) children.push({ name: entry, number });
+      }
+      await calls.takeTurn(call, log.endOf("spawn", children.at(-1)?.name ?? call.name));
+      return children;
+    });
+  }
+
+  join(children: readonly Child[], options: JoinOptions): Promise<unknown[]> {
+    checkNames(options, ["returnErrors", "resultType"]);
+    if (!children.every(isChild)) throw new TypeError("`join` takes what `spawn` or `spawnMany` has resolved to");
+    const { calls } = this;
+    const { log } = calls.run;
+    return calls.unnumbered("join", children[0]?.name ?? "join", async (call) => {
+      const unknown = children.find(({ name, number }) => !(number < (log.find("spawn", name)?.count ?? 0)));
+      if (unknown) throw new StepRefused(unknown.name, "Invalid", "this task has not spawned that child");
+      const outcomes = await calls.run.until(() => log.decideJoin(children), call);
+      const failures = outcomes.map(failureOfChild);
+      const first = failures.find((failure) => failure);
+      if (first) await this.#recordJoin(first);
+      await calls.takeTurn(call, log.endOfJoin(outcomes, first?.step));
+      for (const failure of failures) {
+        if (first && failure) calls.noteFailure(failure, "join", first.step);
+      }
+      if (first && !options.returnErrors) throw first;
+      return outcomes.map(
+        ({ name, value }, index) => failures[index] ?? calls.typed("join", name, value, options.resultType),
+      );
+    });
+  }
+
+  defer(
+    name: string,
+    topic: string,
+    data: unknown,
+    given: DeferOptions,
+    encodeTask: (options: Options) => Promise<NewMessage>,
+  ): Promise<void> {
+    const { on = ["done", "failed", "cancelled"], ...options }: DeferOptions & Options = given;
+    if (!(on instanceof Array) || !on.length || !on.every((end) => ENDS.includes(end)))
+      throw new TypeError(`\`on\` is an array with one or more of ${ENDS.join(", ")}`);
+    if (options.delay != null || options.expires != null)
+      throw new TypeError("a deferred task takes no `delay` or `expires`, which would count from now");
+    const { calls } = this;
+    const { log, owner } = calls.run;
+    return calls.named("defer", name, fingerprintOf([data]), async (call) => {
+      if (!log.find("defer", call.name)) {
+        if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
+        const messages = [await encodeTask(options)];
+        await calls.admit(call);
+        await calls.record(call, { tag: "defer", spawn: { topic, messages, on: [...new Set(on)] } });
+      }
+      await calls.takeTurn(call, log.endOf("defer", call.name));
+    });
+  }
+
+  submitWithAck(topic: string, encodeFrom: ChildEncoder): Promise<void> {
+    return this.calls.unnumbered("submit", SUBMIT_WITH_ACK, async () => {
+      const encoded = await encodeFrom(0);
+      const messages = this.#withAck.get(topic) ?? [];
+      messages.push(...encoded);
+      this.#withAck.set(topic, messages);
+    });
+  }
+
+  /** Returns the entries that are to be stored with the ack. */
+  entriesWithAck(): Indexed<NewStep>[] {
+    return [...this.#withAck]
+      .flatMap(([topic, all]) => split(all).map((messages) => ({ topic, messages })))
+      .map((spawn, offset) => ({
+        ...this.calls.flagged({ tag: "submit", name: SUBMIT_WITH_ACK, spawn }),
+        index: this.calls.run.log.nextIndex + offset,
+      }));
+  }
+
+  /** Returns the call for a further entry of a large fan-out. */
+  #furtherPiece(call: Call, name: string): Call {
+    if (this.calls.names.next("spawn", name) !== name)
+      throw new StepRefused(call.name, "Invalid", `another spawn has the name ${JSON.stringify(name)}`);
+    const { path } = this.calls.run.log;
+    const piece = { ...call, name, fingerprint: "" };
+    path.ask(piece);
+    if (path.isInserted(call)) path.insert(piece);
+    return piece;
+  }
+
+  /** Of children with one `dedup` key only one would run, and a join would return its result for each. */
+  #checkDuplicates(step: string, messages: NewMessage[]): NewMessage[] {
+    const keys = messages.flatMap(({ attributes }) => attributes[`${PREFIX}dedup-key`] || []);
+    if (new Set(keys).size === keys.length) return messages;
+    const { owner, host } = this.calls.run;
+    const problem = "its children share a `dedup` key, so only one of them runs; spawn each with a key of its own";
+    if (owner.workflow()) throw new StepRefused(step, "Invalid", problem);
+    host.warn(`spawn ${JSON.stringify(step)}: ${problem}`);
+    return messages;
+  }
+
+  /** The broker would refuse only the last entries of a large fan-out, after the children of the others have started. */
+  #checkRoom(step: string, children: number): void {
+    const room = this.calls.run.log.roomForChildren();
+    if (children <= room) return;
+    const advice = "give each child several items, or let children spawn the rest";
+    throw new StepRefused(step, "StepLogFull", `the log has room for ${room} children, not ${children}; ${advice}`);
+  }
+
+  /** Marks where a retry of the task cuts the log, so that it sees a retry of the child. */
+  async #recordJoin({ step, cause: { type, message } }: ChildFailed): Promise<void> {
+    const { log, writer } = this.calls.run;
+    if (log.find("join", step)) return;
+    const entry = this.calls.flagged({ tag: "join", name: step, ...storedFailure({ type, message }) });
+    const recording = this.#recordedJoins.get(step) ?? writer.record(entry);
+    this.#recordedJoins.set(step, recording);
+    await recording;
+  }
+}
+
+function isChild(value: unknown): boolean {
+  const { name, number } = Object(value) as Partial<Child>;
+  return typeof name === "string" && Number.isInteger(number) && Number(number) >= 0;
+}
+
+function failureOfChild({ name, child = 0, task = "", state = "", error, value }: LogEntry): ChildFailed | undefined {
+  const given = state === "done" ? storedError(value) : (error ?? { type: "", message: "", traceback: "" });
+  if (!given) return undefined;
+  const cause = { type: given.type, message: given.message, traceback: given.traceback };
+  const reason = reasonOf(cause);
+  const subject = `child ${child} of ${JSON.stringify(name)}${task && ` (${task})`}`;
+  return new ChildFailed(`${subject} ended as ${state}${reason && `: ${reason}`}`, name, task, state, cause);
+}
+
+/** Divides children among entries. One that is too large stays alone, for the broker to judge. */
+function split(messages: NewMessage[]): NewMessage[][] {
+  const batches: NewMessage[][] = [];
+  let total = 0;
+  for (const message of messages) {
+    const length = byteLength(JSON.stringify(message));
+    const batch = batches.at(-1);
+    if (batch && batch.length < SPAWN_CHILDREN_MAX && total + length <= REQUEST_LEN_MAX) {
+      batch.push(message);
+      total += length;
+    } else {
+      batches.push([message]);
+      total = length;
+    }
+  }
+  return batches;
+}

@@ -1,0 +1,173 @@
+// Runs the function of a step, as often as its policy allows, and records how it has ended.
+
+import { type CurrentStep, runAsStep } from "../current.js";
+import { blameStep, StepFailed, TimeoutError } from "../errors.js";
+import { after } from "../transport/async.js";
+import type { NewStep } from "../transport/wire.js";
+import { type DataType, encode, exceeds } from "../values/codec.js";
+import type { Duration } from "../values/duration.js";
+import { checkNames, type Optional } from "../values/options.js";
+import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
+import type { Call } from "./call.js";
+import { fingerprintOf } from "./fingerprint.js";
+import { fieldsOf } from "./replay.js";
+import type { CallTracker } from "./tracker.js";
+import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
+
+const VALUE_LEN_MAX = 1 << 20;
+const OPTION_NAMES = ["resultType", "args", "retries", "backoff", "timeout"];
+
+export type StepOptions<R = unknown> = Optional<{
+  resultType: DataType<R>;
+  /** Only for a function with parameters. */
+  args: never;
+  /** Tries after the first. The default is that of the workflow, or 5. */
+  retries: number;
+  /** The delay before the second try, which then doubles. The default is that of the workflow, or 1 s. */
+  backoff: Duration;
+  /** The time limit of one try, after which its `ctx.signal` is aborted. The default is that of the workflow. */
+  timeout: Duration;
+}>;
+
+export type OptionsWithArgs<R, Args extends unknown[] = unknown[]> = Omit<StepOptions<R>, "args"> & {
+  /** The function's arguments. Their fingerprint lets a replay notice that the uses of a name have changed places. */
+  args: readonly [...Args];
+};
+
+export type StepFunction = (...args: unknown[]) => unknown;
+type Stored = Pick<NewStep, "value" | "is_failure">;
+
+/** How a try has ended. */
+interface Ending {
+  entry: Omit<NewStep, "name">;
+  cause?: unknown;
+}
+
+/** @internal */
+export class StepFunctions {
+  /** The first step that has failed without a record. */
+  unrecorded: string | undefined;
+
+  constructor(private readonly calls: CallTracker) {}
+
+  step<R>(name: string, fn: StepFunction, options: StepOptions<R> | OptionsWithArgs<R>): Promise<R> {
+    checkNames(options, OPTION_NAMES);
+    if (typeof fn !== "function") throw new TypeError("a step takes a function: write ctx.step(name, () => ...)");
+    checkTryOptions(options);
+    if (!Array.isArray(options.args ?? [])) throw new TypeError("`args` is an array of the function's arguments");
+    const args = [...(options.args ?? [])];
+    const { calls } = this;
+    const { log, owner } = calls.run;
+    const policy = policyOf(options, owner.workflow()?.options);
+    return calls.named("step", name, fingerprintOf(args), async (call) => {
+      const found = log.find("step", call.name);
+      const { entry, cause } = found ? { entry: found } : await this.#tryUntilEnd(call, () => fn(...args), policy);
+      await calls.takeTurn(call, log.endOf("step", call.name));
+      if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
+      // The first run gets the same class as a replay, so that both take the same branch.
+      const { type, message, traceback, tries } = fieldsOf(entry);
+      const details = { traceback: typeof traceback === "string" ? traceback : "", tries: Number(tries) || 1 };
+      const failed = new StepFailed(call.name, String(type), String(message), cause, details);
+      throw calls.noteFailure(failed, "step", call.name);
+    });
+  }
+
+  async #tryUntilEnd(call: Call, fn: () => unknown, policy: TryPolicy | undefined): Promise<Ending> {
+    const { run } = this.calls;
+    for (;;) {
+      const previous = run.log.find("try", call.name);
+      if (previous) await run.until(() => run.log.decideBackoff(call.name), call);
+      await this.calls.admit(call);
+      if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
+      if (previous) run.writer.restartOutput(call.name);
+      const number = previous ? 1 + (Number(fieldsOf(previous).try) || 1) : 1;
+      const began = performance.now();
+      const ending = await this.#try(call.name, fn, policy, number);
+      ending.entry.ran_ms = Math.round(performance.now() - began);
+      const recorded = await this.#record(call, ending);
+      if (recorded.entry.tag === "step") return recorded;
+    }
+  }
+
+  async #try(name: string, fn: () => unknown, policy: TryPolicy | undefined, number: number): Promise<Ending> {
+    const { run } = this.calls;
+    try {
+      return { entry: { tag: "step", ...storedValue(await this.#invoke(name, fn, policy?.timeoutMs ?? Infinity)) } };
+    } catch (cause) {
+      const failure = failureOf(cause);
+      const { type, message, traceback } = failure;
+      if (!policy) {
+        if (failure.permanent) return { entry: { tag: "step", ...storedFailure({ type, message }) }, cause };
+        this.unrecorded ??= name;
+        blameStep(cause, name);
+        throw cause;
+      }
+      // An interrupted attempt uses no try.
+      run.check();
+      const ms = backoffAfter(policy, number, failure);
+      if (ms === undefined)
+        return { entry: { tag: "step", ...storedFailure({ type, message, traceback, tries: number }) }, cause };
+      run.host.warn(
+        `step ${JSON.stringify(name)} of task ${run.owner.id} failed at try ${number}, ` +
+          `and is tried again in ${ms / 1000} s: ${JSON.stringify(reasonOf(failure))}${framesOf(failure)}`,
+      );
+      return { entry: { tag: "try", value: encode({ type, message, traceback, try: number, ms }) } };
+    }
+  }
+
+  /** Rejects as soon as the time is up. The function cannot be stopped, but its signal is aborted. */
+  #invoke(name: string, fn: () => unknown, timeoutMs: number): Promise<unknown> {
+    const step: CurrentStep = { owner: this.calls, name, isRunning: true };
+    const invoke = async () => {
+      try {
+        return await runAsStep(step, fn);
+      } finally {
+        step.isRunning = false;
+      }
+    };
+    if (timeoutMs === Infinity) return invoke();
+    const limit = (step.limit = new AbortController());
+    this.calls.run.owner.allowTime(timeoutMs);
+    return new Promise((resolve, reject) => {
+      const cancelTimer = after(timeoutMs, () => {
+        const error = new TimeoutError(`the step exceeded its time limit of ${timeoutMs / 1000} s`);
+        reject(error);
+        limit.abort(error);
+      });
+      invoke().finally(cancelTimer).then(resolve, reject);
+    });
+  }
+
+  async #record(call: Call, ending: Ending): Promise<Ending> {
+    try {
+      await this.calls.record(call, ending.entry);
+      return ending;
+    } catch (cause) {
+      if (cause !== this.calls.run.writer.unreportedLoss(call.name)) throw cause;
+      // The step has had its effects, so a handler that catches the error must not run it again.
+      const { type, message } = failureOf(cause);
+      const entry = { ...ending.entry, ...storedFailure({ type, message }) };
+      await this.calls.record(call, entry);
+      return { entry, cause };
+    }
+  }
+}
+
+/** A value that cannot be stored becomes a failure, because the step has had its effects and must not run again. */
+function storedValue(result: unknown): Stored {
+  try {
+    const value = encode(result);
+    if (!exceeds(value, VALUE_LEN_MAX)) return { value };
+    const message = `its value has more than ${VALUE_LEN_MAX} bytes; return a reference`;
+    return storedFailure({ type: "StepTooLarge", message });
+  } catch (error) {
+    return storedFailure({
+      type: "InvalidPayload",
+      message: `its value cannot be encoded: ${failureOf(error).message}`,
+    });
+  }
+}
+
+export function storedFailure(fields: { type: string; message: string; traceback?: string; tries?: number }): Stored {
+  return { value: encode(fields), is_failure: true };
+}

@@ -1,0 +1,99 @@
+// Stops a handler before it leaves its recorded path: holds the task of a workflow, and warns for a worker.
+//
+// Invariant: no step begins while another call is blocked here, unless an operator has accepted that step.
+
+import { Held } from "../errors.js";
+import type { StepRun } from "./branches.js";
+import { Abandoned } from "./call.js";
+import type { Move } from "./path.js";
+import type { RecentHolds } from "./policy.js";
+
+/** How long a branch may await something other than the context, and still reach its entries before a hold. */
+const QUIET_MS = 1_000;
+/** A deploy can hold thousands of tasks for one reason. To spare the worker's slots, few of them get the full wait. */
+const SHORT_QUIET_MS = 10;
+
+export class Gate {
+  /** The moves that diverge unless other branches reach their entries. The first gives a hold its reason. */
+  readonly #blocked = new Set<Move>();
+  /** The number of moves in the gate. Each counts as a running call, so the task cannot park. */
+  #waiting = 0;
+  /** What each move gets once the task is held. */
+  #refusal: Error | undefined;
+  #hasWarned = false;
+
+  constructor(private readonly run: StepRun) {}
+
+  /** Resolves once the move may happen. Call it within `StepRun.call`. */
+  async pass(move: Move): Promise<void> {
+    const { log, owner } = this.run;
+    if (!log.path.replayLength) return;
+    const workflow = owner.workflow();
+    if (!workflow) {
+      if (move.action === "run" && log.path.divergence(move)) await this.run.takeTurnAfterReplay();
+      this.warnOf(move);
+      return;
+    }
+    this.#waiting++;
+    try {
+      await this.#passOrHold(move, workflow.recentHolds);
+    } finally {
+      this.#waiting--;
+      if (this.#blocked.delete(move)) this.run.notify();
+    }
+  }
+
+  /** Reports a worker's move for which a workflow would be held. */
+  warnOf(move: Move): void {
+    const { log, host, owner } = this.run;
+    const divergence = log.path.divergence(move);
+    if (!divergence || divergence.isAccepted) return;
+    host.dryRun?.diverged(divergence.reason);
+    if (this.#hasWarned) return;
+    this.#hasWarned = true;
+    host.warn(`task ${owner.id} has left its recorded path, and a workflow would be held: it ${divergence.reason}`);
+  }
+
+  async #passOrHold(move: Move, recentHolds: RecentHolds): Promise<void> {
+    const { run } = this;
+    const { path } = run.log;
+    let changesSeen: number | undefined;
+    for (;;) {
+      await run.takeTurnAfterReplay();
+      if (this.#refusal) throw this.#refusal;
+      run.check();
+      const divergence = path.divergence(move);
+      if (divergence?.isAccepted && move.action === "run") path.insert(move.call);
+      const reason = divergence?.isAccepted ? undefined : divergence?.reason;
+      if (reason) this.#blocked.add(move);
+      else if (this.#blocked.delete(move)) run.notify();
+
+      const [first] = this.#blocked;
+      // The entries that block another move may lie behind an inserted call.
+      if (!first || (!reason && move.action === "run" && path.isInserted(move.call))) return;
+      if (first !== move || !reason) {
+        await run.nextChange(Infinity);
+      } else if (changesSeen === run.changes && run.isIdle(this.#waiting)) {
+        // Only a broker delivers a task again that was held by mistake.
+        if (!run.host.simulation) recentHolds.add(reason);
+        throw this.#hold(reason);
+      } else {
+        const isIdle = run.isIdle(this.#waiting);
+        if (isIdle) run.owner.allowTime(QUIET_MS);
+        changesSeen = run.changes;
+        await run.nextChange(isIdle && recentHolds.has(reason) ? SHORT_QUIET_MS : QUIET_MS);
+      }
+    }
+  }
+
+  #hold(reason: string): Error {
+    const { host, log, owner } = this.run;
+    const held = new Held(reason, 0, new Uint8Array());
+    held.wait = { seen: log.seen, outcomes: 0 };
+    host.dryRun?.diverged(reason);
+    host.warn(`task ${owner.id} is held: it ${reason}`);
+    const isLeft = owner.hold(held);
+    this.run.hasEnded ||= isLeft;
+    return (this.#refusal = isLeft ? new Abandoned() : held);
+  }
+}

@@ -1,0 +1,228 @@
+// What all durable calls share: their names, the gate before they act, their entries' flags, and their cancellation.
+
+import { currentContestant, currentStep } from "../current.js";
+import { asError, causesOf, InvalidPayload, StepRefused } from "../errors.js";
+import type { Content, NewStep } from "../transport/wire.js";
+import { byteLength, convert, type DataType, decodeEntry, encode } from "../values/codec.js";
+import type { IntegerReader } from "../values/json.js";
+import { checkText } from "../values/options.js";
+import type { StepRun } from "./branches.js";
+import { Abandoned, type Call, never, throwIfCancelled } from "./call.js";
+import { Gate } from "./gate.js";
+import { type Moment, StepNames, type Tag } from "./replay.js";
+
+/** Leaves room for the numbers that are appended to a name. */
+const NAME_LEN_MAX = 200;
+
+type Work<T> = (call: Call) => Promise<T>;
+
+export class CallTracker {
+  readonly names = new StepNames();
+  /** The calls that have neither returned nor been cancelled. */
+  readonly open = new Set<Call>();
+  /** The call that has begun last. */
+  latest: Call | undefined;
+  hasRaced = false;
+  readonly #gate: Gate;
+  /** The last call of each tag and name. */
+  readonly #byName = new Map<string, Call>();
+  /** The recorded failures that the handler has got, each with the number of the calls that had begun by then. */
+  readonly #failures = new Map<unknown, { tag: string; name: string; callsBefore: number }>();
+  #calls = 0;
+  #returns = 0;
+  /** The number of entries up to the end of the call that has returned last. */
+  #returnedAt = 0;
+  /** The highest sequence of a call that has an entry. */
+  #lastRecorded = 0;
+  #callsBeforeEnd = Infinity;
+  /** The lowest mark at which two calls have overlapped. */
+  #forkMark = Infinity;
+  /** Whether the running code continues the call that has returned last, without having awaited other I/O. */
+  #isContinuation = false;
+  #hasWarnedOfRace = false;
+
+  constructor(
+    readonly run: StepRun,
+    readonly readInteger: IntegerReader,
+  ) {
+    this.#gate = new Gate(run);
+  }
+
+  /** The numbered name of the step whose function is running here. */
+  get current(): string | undefined {
+    const step = currentStep();
+    return step?.owner === this && step.isRunning ? step.name : undefined;
+  }
+
+  /** Throws inside a step, whose function a replay does not run. */
+  checkOutsideStep(name: string): void {
+    const outer = this.current;
+    if (outer === undefined) return;
+    throw new StepRefused(name, "Invalid", `it is inside step ${JSON.stringify(outer)}; call it from the handler`);
+  }
+
+  /** Makes a call that takes the next number of its name. */
+  named<T>(tag: Tag, name: string, fingerprint: string, work: Work<T>): Promise<T> {
+    checkName(name);
+    this.checkOutsideStep(name);
+    if (currentContestant(this)?.hasLost) return never();
+    const key = `${tag} ${name}`;
+    const previous = this.#byName.get(key);
+    if (previous && this.open.has(previous)) this.#replace(previous, name);
+    const call = this.#begin(tag, this.names.next(tag, name), fingerprint);
+    this.#byName.set(key, call);
+    return this.#perform(call, work);
+  }
+
+  /** Makes a call that has no entry of its own for each use. */
+  unnumbered<T>(tag: Tag, name: string, work: Work<T>): Promise<T> {
+    this.checkOutsideStep(name);
+    if (currentContestant(this)?.hasLost) return never();
+    return this.#perform(this.#begin(tag, name, ""), work);
+  }
+
+  /** Resolves once a call may do what the log does not have yet. */
+  async admit(call: Call): Promise<void> {
+    if (call.sequence > this.#callsBeforeEnd) throw new Abandoned();
+    // A call that has lost its race in an earlier delivery is cancelled meanwhile.
+    if (this.hasRaced) await this.run.takeTurnAfterReplay();
+    await this.#gate.pass({ action: "run", call });
+    throwIfCancelled(call);
+  }
+
+  /** Checks the handler's end against the log. Its other branches may replay meanwhile, but do nothing new. */
+  async end(action: "return" | "fail"): Promise<void> {
+    const { run } = this;
+    const move = { action, mark: run.log.path.mark };
+    this.#callsBeforeEnd = this.#calls;
+    if (run.owner.workflow() || run.host.dryRun) await run.call("handler", () => this.#gate.pass(move));
+    else this.#gate.warnOf(move);
+  }
+
+  /** Completes an entry that is about to be recorded for a call. */
+  entryOf(call: Call, fields: Omit<NewStep, "name">): NewStep {
+    this.#lastRecorded = Math.max(this.#lastRecorded, call.sequence);
+    const entry: NewStep = { name: call.name, ...fields };
+    if (call.fingerprint) entry.fingerprint = call.fingerprint;
+    if (this.run.log.path.isInserted(call)) entry.is_inserted = true;
+    return this.flagged(entry);
+  }
+
+  /** Marks the entry of a workflow, and removes the fields that an older broker would refuse. */
+  flagged(entry: NewStep): NewStep {
+    if (this.run.owner.isOldBroker) {
+      delete entry.fingerprint;
+      delete entry.is_inserted;
+    } else if (this.run.owner.workflow()) entry.is_workflow = true;
+    return entry;
+  }
+
+  record(call: Call, fields: Omit<NewStep, "name">): Promise<void> {
+    return this.run.record(this.entryOf(call, fields));
+  }
+
+  /** Blocks a call that has ended until it may return. */
+  async takeTurn(call: Call, end: Moment): Promise<void> {
+    await this.run.takeTurn(call.name, end);
+    throwIfCancelled(call);
+    this.#returns++;
+    this.#returnedAt = end[0];
+    this.noteReturn(call);
+  }
+
+  /** Moves the mark to the place at which the branch of this call continues. */
+  noteReturn(call: Call): void {
+    this.run.log.path.mark = this.run.log.path.markAfter(call);
+    if (!this.run.log.path.replayLength) return;
+    this.#isContinuation = true;
+    // From a promise callback, this runs after all others.
+    process.nextTick(() => (this.#isContinuation = false));
+  }
+
+  /** Frees the call's name and its signal. The function of a step cannot be stopped, so its value is still recorded. */
+  cancel(call: Call, error: Error): void {
+    if (!this.open.delete(call)) return;
+    call.cancellation = error;
+    call.cancelledAt = this.#returnedAt;
+    if (call.kind === "wait") this.run.log.giveBackSignals(call.name);
+    call.interrupt?.(error);
+  }
+
+  /** Notes that the handler gets `error` for the recorded failure with this tag and name. */
+  noteFailure<E>(error: E, tag: Tag, name: string): E {
+    this.#failures.set(error, { tag, name, callsBefore: this.#calls });
+    return error;
+  }
+
+  /** Returns the entry that tells an operator's retry which failure has ended the task. */
+  failedEntry(thrown: unknown): NewStep {
+    const [failure] = causesOf(thrown).flatMap((error) => this.#failures.get(error) ?? []);
+    const fields = failure ? { tag: failure.tag, is_continued: this.#lastRecorded > failure.callsBefore } : {};
+    return this.flagged({ tag: "failed", name: failure?.name ?? "handler", value: encode(fields) });
+  }
+
+  /** Decodes a recorded value. */
+  typed<R>(tag: Tag, step: string, value: Content | undefined, type: DataType<R> | undefined): R {
+    try {
+      return convert(decodeEntry(value, this.readInteger), type);
+    } catch (error) {
+      const { message, cause } = asError(error);
+      this.run.host.dryRun?.misfit(tag, step, message);
+      throw new InvalidPayload(`step ${JSON.stringify(step)}: ${message}`, { cause });
+    }
+  }
+
+  #begin(kind: Tag, name: string, fingerprint: string): Call {
+    const { path } = this.run.log;
+    const [oldest] = this.open;
+    if (oldest) this.#forkMark = Math.min(this.#forkMark, oldest.mark);
+    // A branch that has awaited something else may be late, so what others have got meanwhile does not tell its place.
+    const mark = this.#isContinuation ? path.mark : Math.min(path.mark, this.#forkMark);
+    const call = { kind, name, fingerprint, mark, sequence: ++this.#calls, returnsBefore: this.#returns };
+    this.open.add(call);
+    currentContestant(this)?.onLoss(() => this.cancel(call, new Abandoned()));
+    return (this.latest = call);
+  }
+
+  async #perform<T>(call: Call, work: Work<T>): Promise<T> {
+    const { path } = this.run.log;
+    try {
+      const value = await this.run.call(call.name, () => {
+        path.ask(call);
+        if (path.hasEntries(call)) this.#lastRecorded = Math.max(this.#lastRecorded, call.sequence);
+        return work(call);
+      });
+      throwIfCancelled(call);
+      return value;
+    } catch (thrown) {
+      const error = call.cancellation ?? thrown;
+      if (!(error instanceof Abandoned)) throw error;
+    } finally {
+      this.open.delete(call);
+    }
+    return never();
+  }
+
+  /**
+   * Refuses one of two overlapping calls with the same name, since their numbers would depend on timing. That is the
+   * earlier one if it may have lost a `Promise.race`, which ignores the error.
+   */
+  #replace(previous: Call, name: string): void {
+    const refusal = new StepRefused(name, "Invalid", "two calls use it at the same time; give each a name");
+    const mayHaveLost = ["wait", "sleep"].includes(previous.kind) && previous.returnsBefore < this.#returns;
+    if (!mayHaveLost || !this.run.owner.workflow()) throw refusal;
+    this.cancel(previous, refusal);
+    if (this.#hasWarnedOfRace) return;
+    this.#hasWarnedOfRace = true;
+    this.run.host.warn(
+      `cancels an earlier ${previous.kind} ${JSON.stringify(name)}; use ctx.race, ` +
+        "because a wait that has lost a Promise.race can still take a signal",
+    );
+  }
+}
+
+export function checkName(name: string): void {
+  checkText("the name of a step or a signal", name);
+  if (!name || byteLength(name) > NAME_LEN_MAX)
+    throw new StepRefused(name, "Invalid", `a name has 1 to ${NAME_LEN_MAX} bytes`);
+}

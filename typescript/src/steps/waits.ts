@@ -1,0 +1,113 @@
+// The calls that wait for a time or a signal.
+
+import { asError, WaitTimeout } from "../errors.js";
+import { bytesOf, convert, type DataType, decodeEntry, encode } from "../values/codec.js";
+import { type Duration, millis } from "../values/duration.js";
+import { checkNames, type Optional } from "../values/options.js";
+import { type Call, throwIfCancelled } from "./call.js";
+import { fieldsOf, type WaitEnd } from "./replay.js";
+import { type CallTracker, checkName } from "./tracker.js";
+
+export interface Signal<V = unknown, Name extends string = string> {
+  name: Name;
+  value: V;
+}
+
+export type WaitOptions<V = unknown> = Optional<{ timeout: Duration; valueType: DataType<V> }>;
+
+/** @internal */
+export class Waits {
+  constructor(private readonly calls: CallTracker) {}
+
+  sleep(name: string, duration: Duration): Promise<void> {
+    const ms = millis(duration);
+    const { calls } = this;
+    const { run } = calls;
+    return calls.named("sleep", name, "", async (call) => {
+      if (!run.log.find("sleep", call.name)) {
+        await calls.admit(call);
+        await calls.record(call, { tag: "sleep", value: encode({ ms }) });
+      }
+      await run.until(() => run.log.decideSleep(call.name), call);
+      await calls.takeTurn(call, await run.endOfSleep(call.name));
+    });
+  }
+
+  /** Returns what `pick` makes of the signal, or the default. */
+  wait<V>(
+    names: readonly string[],
+    options: WaitOptions<V> & { default?: unknown },
+    pick: (signal: Signal<V>) => unknown,
+  ): Promise<unknown> {
+    checkNames(options, ["timeout", "default", "valueType"]);
+    if (typeof names === "string" || !names.length) throw new TypeError("`waitAny` takes an array of signal names");
+    const signals = [...new Set(names)];
+    for (const signal of signals) checkName(signal);
+    const ms = options.timeout === undefined ? undefined : millis(options.timeout);
+    const { calls } = this;
+    const { log } = calls.run;
+    return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
+      const found = log.find("wait", call.name);
+      const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(call, signals, ms, options.valueType);
+      if (!found) await this.#recordEnd(call, end, "default" in options);
+      await calls.takeTurn(call, log.endOf("wait", call.name));
+      if (!("signal" in end)) {
+        if ("default" in options) return options.default;
+        throw calls.noteFailure(new WaitTimeout(call.name), "wait", call.name);
+      }
+      const value = calls.typed("wait", call.name, log.signal(end.signal, end.number)?.value, options.valueType);
+      return pick({ name: end.signal, value });
+    });
+  }
+
+  /** Skips signals that do not fit. Once recorded, one would fail the task and each of its retries. */
+  async #awaitSignal(
+    call: Call,
+    signals: string[],
+    ms: number | undefined,
+    type: DataType<unknown> | undefined,
+  ): Promise<WaitEnd> {
+    const { log, host } = this.calls.run;
+    await this.calls.admit(call);
+    for (;;) {
+      const end = await this.#awaitAnyValue(call, signals, ms);
+      if (!("signal" in end)) return end;
+      try {
+        convert(decodeEntry(log.signal(end.signal, end.number)?.value, this.calls.readInteger), type);
+        return end;
+      } catch (error) {
+        const reason = asError(error).message;
+        host.dryRun?.misfit("signal", end.signal, reason);
+        host.warn(`skips a signal ${JSON.stringify(end.signal)} that does not fit its type: ${reason}`);
+      }
+    }
+  }
+
+  async #awaitAnyValue(call: Call, signals: string[], ms: number | undefined): Promise<WaitEnd> {
+    throwIfCancelled(call);
+    const { run } = this.calls;
+    const decide = () => run.log.decideWait(call.name, signals);
+    const early = decide();
+    if (!early.need) return early.value;
+    if (ms !== undefined && !run.log.find("timer", call.name))
+      await this.calls.record(call, { tag: "timer", value: encode({ ms }) });
+    else if (run.owner.workflow() && !run.log.path.hasEntries(call))
+      await this.calls.record(call, { tag: "begin", value: encode({}) });
+    return run.until(decide, call);
+  }
+
+  async #recordEnd(call: Call, end: WaitEnd, hasDefault: boolean): Promise<void> {
+    const { calls } = this;
+    if ("signal" in end || hasDefault) return calls.record(call, { tag: "wait", value: encode(end) });
+    // A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and waits again.
+    await calls.run.writer.record(calls.entryOf(call, { tag: "timer", value: encode({ expired: true }) }));
+    const value = encode({ ...end, type: "WaitTimeout", message: new WaitTimeout(call.name).message });
+    await calls.record(call, { tag: "wait", value, is_failure: true });
+  }
+}
+
+/** Sorts as Python does. `sort` alone compares UTF-16 units. */
+function byCodePoints(a: string, b: string): number {
+  const hex = (text: string) => Array.from(bytesOf({ text }), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return hex(a) < hex(b) ? -1 : 1;
+}
