@@ -8,6 +8,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
+from ._check.command import NOTICE, add_check_options, run_check
 from ._client import Client
 from ._errors import DanubeError
 from ._processes.command import SHUTDOWN, Application, UsageError, add_log_level, add_worker_options, as_usage_error, run_workers
@@ -20,6 +21,7 @@ from .outbox import SCHEMA, Relay, _commands
 from .outbox._psycopg import store_at
 
 _DATABASE_VARIABLE = "DANUBE_OUTBOX_DATABASE"
+_MODULES = "app.tasks or app/tasks.py; app.tasks:send selects one worker"
 
 
 def _add_client_options(parser: argparse.ArgumentParser) -> None:
@@ -55,11 +57,16 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     worker = commands.add_parser("worker", help="run the workers of modules", epilog=SHUTDOWN)
     add = worker.add_argument
-    add("modules", nargs="+", metavar="MODULE", help="app.tasks or app/tasks.py; app.tasks:send selects one worker")
+    add("modules", nargs="+", metavar="MODULE", help=_MODULES)
     _add_client_options(worker)
     add_worker_options(worker)
     relays = f"also relay this database's outbox (no URL: ${_DATABASE_VARIABLE})"
     add("--outbox", nargs="?", const="", type=_outbox_url, metavar="URL", help=relays)
+    checks = "replay the workers of modules against their unfinished tasks, and exit with 1 if a deploy would harm any"
+    check = commands.add_parser("check", help=checks, description=checks, epilog=NOTICE)
+    check.add_argument("modules", nargs="+", metavar="MODULE", help=_MODULES)
+    _add_client_options(check)
+    add_check_options(check)
     _add_outbox_commands(commands.add_parser("outbox", help="relay and inspect the tasks that wait in PostgreSQL"))
     return parser
 
@@ -146,6 +153,8 @@ def main() -> int:
         exit_on(signal.SIGTERM)
     try:
         options = _parser().parse_args()
+        if options.command == "check":
+            return run_check(partial(_load_all, options), partial(_client, options), options)
         return _outbox(options) if options.command == "outbox" else _worker(options)
     except (UsageError, DanubeError) as error:
         print(f"error: {error}", file=sys.stderr)

@@ -1,0 +1,86 @@
+"""A context that replays one task from memory, and sends nothing."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any, NoReturn
+
+from .._client import Client
+from .._context import Context
+from .._errors import InvalidPayload
+from .._message import topic_name
+from .._queue import name_of
+from .._step_types import Child
+from .._steps.children import failure_of
+from .._steps.store import DryRun, StepStore
+from .._steps.test_store import MemoryStore
+from .unfinished import Unfinished
+
+
+class NeedsBroker(BaseException):
+    """Ends a replay at a call whose result only the broker knows. A made-up result or error could lead down another branch."""
+
+
+class DryClient(Client):
+    """Drops what a handler sends. It has no address, so no call can reach a broker."""
+
+    def __init__(self) -> None:
+        self._backends = {}
+        self._timeout_s = 0.0
+        self.has_needed_broker = False
+
+    async def submit(self, topic: Any, *arguments: Any, **options: Any) -> Any:
+        return f"{topic_name(name_of(topic))}@0"
+
+    async def cancel(self, *arguments: Any, **options: Any) -> int:
+        return 0
+
+    async def _drop(self, *arguments: Any, **options: Any) -> None:
+        pass
+
+    publish = submit
+    resume = signal = schedule = unschedule = _drop
+
+    def _backend(self) -> NoReturn:
+        self.has_needed_broker = True
+        raise NeedsBroker
+
+
+class DryContext(Context[Any]):
+    def __init__(self, task: Unfinished, client: DryClient, observer: DryRun) -> None:
+        self.client = client
+        self.id = task.exported.id
+        self.attempt = task.exported.attempt
+        self.is_last_attempt = False
+        self.idempotency_key = task.exported.idempotency_key
+        self.payload = task.exported.message.payload
+        self.attributes = task.exported.message.attributes
+        self._schema = task.schema
+        self._store = MemoryStore()
+        self._store.load(task.entries, task.now)
+        self._store.dry_run = observer
+
+    @property
+    def cancelled(self) -> bool:
+        return False
+
+    async def join(self, children: Any, *, return_errors: bool = False, result_type: Any = Any) -> Any:
+        """Decodes the results that have arrived. A real join does that only when it has all."""
+        if isinstance(children, Iterable):
+            children = list(children)
+            self._decode_results(children, result_type)
+        return await super().join(children, return_errors=return_errors, result_type=result_type)
+
+    def _decode_results(self, children: Sequence[Child[Any]], kind: Any) -> None:
+        steps = self._own_steps()
+        for child in children:
+            outcome = steps.log.replay.outcome(child)
+            if outcome and not failure_of(child, outcome):
+                # The observer gets the error.
+                with suppress(InvalidPayload):
+                    steps._result_of(child, outcome, kind)
+
+    async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
+        pass
+
+    def _step_store(self) -> StepStore:
+        return self._store

@@ -1,0 +1,137 @@
+"""Replays one task as its next delivery would, up to the first step that would run, and says what that shows."""
+
+import re
+
+from .._current import CurrentTask
+from .._errors import InvalidPayload
+from .._middleware import Chain, handler_middleware
+from .._step_errors import ChildFailed, StepFailed, WaitTimeout
+from .._steps.branches import current_branch
+from .._steps.replay import Replay
+from .._transport.io import block, in_thread
+from .._worker import Worker
+from .._workers.call import run_blocking_to_end, run_to_end
+from .._workers.outcome import Failure, Held, Parked, of_exception
+from .context import DryClient, DryContext, NeedsBroker
+from .report import Finding, Kind
+from .unfinished import Unfinished
+
+_NEEDS_BROKER = "the handler needs a response from the broker outside a step"
+_SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
+# The errors by which a handler learns of a failure that is in the log. The old code gets them too.
+_RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
+
+
+async def replay(worker: Worker, task: Unfinished) -> list[Finding]:
+    run = _DryRun(worker, task)
+    error = await (in_thread(run.call_blocking) if worker.is_blocking else run.call())
+    return run.findings(error)
+
+
+class _Observer:
+    def __init__(self, client: DryClient, is_parked: bool) -> None:
+        self.divergences: list[str] = []
+        self.misfits: list[Finding] = []
+        self._client = client
+        self._is_parked = is_parked
+
+    def diverged(self, reason: str) -> None:
+        # Otherwise the check itself has ended the handler early.
+        if not self._client.has_needed_broker:
+            self.divergences.append(reason)
+
+    def misfit(self, tag: str, name: str, message: str) -> None:
+        # A task that still waits has skipped the signal under the old code too.
+        kind = Kind.WARNING if tag == "signal" and self._is_parked else Kind.MISFIT
+        self.misfits.append(Finding(kind, f"{_SUBJECTS[tag]} `{_unnumbered(name)}` does not fit its type", message))
+
+
+class _DryRun:
+    """Middleware runs, since a handler may depend on it. The handler has no span and no Sentry scope."""
+
+    def __init__(self, worker: Worker, task: Unfinished) -> None:
+        self._worker = worker
+        self._client = DryClient()
+        self._observer = _Observer(self._client, task.exported.state == "parked")
+        self._ctx = DryContext(task, self._client, self._observer)
+
+    async def call(self) -> BaseException | None:
+        try:
+            await self._load()
+            with CurrentTask(self._ctx), Chain() as chain:
+                chain.enter_all(handler_middleware, self._ctx)
+                chain.result = await run_to_end(self._worker, self._ctx)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            return error
+        return None
+
+    def call_blocking(self) -> BaseException | None:
+        try:
+            block(self._load())
+            with CurrentTask(self._ctx), Chain() as chain:
+                chain.enter_all(handler_middleware, self._ctx)
+                chain.result = run_blocking_to_end(self._worker, self._ctx)
+        except BaseException as error:
+            return error
+        return None
+
+    async def _load(self) -> None:
+        """A plain worker would not read its log if the new code makes no durable call."""
+        self._ctx._main_branch = current_branch()
+        self._ctx._follow(self._worker._policy)
+        await self._ctx._own_steps().log.load()
+
+    def findings(self, error: BaseException | None) -> list[Finding]:
+        misfits = self._observer.misfits
+        # A handler that fails before the end of its log is held in place of that error.
+        cause = error.__context__ if isinstance(error, Held) else error
+        if isinstance(cause, InvalidPayload) and any(finding.kind is Kind.MISFIT for finding in misfits):
+            return misfits
+        return [*misfits, *self._path_findings(cause)]
+
+    def _path_findings(self, error: BaseException | None) -> list[Finding]:
+        log = self._ctx._own_steps().log.replay
+        outcome = None if error is None or self._client.has_needed_broker else of_exception(error)
+        failure = outcome if isinstance(outcome, Failure) else None
+        unreached = [log.path.describe(name) for _, name in log.path.unreached()]
+        is_workflow = self._worker.is_workflow
+        if reasons := self._observer.divergences:
+            kind = Kind.HELD if is_workflow else Kind.REPEATS
+            return [Finding(kind, reason, failure.reason if failure else "") for reason in reasons]
+        # A handler that has caught the interruption has gone on without the response.
+        if self._client.has_needed_broker and (unreached or not isinstance(error, NeedsBroker)):
+            return [Finding(Kind.UNCHECKED, _NEEDS_BROKER)]
+        if failure and (unreached or not (failure.is_retry or _is_recorded(error))):
+            return [Finding(Kind.FAILS, failure.type, failure.message)]
+        awaits_answer = isinstance(outcome, Parked) and outcome._wait is None
+        if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
+            return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
+        # Such a call was removed, or now comes later. No replay can tell whether it then has another name.
+        return [Finding(Kind.WARNING, f"does not reach its recorded `{_unnumbered(name)}`") for name in unreached]
+
+
+def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
+    """A join, a sleep and `ctx.park` end without an entry, so an unused call after their beginning holds the next new one."""
+    marks = [log.path.mark] if awaits_answer else []
+    for need in log.needs:
+        if need.children:
+            marks.append(log.path.mark)
+        elif need.wake_in_ms and not (need.signals or need.is_backoff):
+            sleep = log.find("sleep", need.step)
+            marks.append(log.path.mark if sleep.is_inserted else sleep.index)
+    for mark in marks:
+        if unused := log.path.next_unused(mark):
+            return f"would continue, but has not reached its recorded `{_unnumbered(log.path.describe(unused.name))}`"
+    return None
+
+
+def _is_recorded(error: BaseException | None) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_recorded, error.exceptions))
+    return isinstance(error, _RECORDED_ERRORS)
+
+
+def _unnumbered(name: str) -> str:
+    return re.sub(r"#\d+$", "", name)

@@ -1,0 +1,72 @@
+"""Reads the unfinished tasks of a worker from the broker. At most one page and one long log are in memory."""
+
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+from .._client import Client
+from .._errors import DanubeError, Refused
+from .._transport.io import on_io
+from .._values.schema import Schema
+from .._worker import Worker
+
+# The gRPC status of a call that the broker does not have.
+_UNIMPLEMENTED = 12
+
+
+class Unfinished(NamedTuple):
+    exported: Any
+    """An `ExportedTask` message."""
+    entries: list[Any]
+    """Its whole log."""
+    now: int
+    schema: Schema | None
+
+
+async def batches(client: Client, worker: Worker, size: int) -> AsyncIterator[list[Unfinished]]:
+    """Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone."""
+    async for page in _pages(client, worker):
+        batch: list[Unfinished] = []
+        for exported in page.tasks:
+            task = Unfinished(exported, list(exported.entries), page.now, await _schema(client, exported.message))
+            if len(task.entries) >= exported.len:
+                batch.append(task)
+            elif whole := await _with_whole_log(client, worker, task):
+                yield [whole]
+            if len(batch) == size:
+                yield batch
+                batch = []
+        if batch:
+            yield batch
+
+
+async def _pages(client: Client, worker: Worker) -> AsyncIterator[Any]:
+    after = ""
+    while True:
+        try:
+            page = await client._call("ExportTasks", topic=worker.topic, subscription=worker.subscription, after=after)
+        except Refused as refusal:
+            if refusal._code == _UNIMPLEMENTED:
+                raise Refused("the broker cannot export tasks; upgrade it, and in a cluster finalize the upgrade") from None
+            raise
+        yield page
+        if not (after := page.next):
+            return
+
+
+async def _with_whole_log(client: Client, worker: Worker, task: Unfinished) -> Unfinished | None:
+    """Returns None if the task has finished meanwhile, and its log is gone."""
+    while True:
+        page = await client._call("ReadSteps", task=task.exported.id, subscription=worker.subscription, after=len(task.entries))
+        if page.is_expired:
+            return None
+        if not page.entries:
+            raise DanubeError(f"the step log of task {task.exported.id} has changed while it was read; check again")
+        task.entries.extend(page.entries)
+        if len(task.entries) >= page.len:
+            return task._replace(now=page.now)
+
+
+async def _schema(client: Client, message: Any) -> Schema | None:
+    if not message.HasField("schema_id"):
+        return None
+    return await client._within("GetSchema", on_io(client._backend().registry.of_message(message), client._timeout_s))
