@@ -1,6 +1,7 @@
 #!/usr/bin/env node
 // The `danube-tasks` command.
 
+import { runCheck } from "./check/command.js";
 import { DanubeError } from "./errors.js";
 import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./processes/command.js";
 import { exitProcess } from "./processes/exit.js";
@@ -45,6 +46,7 @@ async function main(): Promise<void> {
   const command = parseCommand(process.argv.slice(2));
   if (command === "help") console.log(HELP);
   else if (command === "version") console.log(`danube-tasks ${VERSION}`);
+  else if (command.check) process.exitCode = await runCheck(command, command.check);
   else if (command.reloads && !isReloaded) await runAndReload(command);
   else await work(command);
 }

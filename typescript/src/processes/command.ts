@@ -30,7 +30,15 @@ Runs the workers that the modules export. FILE may lack its extension, or name a
       --version          print the version
 
 On Ctrl-C or SIGTERM, no new task starts, and running tasks have --grace to finish. The rest return to the
-queue without using an attempt. A second Ctrl-C ends the wait.`;
+queue without using an attempt. A second Ctrl-C ends the wait.
+
+Usage: danube-tasks check [OPTIONS] FILE...
+
+Replays the workers against their unfinished tasks, and exits with 1 if a deploy would harm any. No step runs, and
+ctx sends nothing. All other code does run. It takes --url, --token-file, --ca, --bigints and --log-level, and:
+
+  -c, --concurrency N    replay N tasks at a time (default: 256)
+      --timeout DURATION how long the replay of a task may take (default: 60s)`;
 const FLAGS = {
   url: { type: "string" },
   endpoint: { type: "string" },
@@ -40,15 +48,22 @@ const FLAGS = {
   processes: { type: "string" },
   "max-tasks-per-child": { type: "string" },
   "max-memory-per-child": { type: "string" },
-  grace: { type: "string", default: "10s" },
+  grace: { type: "string" },
+  timeout: { type: "string" },
   bigints: { type: "boolean" },
   reload: { type: "boolean" },
-  "log-level": { type: "string", short: "l", default: "info" },
+  "log-level": { type: "string", short: "l" },
   version: { type: "boolean" },
   help: { type: "boolean", short: "h" },
 } as const;
+/** The flags that each verb does not take. */
+const FOREIGN_FLAGS = {
+  worker: ["timeout"],
+  check: ["processes", "max-tasks-per-child", "max-memory-per-child", "grace", "reload"],
+};
 const LEVELS = ["debug", "info", "warning", "error"];
 const PROCESSES_MAX = 1_024;
+const CHECK_CONCURRENCY_MAX = 1_024;
 
 /** An error that is reported without a stack trace. */
 export class UsageError extends Error {}
@@ -59,7 +74,14 @@ export interface PoolLimits {
   bytesPerChild: number;
 }
 
+export interface CheckLimits {
+  concurrency: number;
+  timeoutMs: number;
+}
+
 export interface Command {
+  /** Set for the verb `check`. */
+  check: CheckLimits | undefined;
   targets: string[];
   url: string | undefined;
   ca: string | undefined;
@@ -87,19 +109,24 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
   if (values.help) return "help";
   if (values.version) return "version";
   const [verb, ...targets] = positionals;
-  if (verb !== "worker" || !targets.length) throw new UsageError("write `danube-tasks worker FILE`, or see --help");
-  checkUsage(() => millis(values.grace));
+  if ((verb !== "worker" && verb !== "check") || !targets.length)
+    throw new UsageError("write `danube-tasks worker FILE` or `danube-tasks check FILE`, or see --help");
+  const foreign = FOREIGN_FLAGS[verb].find((flag) => flag in values);
+  if (foreign) throw new UsageError(`\`danube-tasks ${verb}\` has no option --${foreign}`);
+  const { grace = "10s" } = values;
+  checkUsage(() => millis(grace));
   return {
+    check: verb === "check" ? checkLimits(values.concurrency, values.timeout) : undefined,
     targets,
     url: values.url ?? values.endpoint,
     ca: values.ca ?? process.env.DANUBE_CA,
     tokenFile: values["token-file"],
     concurrency: values.concurrency === undefined ? undefined : Number(values.concurrency),
     pool: poolLimits(values.processes, values["max-tasks-per-child"], values["max-memory-per-child"]),
-    grace: values.grace,
+    grace,
     bigints: values.bigints ?? false,
     reloads: values.reload ?? false,
-    logLevel: logLevel(values["log-level"]),
+    logLevel: logLevel(values["log-level"] ?? (verb === "check" ? "error" : "info")),
   };
 }
 
@@ -121,6 +148,12 @@ function logLevel(name: string): number {
   const index = LEVELS.findIndex((level) => level.startsWith(name.toLowerCase()));
   if (index < 0) throw new UsageError(`"${name}" is not a log level; there are info, warning and error`);
   return index;
+}
+
+function checkLimits(concurrency = "256", timeout = "60s"): CheckLimits {
+  const timeoutMs = checkUsage(() => millis(timeout));
+  if (timeoutMs <= 0) throw new UsageError("--timeout must be positive");
+  return { concurrency: count("--concurrency", concurrency, CHECK_CONCURRENCY_MAX), timeoutMs };
 }
 
 function poolLimits(processes?: string, tasks?: string, memory?: string): PoolLimits | undefined {

@@ -1,0 +1,82 @@
+// A context that replays one task from memory, and sends nothing.
+
+import { Client } from "../client.js";
+import { Context } from "../context.js";
+import { asError } from "../errors.js";
+import { type Named, nameOf } from "../queue.js";
+import type { Child, JoinOptions } from "../steps/children.js";
+import type { StepHost } from "../steps/store.js";
+import { SimulatedTask } from "../steps/test-store.js";
+import { storedError } from "../task.js";
+import { convert, decodeEntry, encodeLabelled } from "../values/codec.js";
+import type { IntegerReader } from "../values/json.js";
+import { topicName } from "../values/names.js";
+import { attributesOf } from "../values/options.js";
+import type { Unfinished } from "./unfinished.js";
+
+export interface Observer extends NonNullable<StepHost["dryRun"]> {
+  /** Ends the replay at a call whose result only the broker knows. */
+  needsBroker(): void;
+}
+
+export function dryContext(task: Unfinished, observer: Observer, readInteger: IntegerReader): Context {
+  const log = new SimulatedTask(task);
+  log.load(task.entries);
+  const host: StepHost = {
+    append: (entries) => Promise.resolve(log.append(entries, task.attempt)),
+    read: (after) => Promise.resolve(log.read(after)),
+    encodeChild: ({ data }, options) => {
+      const attributes = attributesOf(options);
+      return Promise.resolve({ ...encodeLabelled(data, attributes), attributes });
+    },
+    warn: () => undefined,
+    dryRun: observer,
+  };
+  const ctx = new Context(dryClient(observer), { message: task, report: () => Promise.resolve(), host }, readInteger);
+
+  // A real join decodes the results only when it has all.
+  const decodeResults = (children: Child[], { resultType }: JoinOptions) => {
+    const joined = new Set(children.map(({ name, number }) => `${number} ${name}`));
+    for (const { state, name, child = 0, value } of task.entries) {
+      if (state !== "done" || !joined.has(`${child} ${name}`) || storedError(value)) continue;
+      try {
+        convert(decodeEntry(value, readInteger), resultType);
+      } catch (error) {
+        observer.misfit("join", name, asError(error).message);
+      }
+    }
+  };
+  const join = ctx.join.bind(ctx);
+  return Object.assign(ctx, {
+    join: (children: Child[], options: JoinOptions = {}) => {
+      if (Array.isArray(children)) decodeResults(children, options);
+      return join(children, options);
+    },
+  });
+}
+
+/** Returns a client that drops what a handler sends. It has no address, so no call can reach a broker. */
+function dryClient(observer: Observer): Client {
+  // A made-up result or error could lead down another branch.
+  const stop = () => {
+    observer.needsBroker();
+    return new Promise<never>(() => undefined);
+  };
+  const stopIterating = () => ({ next: stop, [Symbol.asyncIterator]: stopIterating });
+  const drop = () => Promise.resolve();
+  const send = (target: Named) => Promise.resolve(`${topicName(nameOf(target))}@0`);
+  const methods: object = {
+    ...Object.fromEntries(Object.getOwnPropertyNames(Client.prototype).map((name) => [name, stop])),
+    events: stopIterating,
+    output: stopIterating,
+    submit: send,
+    publish: send,
+    cancel: () => Promise.resolve(0),
+    resume: drop,
+    signal: drop,
+    schedule: drop,
+    unschedule: drop,
+    close: drop,
+  };
+  return methods as Client;
+}

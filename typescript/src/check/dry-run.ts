@@ -1,0 +1,118 @@
+// Replays one task as its next delivery would, up to the first step that would run, and says what that shows.
+
+import type { Context } from "../context.js";
+import { runAsTask } from "../current.js";
+import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from "../errors.js";
+import { handlerMiddleware } from "../middleware.js";
+import { Deferred } from "../transport/async.js";
+import type { IntegerReader } from "../values/json.js";
+import type { Worker } from "../worker.js";
+import { failureOf, reasonOf } from "../workers/outcome.js";
+import { onStrayError } from "../workers/strays.js";
+import { dryContext, type Observer } from "./context.js";
+import type { Finding } from "./report.js";
+import type { Unfinished } from "./unfinished.js";
+
+const NEEDS_BROKER = "the handler needs a response from the broker outside a step";
+const SUBJECTS: Record<string, string> = {
+  step: "the value of step",
+  wait: "the signal for",
+  signal: "a signal",
+  join: "a result of",
+};
+
+export async function replay(worker: Worker, task: Unfinished, readInteger: IntegerReader): Promise<Finding[]> {
+  const run = new DryRun(worker, task, readInteger);
+  await run.call();
+  return run.findings();
+}
+
+class DryRun implements Observer {
+  readonly #ctx: Context;
+  readonly #divergences: string[] = [];
+  readonly #misfits: Finding[] = [];
+  /** Ends the replay without the handler. */
+  readonly #interrupted = new Deferred<undefined>();
+  #hasNeededBroker = false;
+  #error: Error | undefined;
+
+  constructor(
+    private readonly worker: Worker,
+    private readonly task: Unfinished,
+    readInteger: IntegerReader,
+  ) {
+    this.#ctx = dryContext(task, this, readInteger);
+  }
+
+  diverged(reason: string): void {
+    // Otherwise the check itself has ended the handler early.
+    if (!this.#hasNeededBroker) this.#divergences.push(reason);
+  }
+
+  misfit(tag: string, name: string, detail: string): void {
+    // A task that still waits has skipped the signal under the old code too.
+    const kind = tag === "signal" && this.task.state === "parked" ? "warning" : "misfit";
+    const reason = `${SUBJECTS[tag] ?? tag} \`${unnumbered(name)}\` does not fit its type`;
+    this.#misfits.push({ kind, reason, detail });
+  }
+
+  needsBroker(): void {
+    this.#hasNeededBroker = true;
+    this.#interrupted.resolve(undefined);
+  }
+
+  /** Middleware runs, since a handler may depend on it. The handler has no span and no Sentry scope. */
+  async call(): Promise<void> {
+    const ctx = this.#ctx;
+    ctx.workflow = this.worker.policy;
+    onStrayError(ctx, (error) => this.#interrupted.reject(error));
+    const handle = async () => {
+      const handling = handlerMiddleware.run(ctx, () => ctx.leavable(() => this.worker(ctx)));
+      await Promise.race([handling, this.#interrupted.promise]).catch((error: unknown) => {
+        // A handler that fails before the end of its log is held in place of this error.
+        this.#noteError(error);
+        throw error;
+      });
+    };
+    await runAsTask(ctx, () => ctx.drive(this.worker.subscription, handle)).catch((error: unknown) => {
+      this.#noteError(error);
+    });
+  }
+
+  findings(): Finding[] {
+    const misfits = this.#misfits;
+    if (this.#error instanceof InvalidPayload && misfits.some(({ kind }) => kind === "misfit")) return misfits;
+    return [...misfits, ...this.#pathFindings()];
+  }
+
+  #noteError(error: unknown): void {
+    if (!this.#ctx.parked) this.#error ??= asError(error);
+  }
+
+  #pathFindings(): Finding[] {
+    const failure = this.#error && failureOf(this.#error);
+    const unreached = this.#ctx.unreached().map(({ name }) => unnumbered(name));
+    const { isWorkflow } = this.worker;
+    if (this.#divergences.length) {
+      const detail = failure ? reasonOf(failure) : "";
+      return this.#divergences.map((reason) => ({ kind: isWorkflow ? "held" : "repeats", reason, detail }));
+    }
+    if (unreached.length && this.#hasNeededBroker) return [{ kind: "unchecked", reason: NEEDS_BROKER }];
+    if (failure && (unreached.length || !(failure.isRetry || isRecorded(this.#error))))
+      return [{ kind: "fails", reason: failure.type, detail: failure.message }];
+    const reason = this.#ctx.laterHold();
+    if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
+    // Such a call was removed, or now comes later. No replay can tell whether it then has another name.
+    return unreached.map((name) => ({ kind: "warning", reason: `does not reach its recorded \`${name}\`` }));
+  }
+}
+
+/** Whether the error tells the handler of a failure that is in the log. The old code gets it too. */
+function isRecorded(error: unknown): boolean {
+  if (error instanceof AggregateError) return (error.errors as unknown[]).every(isRecorded);
+  return error instanceof StepFailed || error instanceof ChildFailed || error instanceof WaitTimeout;
+}
+
+function unnumbered(name: string): string {
+  return name.replace(/#\d+$/, "");
+}

@@ -1,0 +1,96 @@
+// Reads a task's step log from a file, for a test context.
+//
+// The file has a response of the HTTP route `:unfinished` or `:steps`, or an array of them for a log of several pages.
+
+import { readFileSync } from "node:fs";
+import { asError } from "../errors.js";
+import type { LogEntry, LogPage } from "../transport/wire.js";
+import { parseTaskId } from "../values/names.js";
+import type { ExportedTask, ExportPage } from "./unfinished.js";
+
+const TASKS_NAMED = 3;
+
+export interface SavedLog {
+  entries: LogEntry[];
+  now: number;
+  /** A response of `:steps` does not have it. */
+  task: ExportedTask | undefined;
+}
+
+/** `id` selects one of several tasks. Throws for a part of a log, with which recorded steps would run again. */
+export function readLog(file: string | URL, id: string | undefined): SavedLog {
+  const content = readFileSync(file);
+  try {
+    const document: unknown = JSON.parse(new TextDecoder(encodingOf(content), { fatal: true }).decode(content));
+    return logOf([document].flat(), id);
+  } catch (cause) {
+    throw new RangeError(`cannot load a step log from ${String(file)}: ${asError(cause).message}`, { cause });
+  }
+}
+
+/** Windows PowerShell redirects output as UTF-16, with a byte order mark. */
+function encodingOf([first]: Uint8Array): string {
+  if (first === 0xff) return "utf-16le";
+  return first === 0xfe ? "utf-16be" : "utf-8";
+}
+
+function logOf(responses: unknown[], id: string | undefined): SavedLog {
+  if (!responses.length || !responses.every(isResponse))
+    throw new Error("it is not a successful response of the HTTP route `:unfinished` or `:steps`");
+  for (const response of responses) checkFields(response, { now: "number" });
+  const now = Math.max(...responses.map((response) => response.now));
+  const pages = responses.filter((response) => "entries" in response);
+  const listings = responses.filter((response) => "tasks" in response);
+  if (!listings.length) return { entries: entriesOf(pages), now, task: undefined };
+  const tasks = listings.flatMap((listing) => listing.tasks);
+  const task = select(tasks, id);
+  checkFields(task, { attributes: "object", idempotency_key: "string" });
+  checkBody(task);
+  return { entries: entriesOf([task, ...pages]), now, task };
+}
+
+function isResponse(value: unknown): value is ExportPage | LogPage {
+  return "tasks" in Object(value) || Object.hasOwn(Object(value) as object, "entries");
+}
+
+function select(tasks: ExportedTask[], id: string | undefined): ExportedTask {
+  if (!tasks.length) throw new Error("it has no task");
+  for (const task of tasks) checkFields(task, { id: "string" });
+  const found = tasks.find((task) => (id === undefined ? tasks.length === 1 : task.id === parseTaskId(id).id));
+  if (found) return found;
+  const ids = tasks.slice(0, TASKS_NAMED).map((task) => task.id);
+  throw new Error(`set \`id\` to one of its tasks, such as ${ids.join(", ")}`);
+}
+
+function entriesOf(pages: { entries: LogEntry[]; len: number; is_expired?: boolean }[]): LogEntry[] {
+  if (pages.some((page) => page.is_expired)) throw new Error("the log had expired when it was saved");
+  for (const page of pages) checkFields(page, { entries: "object", len: "number" });
+  const entries = pages.flatMap((page) => page.entries);
+  entries.forEach((entry, index) => checkEntry(entry, index + 1));
+  const length = Math.max(...pages.map((page) => page.len));
+  if (entries.length >= length) return entries;
+  const advice = `save it in an array with the response of \`:steps?after=${entries.length}\``;
+  throw new Error(`it has ${entries.length} of ${length} entries; ${advice}`);
+}
+
+function checkEntry(entry: LogEntry & { cut_from?: number }, position: number): void {
+  checkFields(entry, { position: "number", kind: "string", at: "number", name: "string", is_failure: "boolean" });
+  if (entry.kind === "step" || entry.kind === "spawn") checkFields(entry, { index: "number", tag: "string" });
+  if (entry.position !== position) throw new Error(`entry ${position} has the position ${entry.position}`);
+  if (entry.cut_from) throw new Error(`the value of entry ${position} is cut; save the log with whole values`);
+  if (entry.value === undefined) return;
+  checkFields(entry.value, { content_type: "string" });
+  checkBody(entry.value);
+}
+
+function checkBody(body: object): void {
+  checkFields(body, "base64" in body ? { base64: "string" } : { text: "string" });
+}
+
+function checkFields(value: unknown, types: Record<string, string>): void {
+  for (const [name, type] of Object.entries(types)) {
+    const field = (Object(value) as Record<string, unknown>)[name];
+    if (field === null || typeof field !== type)
+      throw new Error(`a field \`${name}\` is missing, or has the wrong type`);
+  }
+}

@@ -1,0 +1,80 @@
+// Reads the unfinished tasks of a worker from the broker. At most one page and one long log are in memory.
+
+import { DanubeError, Refused } from "../errors.js";
+import { decodeTagged } from "../messaging/registry.js";
+import { queryOf, readPage } from "../messaging/task-steps.js";
+import type { Transport } from "../transport/transport.js";
+import type { LogEntry, Stored } from "../transport/wire.js";
+import { topicPath } from "../values/names.js";
+import type { Worker } from "../worker.js";
+
+/** How long the conversion of a page's payloads waits out an outage. */
+const DECODE_MS = 30_000;
+
+export interface ExportedTask extends Stored {
+  attempt: number;
+  state: string;
+  /** The first entries of the log, which has `len`. */
+  entries: LogEntry[];
+  len: number;
+}
+
+export interface ExportPage {
+  tasks: ExportedTask[];
+  next: string;
+  now: number;
+}
+
+/** A task with its whole log, and the broker's time. */
+export type Unfinished = ExportedTask & { now: number };
+
+/** Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone. */
+export async function* batches(transport: Transport, worker: Worker, size: number): AsyncGenerator<Unfinished[]> {
+  for await (const { tasks, now } of pages(transport, worker)) {
+    await decodeTagged(transport, tasks, AbortSignal.timeout(DECODE_MS));
+    const batch: Unfinished[] = [];
+    for (const task of tasks) {
+      if (task.entries.length >= task.len) {
+        batch.push({ ...task, now });
+      } else {
+        const whole = await withWholeLog(transport, worker, task);
+        if (whole) yield [whole];
+      }
+      if (batch.length === size) yield batch.splice(0);
+    }
+    if (batch.length) yield batch;
+  }
+}
+
+async function* pages(transport: Transport, { topic, subscription }: Worker): AsyncGenerator<ExportPage> {
+  let after = "";
+  do {
+    const path = topicPath(topic, "unfinished") + queryOf({ subscription, after });
+    const page = await transport.call<ExportPage>(path).catch(async (error: unknown) => {
+      if (!(error instanceof Refused && (await isFromOldBroker(transport, error)))) throw error;
+      throw new Refused("the broker cannot export tasks; upgrade it, and in a cluster finalize the upgrade");
+    });
+    yield page;
+    after = page.next;
+  } while (after);
+}
+
+/** A missing route and a missing queue give the same kind of error. */
+async function isFromOldBroker(transport: Transport, { kind }: Refused): Promise<boolean> {
+  if (kind !== "not_found") return kind === "unsupported";
+  const document = await transport.call<{ paths?: object }>("/v1/openapi.json").catch(() => undefined);
+  return !!document?.paths && !Object.keys(document.paths).some((path) => path.endsWith(":unfinished"));
+}
+
+/** Returns nothing if the task has finished meanwhile, and its log is gone. */
+async function withWholeLog(transport: Transport, worker: Worker, task: ExportedTask): Promise<Unfinished | undefined> {
+  const entries = [...task.entries];
+  for (;;) {
+    const page = await readPage(transport, task.id, worker.subscription, entries.length);
+    if (page.is_expired) return undefined;
+    if (!page.entries.length)
+      throw new DanubeError(`the step log of task ${task.id} has changed while it was read; check again`);
+    entries.push(...page.entries);
+    if (entries.length >= page.len) return { ...task, entries, now: page.now };
+  }
+}
