@@ -12,34 +12,30 @@
 //! topic's configured durability. After an interruption, at most the current batch is published
 //! twice.
 
+mod candidate;
+mod guard;
 mod renamed;
 
 use crate::deps::AdminDeps;
 use bytes::Bytes;
+use candidate::ReplayCandidate;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
-use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
-use danube_core::failure_cause;
-use danube_core::ids::partition_of;
-use danube_core::task::attribute::{ANCESTORS, ROOT};
-use danube_core::task::{TaskId, lineage};
 use danube_core::{
-    Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
-    WalSyncMode, WallMs,
+    Fault, Offset, SubscriptionId, SubscriptionName, TopicId, TopicName, WalSyncMode,
 };
 use danube_store::{ReadLimit, TopicBounds, TopicLog};
-use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::proto::{control, danube_admin as proto};
-use danube_wire::record::{self, Record, header, retry};
+use danube_wire::retry_options::RetryOptions;
 use futures::future::join_all;
+use guard::ReplayGuard;
 use renamed::RenamedQueue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of dead letters in one replay batch.
 const BATCH_LEN_MAX: u32 = 100;
@@ -49,8 +45,6 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 const SCAN_LEN_MAX: u64 = 10_000;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
-/// How long the replay of a single dead letter waits for other replays of its topic.
-const GUARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits of one log read while scanning dead letters.
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
 /// The reserved subscription whose progress records which dead letters have been replayed.
@@ -58,52 +52,6 @@ const REPLAY: SubscriptionId = SubscriptionId::REPLAY;
 /// The reserved subscription whose cursor holds the end offset of an unfinished replay, or 0 if
 /// there is none.
 const REPLAY_END: SubscriptionId = SubscriptionId::REPLAY_END;
-/// The name under which the broker publishes replays.
-const PRODUCER: &str = "danube-replay";
-
-/// A guard that excludes concurrent replays of one dead-letter topic until it is dropped.
-struct ReplayGuard {
-    deps: Arc<AdminDeps>,
-    topic: TopicId,
-}
-
-impl ReplayGuard {
-    fn acquire(
-        deps: &Arc<AdminDeps>,
-        name: &TopicName,
-        topic: TopicId,
-    ) -> Result<ReplayGuard, Fault> {
-        if !deps.state.replaying.lock().insert(topic) {
-            return Err(Fault::retry(format!(
-                "another replay of `{name}` is in progress; try again in a moment"
-            )));
-        }
-        Ok(ReplayGuard { deps: Arc::clone(deps), topic })
-    }
-
-    /// Like [`Self::acquire`], but first waits for the replays in progress.
-    async fn wait(
-        deps: &Arc<AdminDeps>,
-        name: &TopicName,
-        topic: TopicId,
-    ) -> Result<ReplayGuard, Fault> {
-        let deadline = Instant::now() + GUARD_TIMEOUT;
-        loop {
-            let ended = deps.state.replay_ended.notified();
-            let acquired = ReplayGuard::acquire(deps, name, topic);
-            if acquired.is_ok() || timeout_at(deadline, ended).await.is_err() {
-                return acquired;
-            }
-        }
-    }
-}
-
-impl Drop for ReplayGuard {
-    fn drop(&mut self) {
-        self.deps.state.replaying.lock().remove(&self.topic);
-        self.deps.state.replay_ended.notify_waiters();
-    }
-}
 
 pub(super) async fn call(
     deps: &Arc<AdminDeps>,
@@ -204,8 +152,7 @@ struct ReplayPlan {
     only: Option<SingleDeadLetter>,
     /// Whether to mark the dead letters as replayed without publishing them.
     discard: bool,
-    /// Whether the new tasks begin without the steps of the failed ones.
-    from_start: bool,
+    retry: RetryOptions,
 }
 
 /// A single dead letter selected by offset, with an optional replacement payload.
@@ -264,6 +211,15 @@ impl ReplayPlan {
                 "discard applies to a single, unmodified dead letter; specify its offset",
             ));
         }
+        let retry = RetryOptions {
+            from_start: request.from_start,
+            from_step: request.from_step,
+            new_keys: request.new_keys,
+        };
+        retry.check()?;
+        if retry.names_steps() {
+            deps.catalog.check_workflows()?;
+        }
         let payload = request.payload.map(Bytes::from);
         let quota = deps
             .access
@@ -274,7 +230,7 @@ impl ReplayPlan {
         Ok(ReplayPlan {
             caller,
             discard: request.discard,
-            from_start: request.from_start,
+            retry,
             only: request.offset.map(|offset| SingleDeadLetter {
                 offset: Offset(offset),
                 payload,
@@ -330,13 +286,18 @@ impl ReplayPlan {
                 self.scan_batch(&deps, &done, end).await?
             }
         };
+        join_all(batch.letters.iter_mut().map(|letter| letter.plan_steps(&self, &deps))).await;
         if !self.dry_run {
             self.take_quota(&deps, &batch.letters).await?;
             self.publish(&deps, &mut batch.letters).await;
             self.record_replayed(&deps, &batch).await?;
         }
         let letters = batch.letters.into_iter().map(|candidate| candidate.report).collect();
-        Ok(control::ReplayDeadLettersResponse { letters, ..batch.response })
+        Ok(control::ReplayDeadLettersResponse {
+            letters,
+            knows_retry_options: true,
+            ..batch.response
+        })
     }
 
     /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress
@@ -434,86 +395,6 @@ impl ReplayPlan {
         batch.response.resumed = resumed;
         batch.response.later = self.log.count_in(end..bounds.next);
         Ok(batch)
-    }
-
-    /// Checks whether a dead letter matches the replay's origin, subscription and attribute
-    /// filters.
-    fn matches(&self, record: &Record) -> bool {
-        let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
-        let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
-        self.origin.as_ref().is_none_or(|filter| origin().is_some_and(|of| of.base() == *filter))
-            && self.subscription.as_ref().is_none_or(|filter| from == Some(filter.as_str()))
-            && self.filters.iter().all(|(key, value)| {
-                let cause = || record.attribute(header::FAILURE_REASON).map(failure_cause::of);
-                record.attribute(key) == Some(value.as_str())
-                    || key == failure_cause::FILTER_KEY && cause().as_ref() == Some(value)
-            })
-    }
-
-    /// Checks that a restore has not already given the task of a dead letter another run, unless
-    /// the caller insists on this dead letter.
-    fn check_not_undone(
-        &self,
-        view: &Catalog,
-        record: &Record,
-        offset: Offset,
-    ) -> Result<(), Fault> {
-        let insists = self.only.as_ref().is_some_and(|only| !only.once);
-        match record.failed_task() {
-            Some(task) if !insists && view.is_failure_undone(&task, &self.dlq, offset) => {
-                Err(Fault::precondition(format!(
-                    "`{task}` was restored from a backup that precedes this failure, so a replay \
-                     would run it twice; discard the dead letter, or insist with danube ctl \
-                     topics replay-dlq {} --offset {offset}",
-                    self.dlq
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the partition to republish a dead letter to. It must be `Reliable`, and the caller
-    /// must have `Produce` on it.
-    fn target(
-        &self,
-        deps: &AdminDeps,
-        record: &Record,
-        offset: Offset,
-    ) -> Result<TopicName, Fault> {
-        let name = match &self.to {
-            Some(partitions) => {
-                // Route as clients do: by key, or round-robin for messages without a key.
-                let count = partitions.len();
-                let round_robin = usize::try_from(offset.0 % count as u64).unwrap_or(0);
-                let index =
-                    record.routing_key().map_or(round_robin, |key| partition_of(key, count));
-                // Only in its own partition is a task linked to its retry.
-                let own = record.failed_task().map(|task| task.topic);
-                own.filter(|own| partitions.contains(own))
-                    .unwrap_or_else(|| partitions[index].clone())
-            }
-            None => {
-                let origin = record.attribute(header::ORIGINAL_TOPIC).ok_or_else(|| {
-                    Fault::precondition(format!(
-                        "the dead letter has no `{}`, so its source topic is unknown; name a \
-                         topic with --to",
-                        header::ORIGINAL_TOPIC
-                    ))
-                })?;
-                TopicName::parse(origin)?
-            }
-        };
-        self.caller.check(&deps.access, Permission::Produce, &name)?;
-        match deps.catalog.view().topic(&name).map(|topic| topic.delivery) {
-            Some(Delivery::Reliable) => Ok(name),
-            Some(Delivery::NonReliable) => Err(Fault::precondition(format!(
-                "topic `{name}` is NonReliable and could lose the message; name a Reliable topic \
-                 with --to"
-            ))),
-            None => Err(Fault::not_found(format!(
-                "topic `{name}` does not exist; create it, or name another with --to"
-            ))),
-        }
     }
 
     /// Counts the batch against the caller's publish quota. A batch is at most one second's worth,
@@ -620,231 +501,4 @@ struct ReplayEnd {
 struct ReplayBatch {
     letters: Vec<ReplayCandidate>,
     response: control::ReplayDeadLettersResponse,
-}
-
-/// A dead letter selected for replay, with its entry in the response.
-struct ReplayCandidate {
-    report: control::ReplayedLetter,
-    /// The target topic and the message to publish, or `None` if the dead letter is discarded or
-    /// cannot be replayed.
-    publish: Option<(TopicName, ReplayMessage)>,
-}
-
-impl ReplayCandidate {
-    /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
-    fn read(
-        plan: &ReplayPlan,
-        deps: &Arc<AdminDeps>,
-        offset: Offset,
-        stored: Bytes,
-    ) -> Option<ReplayCandidate> {
-        let mut report =
-            control::ReplayedLetter { offset: offset.0, ..control::ReplayedLetter::default() };
-        let record = match Record::parse(stored) {
-            Ok(record) => record,
-            Err(error) => {
-                report.error = Some(format!("cannot read the dead letter: {error}"));
-                return Some(ReplayCandidate { report, publish: None });
-            }
-        };
-        let view = deps.catalog.view();
-        let record = plan.renamed.update(&view, &record).unwrap_or(record);
-        if !plan.matches(&record) {
-            return None;
-        }
-        let owned = |key| record.attribute(key).map(str::to_owned);
-        // The producer's time can precede the queue's creation, which would make the id look
-        // reused. Only the dead letters of earlier releases rely on it.
-        let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
-            plan.log.stored_at(offset, record.publish_time())
-        } else {
-            *plan.log.stored_between(offset).end()
-        };
-        let mut replayed =
-            ReplayMessage::from_dead_letter(&view, &record, &plan.dlq, offset, stored_at);
-        if let Some(payload) = plan.only.as_ref().and_then(|only| only.payload.clone()) {
-            replayed.message.payload = payload;
-            replayed.needs_validation = true;
-        }
-        if plan.from_start {
-            replayed.message.attributes.remove(header::ORIGINAL_STEPS);
-        }
-        report.key = record.routing_key().map(str::to_owned);
-        report.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
-        report.reason = owned(header::FAILURE_REASON);
-        report.replay_count = replayed.count;
-        if plan.discard {
-            return Some(ReplayCandidate { report, publish: None });
-        }
-        let target = plan
-            .check_not_undone(&view, &record, offset)
-            .and_then(|()| plan.target(deps, &record, offset));
-        match target.and_then(|to| replayed.check_not_cancelled(&view, &to).map(|()| to)) {
-            Ok(to) => {
-                let origin =
-                    owned(header::ORIGINAL_TOPIC).and_then(|name| TopicName::parse(&name).ok());
-                replayed.needs_validation |= origin.is_none_or(|origin| origin.base() != to.base());
-                if !plan.caller.may_consume(&deps.access, &view, &to) {
-                    retry::forget_foreign_state(&mut replayed.message.attributes, &to);
-                }
-                report.has_expired_steps =
-                    !plan.from_start && has_steps_elsewhere(&view, &record, &to);
-                report.to = to.to_string();
-                Some(ReplayCandidate { report, publish: Some((to, replayed)) })
-            }
-            Err(fault) => {
-                report.error = Some(fault.message);
-                Some(ReplayCandidate { report, publish: None })
-            }
-        }
-    }
-
-    async fn publish(&self, deps: &Arc<AdminDeps>, caller: &Caller) -> Result<CopiesStored, Fault> {
-        // Nothing to publish: the dead letter is discarded, or its error is already recorded.
-        let Some((to, replayed)) = &self.publish else { return Ok(CopiesStored::default()) };
-        let topic = deps.topics.id_of(to)?;
-        let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
-        let producer = Some(PRODUCER.to_owned());
-        let is_edited = replayed.needs_validation;
-        let copies = Copies {
-            topic: topic.0,
-            records: vec![record],
-            producer,
-            is_edited,
-            principal: caller.principal(),
-            ..Copies::default()
-        };
-        deps.topics.publish_copies(copies).await
-    }
-
-    /// Reports the id of the new message, unless a broker of an earlier release has stored it.
-    fn report_stored(&mut self, stored: &CopiesStored) {
-        let Some((to, _)) = &self.publish else { return };
-        let id = |offset| TaskId { topic: to.clone(), offset: Offset(offset) }.to_string();
-        self.report.new_task = stored.first_offset.map(id);
-        self.report.has_expired_steps |= stored.has_expired_steps;
-    }
-}
-
-/// Returns whether the task of a dead letter recorded steps in another queue than `to`, such as a
-/// deleted one of the same name.
-fn has_steps_elsewhere(view: &Catalog, record: &Record, to: &TopicName) -> bool {
-    let location = record.attribute(header::ORIGINAL_STEPS).and_then(|text| text.split_once(':'));
-    let queue = location.and_then(|(queue, _)| queue.parse().ok().map(TopicId));
-    queue.zip(view.topic(to)).is_some_and(|(queue, target)| queue != target.original_id())
-}
-
-/// The message that is published when a dead letter is replayed.
-struct ReplayMessage {
-    message: danube_wire::proto::danube::StreamMessage,
-    count: u32,
-    /// Whether the payload needs schema validation because it was edited or goes to a different
-    /// topic.
-    needs_validation: bool,
-}
-
-impl ReplayMessage {
-    /// Builds the message to republish. Keeps the producer's data and the origin attributes,
-    /// removes the failure attributes, and increments the replay count.
-    fn from_dead_letter(
-        view: &Catalog,
-        record: &Record,
-        dlq: &TopicName,
-        offset: Offset,
-        stored_at: WallMs,
-    ) -> ReplayMessage {
-        let mut message = record.to_message(dlq, "", offset, None);
-        let attributes = &mut message.attributes;
-        for name in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
-            attributes.remove(name);
-        }
-        let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
-        let count = before.unwrap_or(0_u32).saturating_add(1);
-        attributes.insert(header::REPLAY_COUNT.to_owned(), count.to_string());
-        attributes.insert(header::REPLAYED_FROM.to_owned(), dlq.to_string());
-        attributes.insert(header::REPLAYED_FROM_DLQ.to_owned(), dlq.to_string());
-        retry::continue_task(
-            attributes,
-            |topic| view.runs_tasks(topic),
-            |id| view.is_id_reused(id, stored_at),
-        );
-        ReplayMessage { message, count, needs_validation: false }
-    }
-
-    /// Checks that the message would not be cancelled as soon as it is stored in `to`.
-    fn check_not_cancelled(&self, view: &Catalog, to: &TopicName) -> Result<(), Fault> {
-        let lists = [ROOT, ANCESTORS].map(|name| self.message.attributes.get(name));
-        let [root, ancestors] = lists.map(|list| list.map(String::as_str));
-        let names = root.into_iter().chain(lineage::ids(ancestors.unwrap_or_default()));
-        let Some(tombstone) = view.cancellation(to, names) else { return Ok(()) };
-        Err(Fault::precondition(format!(
-            "`{}` was cancelled, so a copy of this dead letter would never run; submit a new task",
-            tombstone.root.escape_debug()
-        )))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use danube_wire::proto::danube::StreamMessage;
-
-    fn dead_letter(attributes: &[(&str, &str)]) -> Record {
-        let attributes =
-            attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let message = StreamMessage {
-            payload: "p".into(),
-            publish_time: 7,
-            producer_name: "maker".into(),
-            attributes,
-            schema_id: Some(3),
-            schema_version: Some(2),
-            routing_key: Some("k".into()),
-            ..StreamMessage::default()
-        };
-        Record::parse(record::encode_trusted(ProducerId(1), &message)).expect("a valid record")
-    }
-
-    #[test]
-    fn replay_keeps_origin_increments_count_and_removes_failure_attributes() {
-        let dlq = TopicName::parse("/default/jobs-dlq").expect("well formed");
-        let first = dead_letter(&[
-            ("colour", "blue"),
-            ("x-original-topic", "/default/jobs"),
-            ("x-original-topic-offset", "5"),
-            ("x-original-subscription", "workers"),
-            ("x-poison-policy", "dead_letter"),
-            ("x-delivery-attempt", "6"),
-            ("x-failure-reason", "broken"),
-        ]);
-        let view = Catalog::default();
-        let replayed = ReplayMessage::from_dead_letter(&view, &first, &dlq, Offset(0), WallMs(0));
-        let attributes: Vec<(&str, &str)> =
-            replayed.message.attributes.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        assert_eq!(
-            attributes,
-            [
-                ("colour", "blue"),
-                ("x-danube-replayed-from-dlq", "/default/jobs-dlq"),
-                ("x-danube-replayed-subscription", "workers"),
-                ("x-original-subscription", "workers"),
-                ("x-original-topic", "/default/jobs"),
-                ("x-original-topic-offset", "5"),
-                ("x-replay-count", "1"),
-                ("x-replayed-from", "/default/jobs-dlq"),
-            ]
-        );
-        let kept = &replayed.message;
-        assert_eq!((kept.schema_id, kept.schema_version), (Some(3), Some(2)));
-        assert_eq!(kept.routing_key.as_deref(), Some("k"));
-        assert_eq!((kept.publish_time, kept.producer_name.as_str()), (7, "maker"));
-        let again = ReplayMessage::from_dead_letter(
-            &view,
-            &dead_letter(&[("x-replay-count", "4")]),
-            &dlq,
-            Offset(0),
-            WallMs(0),
-        );
-        assert_eq!(again.count, 5);
-    }
 }

@@ -1,7 +1,7 @@
 //! The children whose outcomes the retry of a dead task will lack, and the record that lists them
 //! beside the copy of its log. See `docs/formats/task-log.md`.
 
-use crate::step_retry::{first_failure, is_watched_again};
+use crate::step_retry::is_watched_again;
 use bytes::Bytes;
 use danube_core::delivery::task_log::EntryRole;
 use danube_core::task::TaskId;
@@ -21,9 +21,8 @@ pub struct OpenChildren {
 }
 
 impl OpenChildren {
-    /// Returns the children that a retry of the task with this log would watch.
+    /// Returns the children that a retry of the task with this log may watch, wherever it begins.
     pub(crate) fn of(log: &[StoredStep]) -> Vec<OpenChildren> {
-        let end = first_failure(log);
         let outcomes = log.iter().filter(|step| matches!(step.role(), EntryRole::Outcome));
         let known: BTreeSet<_> = outcomes
             .filter(|step| !is_watched_again(step))
@@ -33,8 +32,7 @@ impl OpenChildren {
         for step in log.iter().filter(|step| matches!(step.role(), EntryRole::Spawned { .. })) {
             let index = step.entry.index;
             for (number, id) in (0..).zip(&step.entry.children) {
-                if index < end
-                    && !known.contains(&(index, number))
+                if !known.contains(&(index, number))
                     && let Ok(child) = id.parse::<TaskId>()
                 {
                     open.entry(child.topic).or_default().push(child.offset.0);
@@ -74,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_lists_the_unfinished_and_failed_children_of_the_spawns_that_a_retry_keeps() {
+    fn the_record_lists_the_unfinished_and_failed_children_of_each_spawn() {
         let spawned = |index, ids: &[&str]| StepEntry {
             children: ids.iter().map(|id| (*id).to_owned()).collect(),
             ..entry("spawned", index)
@@ -92,7 +90,8 @@ mod tests {
             StepEntry { is_failure: true, ..entry("step", 1) },
             spawned(2, &["/default/later@0"]),
         ];
-        let [open] = OpenChildren::of(&log.map(StoredStep::of)).try_into().unwrap();
+        let [open, later] = OpenChildren::of(&log.map(StoredStep::of)).try_into().unwrap();
+        assert_eq!(later.offsets, [0]);
         let record = Record::parse(open.encode()).unwrap();
         assert_eq!(record.attribute("children"), Some("/default/jobs"));
         assert_eq!(&record.payload()[..], b"1 30");

@@ -3,8 +3,17 @@
 //! A dead letter has the place of the log in an attribute, and passes it on to its retry. The retry
 //! gets a copy of the entries before anything reads its own log or signals it.
 
+mod cut;
+mod entries;
+mod rewrite;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use cut::{Cut, Ending};
+pub(crate) use entries::is_workflow;
+
 use danube_catalog::{Companion, DEAD_LETTERS_KEPT_MS, Topic, finished_kept_ms};
-use danube_core::delivery::task_log::{EntryRole, LogHead};
+use danube_core::delivery::task_log::LogHead;
 use danube_core::task::QueuePolicy;
 use danube_core::{Offset, SubscriptionName, TopicId, WallMs};
 use danube_wire::record::Record;
@@ -15,6 +24,13 @@ use danube_wire::task_log::{RetryWait, StoredStep};
 const RETRY_WAIT_MS_MAX: u64 = 10 * 60_000;
 /// Maximum time for which the step log of a dead task is kept.
 const DEAD_KEPT_MS_MAX: u64 = 365 * 24 * 3_600_000;
+
+/// The copy of a dead task's log in [`Companion::DeadSteps`].
+#[derive(Debug, Clone, Copy)]
+pub struct DeadCopy {
+    pub(crate) last: Offset,
+    pub(crate) is_workflow: bool,
+}
 
 /// Where the step log of a dead task is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,109 +89,8 @@ pub(crate) fn inherited_log(
     DeadLog::parse(log).filter(|_| failed_in.parse() == Ok(queue.0))
 }
 
-/// Returns the index from which a retry drops the workers' entries.
-pub(crate) fn first_failure(log: &[StoredStep]) -> u32 {
-    let is_from_worker =
-        |step: &StoredStep| matches!(step.role(), EntryRole::Step | EntryRole::Spawn { .. });
-    let failure = log.iter().find(|step| is_from_worker(step) && step.entry.is_failure);
-    failure.map_or(u32::MAX, |step| step.entry.index)
-}
-
-/// Returns whether a retry drops an outcome, and watches its child again.
+/// Returns whether a retry may drop an outcome, and watch its child again. A child that was refused
+/// has no id, and cannot be retried.
 pub(crate) fn is_watched_again(outcome: &StoredStep) -> bool {
     outcome.entry.is_failure && !outcome.entry.task.is_empty()
-}
-
-/// Reduces a log to the workers' entries before the first failure, all signals, and what is known
-/// of the children of the spawns that remain.
-///
-/// The outcome of a child that has failed is dropped, so that the parent sees a retry of that
-/// child within `wait`. A child that was refused has no id, and cannot be retried.
-pub(crate) fn keep_for_retry(log: &mut Vec<StoredStep>, wait: RetryWait) {
-    let end = first_failure(log);
-    log.retain(|step| match step.role() {
-        EntryRole::Signal => true,
-        EntryRole::Outcome if is_watched_again(step) => false,
-        _ => step.entry.index < end,
-    });
-    for step in log.iter_mut().filter(|step| matches!(step.role(), EntryRole::Spawned { .. })) {
-        step.set_retry_wait(wait);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use danube_core::ProducerId;
-    use danube_wire::proto::danube::StreamMessage;
-    use danube_wire::proto::task::StepEntry;
-    use danube_wire::record::encode_trusted;
-    use danube_wire::record::header::POISON_POLICY;
-
-    /// Parses an entry such as `outcome 1 failed`: its kind, its index, and what became of it.
-    fn entry(text: &str) -> StoredStep {
-        let words: Vec<_> = text.split(' ').collect();
-        StoredStep::of(StepEntry {
-            name: text.to_owned(),
-            kind: words[0].to_owned(),
-            index: words.get(1).map_or(0, |index| index.parse().unwrap()),
-            is_failure: words.len() > 2,
-            task: if text.ends_with("refused") { "" } else { "/default/jobs@1" }.to_owned(),
-            ..StepEntry::default()
-        })
-    }
-
-    fn kept(log: &str) -> String {
-        let mut log = log.split(", ").map(entry).collect();
-        keep_for_retry(&mut log, RetryWait { from: WallMs(1), until: WallMs(2) });
-        log.iter().map(|step| step.entry.name.as_str()).collect::<Vec<_>>().join(", ")
-    }
-
-    #[test]
-    fn a_retry_keeps_the_steps_before_the_first_failure_and_all_signals() {
-        assert_eq!(kept("step 0, signal, step 1"), "step 0, signal, step 1");
-        assert_eq!(kept("step 0, step 1 failed, signal, step 2, step 3 failed"), "step 0, signal");
-        assert_eq!(kept("step 0 failed, step 1"), "");
-    }
-
-    #[test]
-    fn a_retry_watches_failed_children_again_and_forgets_later_spawns() {
-        assert_eq!(
-            kept("spawn 0, spawned 0, outcome 0 failed, outcome 0 refused, outcome 0, step 1"),
-            "spawn 0, spawned 0, outcome 0 refused, outcome 0, step 1"
-        );
-        assert_eq!(
-            kept("spawn 0, step 1 failed, spawn 2, spawned 0, spawned 2, outcome 2, outcome 0"),
-            "spawn 0, spawned 0, outcome 0"
-        );
-    }
-
-    #[test]
-    fn dead_logs_last_as_long_as_the_longest_dead_letter_within_a_limit() {
-        let kept_ms = |limits: &[u64]| dead_kept_ms(limits.iter().copied());
-        assert_eq!(kept_ms(&[5, 9]), 9);
-        assert_eq!([kept_ms(&[5, 0]), kept_ms(&[u64::MAX])], [DEAD_KEPT_MS_MAX; 2]);
-        assert_eq!(kept_ms(&[]), DEAD_LETTERS_KEPT_MS);
-    }
-
-    #[test]
-    fn only_a_retry_in_the_partition_and_subscription_of_the_failure_inherits() {
-        let head = LogHead { last: Offset(7), len: 3 };
-        let log = DeadLog { head, copy: Some(Offset(9)) };
-        let stored = log.location(TopicId(5));
-        assert_eq!(stored, "5:7:3@9");
-        let inherited = |extra: (&str, &str), queue: u32, subscription: &str| {
-            let attributes =
-                [(ORIGINAL_STEPS, stored.as_str()), (REPLAYED_SUBSCRIPTION, "a"), extra];
-            let attributes = attributes.map(|(name, value)| (name.into(), value.into())).into();
-            let message = StreamMessage { attributes, ..StreamMessage::default() };
-            let message = Record::parse(encode_trusted(ProducerId(1), &message)).unwrap();
-            inherited_log(&message, TopicId(queue), &SubscriptionName::parse(subscription).unwrap())
-        };
-        let plain = ("colour", "blue");
-        assert_eq!(inherited(plain, 5, "a"), Some(log));
-        assert_eq!(inherited(plain, 6, "a"), None);
-        assert_eq!(inherited(plain, 5, "b"), None);
-        assert_eq!(inherited((POISON_POLICY, "dead_letter"), 5, "a"), None);
-    }
 }

@@ -25,6 +25,7 @@ pub mod proto;
 mod protobuf;
 pub mod receipt;
 pub mod record;
+pub mod retry_options;
 pub mod status;
 pub mod stream;
 mod stream_body;

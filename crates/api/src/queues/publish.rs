@@ -17,7 +17,7 @@ use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::topic::{ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle};
-use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName, WalSyncMode};
+use danube_core::{Delivery, Fault, FaultKind, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record;
@@ -28,6 +28,26 @@ use std::collections::BTreeMap;
 const TRACE_HEADER_LEN_MAX: usize = 512;
 /// The producer name under which the broker publishes scheduled messages.
 const SCHEDULES_PRODUCER: &str = "danube-schedules";
+
+/// Where messages come from. Only a client's lose their reserved attributes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source<'a> {
+    Client,
+    Retry { by: &'a str },
+    Schedules,
+    Children,
+    Deferred,
+}
+
+impl Source<'_> {
+    /// Returns the error of the whole request, if a message with this refusal will be sent again.
+    /// Storing those after it would use up its sequence number.
+    fn postponement(self, refusal: &Fault) -> Option<Fault> {
+        let is_transient = matches!(refusal.kind, FaultKind::Retry | FaultKind::Exhausted);
+        (self == Source::Deferred || (self == Source::Children && is_transient))
+            .then(|| Fault::retry(refusal.message.clone()))
+    }
+}
 
 pub(super) fn call<'a>(
     this: &'a QueueService,
@@ -112,8 +132,40 @@ async fn at_owner(
             record::retry::forget_foreign_state(&mut message.attributes, &name);
         }
     }
-    let retried_by = request.is_retry.then(|| caller.principal());
-    store(deps, &caller.holder(), &topic, sequence, retried_by.as_deref(), &messages).await
+    if request.is_retry {
+        return Box::pin(store_retries(deps, &caller, &topic, messages)).await;
+    }
+    store(deps, &caller.holder(), &topic, sequence, Source::Client, &messages).await
+}
+
+/// Stores retries. The result of one whose steps need an operator's decision is `Precondition`.
+async fn store_retries(
+    deps: &QueueDeps,
+    caller: &Caller,
+    topic: &TopicHandle,
+    messages: Vec<StreamMessage>,
+) -> Result<Published, Fault> {
+    let mut admitted = Vec::new();
+    let mut refusals = Vec::new();
+    for (position, message) in messages.into_iter().enumerate() {
+        let planned = if record::retry::has_steps(&message.attributes) {
+            deps.topics.plan_retry(topic, record::retry::steps_only(&message.attributes)).await
+        } else {
+            Ok(None)
+        };
+        match planned {
+            Ok(_) => admitted.push(message),
+            Err(fault) if fault.kind == FaultKind::Precondition => refusals.push((position, fault)),
+            Err(fault) => return Err(fault),
+        }
+    }
+    let by = caller.principal();
+    let mut results =
+        store(deps, &caller.holder(), topic, None, Source::Retry { by: &by }, &admitted).await?;
+    for (position, fault) in refusals {
+        results.insert(position, Err(fault));
+    }
+    Ok(results)
 }
 
 async fn store(
@@ -121,14 +173,17 @@ async fn store(
     holder: &Holder,
     topic: &TopicHandle,
     sequence: Option<Sequence<'_>>,
-    retried_by: Option<&str>,
+    source: Source<'_>,
     messages: &[StreamMessage],
 ) -> Result<Published, Fault> {
     let identity = topic.identity();
     let arrived = deps.clock.elapsed();
     let producer = ProducerId::derive(identity.id, "");
-    let to_record = if retried_by.is_some() { record::encode_trusted } else { record::encode };
-    let (records, indexes) = encode(topic, messages, |message| to_record(producer, message));
+    let (records, indexes) = encode(topic, messages, producer, source);
+    let mut refusals = indexes.iter().filter_map(|index| index.as_ref().err());
+    if let Some(fault) = refusals.find_map(|refusal| source.postponement(refusal)) {
+        return Err(fault);
+    }
     let offsets: Vec<Result<Offset, Fault>> = match sequence {
         _ if records.is_empty() => Vec::new(),
         Some(sequence) if identity.delivery == Delivery::Reliable => {
@@ -138,7 +193,7 @@ async fn store(
         }
         _ => {
             let first = topic.publish_anonymously(holder, &records).await;
-            if let Some(by) = retried_by
+            if let Source::Retry { by } = source
                 && let Ok(first) = &first
             {
                 Box::pin(deps.topics.record_retries(topic, *first, &records, by)).await;
@@ -179,6 +234,7 @@ pub(super) async fn store_numbered(
     holder: &Holder,
     partition: &TopicName,
     producer: &str,
+    source: Source<'_>,
     messages: BTreeMap<u64, Message>,
 ) -> Result<Published, Fault> {
     let topic = deps.topics.get(partition).await?;
@@ -186,7 +242,7 @@ pub(super) async fn store_numbered(
     let numbers: Vec<u64> = messages.keys().copied().collect();
     let messages: Vec<_> = messages.into_values().map(|message| to_stored(message, now)).collect();
     let sequence = Some(Sequence::of_broker(producer, &numbers));
-    let stored = store(deps, holder, &topic, sequence, None, &messages).await;
+    let stored = store(deps, holder, &topic, sequence, source, &messages).await;
     Ok(stored.unwrap_or_else(|fault| vec![Err(fault); messages.len()]))
 }
 
@@ -209,9 +265,7 @@ pub(super) async fn store_scheduled(
     };
     let messages: Vec<_> = messages.into_iter().map(with_producer).collect();
     let producer = ProducerId::derive(topic.identity().id, SCHEDULES_PRODUCER);
-    // The attributes that name the schedule are reserved, so a client's would be stripped.
-    let (records, indexes) =
-        encode(topic, &messages, |message| record::encode_trusted(producer, message));
+    let (records, indexes) = encode(topic, &messages, producer, Source::Schedules);
     topic.append_scheduled(records, marks).await?;
     let mut refused = Vec::new();
     for (message, index) in messages.into_iter().zip(indexes) {
@@ -228,14 +282,18 @@ pub(super) async fn store_scheduled(
 fn encode(
     topic: &TopicHandle,
     messages: &[StreamMessage],
-    to_record: impl Fn(&StreamMessage) -> Bytes,
+    producer: ProducerId,
+    source: Source<'_>,
 ) -> (Vec<Bytes>, Vec<Result<usize, Fault>>) {
     let rules = topic.message_rules();
+    let to_record = if source == Source::Client { record::encode } else { record::encode_trusted };
+    let candidate =
+        if source == Source::Deferred { Candidate::Deferred } else { Candidate::Decoded };
     let mut records = Vec::with_capacity(messages.len());
     let mut indexes = Vec::with_capacity(messages.len());
     for message in messages {
-        indexes.push(rules.admit(Candidate::Decoded(message)).map(|()| {
-            records.push(to_record(message));
+        indexes.push(rules.admit(candidate(message)).map(|()| {
+            records.push(to_record(producer, message));
             records.len() - 1
         }));
     }

@@ -1,9 +1,10 @@
 //! `tasks retry`: unblocks one task, or replays its dead letter.
 
-use super::{TaskArg, find_one};
+use super::{TaskArg, find_one_with_gaps};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
+use crate::retry_steps::{RetriedSteps, RetryStepsArgs, needs_upgrade};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::task::TaskId;
@@ -25,9 +26,8 @@ pub struct Retry {
     /// Retry even if the dead letter was already retried or discarded
     #[arg(long)]
     again: bool,
-    /// Run all its steps again [default: keep those before the first that failed]
-    #[arg(long)]
-    from_start: bool,
+    #[command(flatten)]
+    steps: RetryStepsArgs,
 }
 
 /// A task that was submitted again.
@@ -43,6 +43,8 @@ pub struct Retried {
     /// Present and true if the task's steps are no longer kept, so that they all run again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_expired_steps: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<RetriedSteps>,
 }
 
 impl Operation for Retry {
@@ -56,17 +58,21 @@ impl Operation for Retry {
 
     async fn run(self, session: &Session) -> Result<Retried, OpError> {
         let id = self.task.id()?;
-        let mut tasks = find_one(session, &id).await?;
+        let found = find_one_with_gaps(session, &id).await?;
+        let mut tasks = found.tasks;
         if tasks.iter().all(|task| task.is_expired && task.subscription.is_empty()) {
             return Err(refusal(&id, "it has expired").help(
                 "if its dead letter is kept, danube ctl topics replay-dlq submits it again",
             ));
         }
+        if self.steps.names_steps() && !found.knows_retry_options {
+            return Err(needs_upgrade());
+        }
         tasks.retain(|task| {
             self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
         });
         if let Some(task) = tasks.iter().find(|task| task.state == "blocked") {
-            return unblock(session, &id, task, self.from_start).await;
+            return unblock(session, &id, task, self.steps).await;
         }
         // A dead letter can outlive the record of its task's failure. That task has expired, or
         // an earlier release reports it as `done`.
@@ -79,7 +85,9 @@ impl Operation for Retry {
             let request = ReplayDeadLettersRequest {
                 offset: Some(offset),
                 once: !self.again,
-                from_start: self.from_start,
+                from_start: self.steps.from_start,
+                from_step: self.steps.from_step,
+                new_keys: self.steps.new_key,
                 ..request
             };
             let Some(letter) = replay(session, &id, request).await?.letters.pop() else {
@@ -98,6 +106,7 @@ impl Operation for Retry {
                 topic: id.topic.to_string(),
                 new_task: letter.new_task,
                 has_expired_steps: letter.has_expired_steps,
+                steps: letter.plan.map(RetriedSteps::from),
             });
         }
         Err(match tasks.first().map(|task| task.state.as_str()) {
@@ -112,15 +121,17 @@ async fn unblock(
     session: &Session,
     id: &TaskId,
     task: &Task,
-    from_start: bool,
+    steps: RetryStepsArgs,
 ) -> Result<Retried, OpError> {
     let request = UnblockTaskRequest {
         task: id.to_string(),
         subscription: task.subscription.clone(),
-        from_start,
+        from_start: steps.from_start,
+        from_step: steps.from_step,
+        new_keys: steps.new_key,
     };
     let response = call(session.tasks().await?.unblock_task(session.request(request))).await;
-    response
+    let changed = response
         .map_err(|status| channel::error(&format!("task `{id}` cannot be retried"), &status))?;
     Ok(Retried {
         task: id.to_string(),
@@ -128,6 +139,7 @@ async fn unblock(
         topic: id.topic.to_string(),
         new_task: Some(id.to_string()),
         has_expired_steps: false,
+        steps: changed.plan.map(RetriedSteps::from),
     })
 }
 
@@ -199,5 +211,9 @@ impl Output for Retried {
                      time of the dead-letter topic";
         }
         text
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.steps.iter().flat_map(RetriedSteps::lines).collect()
     }
 }

@@ -10,6 +10,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
+use crate::retry_steps::{RetryStepsArgs, needs_upgrade};
 use crate::session::Session;
 use crate::view::{Table, one_line};
 use danube_catalog::access::{self, Effect};
@@ -20,6 +21,7 @@ use danube_wire::proto::control::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -32,6 +34,9 @@ const STEPS_PER_SECOND: u32 = 10;
 /// broker restart.
 const RETRIES_MAX: u32 = 30;
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Number of steps that a report names.
+const NAMED_LEN: usize = 50;
 
 /// Republish a topic's dead letters to the topic where they failed; an interrupted replay resumes
 /// when it is run again
@@ -83,6 +88,8 @@ pub struct ReplayDlq {
     /// Replace the payload of the dead letter selected with --offset
     #[arg(long, value_name = "TEXT", requires = "offset")]
     payload: Option<String>,
+    #[command(flatten)]
+    steps: RetryStepsArgs,
 }
 
 /// The result of replaying dead letters.
@@ -105,6 +112,9 @@ pub struct ReplayReport {
     later: u64,
     /// Number of replayed tasks that start afresh, because their recorded steps are not available.
     without_steps: u64,
+    /// For up to 50 recorded steps, the number of tasks that run them again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    repeated_steps: BTreeMap<String, u64>,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
 }
@@ -120,6 +130,8 @@ struct DeadLetterOutcome {
     reason: Option<String>,
     /// Number of times that the message has been replayed, including this time.
     replay_count: u32,
+    /// The ID of the task that failed.
+    task: Option<String>,
     /// The ID of the new message, once it is published.
     new_task: Option<String>,
     /// Why the message could not be replayed.
@@ -152,6 +164,9 @@ impl Operation for ReplayDlq {
             dry_run: self.dry_run,
             ..ReplayReport::default()
         };
+        if self.steps.names_steps() {
+            check_retry_options(session, &mut control, &request).await?;
+        }
         let started = Instant::now();
         loop {
             let done = replay.replayed;
@@ -172,7 +187,9 @@ impl Operation for ReplayDlq {
             if next >= end {
                 return replay.complete();
             }
-            if self.limit.is_some_and(|limit| replay.replayed >= limit) {
+            // A preview stays bounded even if every dead letter is refused.
+            let refused = if self.dry_run { replay.failed } else { 0 };
+            if self.limit.is_some_and(|limit| replay.replayed >= limit || refused > limit) {
                 close(session, &mut control, request).await;
                 return replay.complete();
             }
@@ -202,9 +219,25 @@ impl ReplayDlq {
             again: self.again,
             offset: self.offset,
             payload: self.payload.clone().map(String::into_bytes),
+            from_start: self.steps.from_start,
+            from_step: self.steps.from_step.clone(),
+            new_keys: self.steps.new_key.clone(),
             ..ReplayDeadLettersRequest::default()
         })
     }
+}
+
+/// Checks with a dry run that the broker would not ignore the steps that `request` names.
+async fn check_retry_options(
+    session: &Session,
+    control: &mut ControlClient,
+    request: &ReplayDeadLettersRequest,
+) -> Result<(), OpError> {
+    let probe = ReplayDeadLettersRequest { dry_run: true, end: Some(0), ..request.clone() };
+    let response = send_batch(session, control, &probe).await.map_err(|status| {
+        channel::error(&format!("dead letters of `{}` cannot be replayed", request.name), &status)
+    })?;
+    if response.knows_retry_options { Ok(()) } else { Err(needs_upgrade()) }
 }
 
 /// Returns the number of dead letters to ask for in the next request.
@@ -247,6 +280,12 @@ impl ReplayReport {
         self.resumed |= response.resumed;
         self.later = response.later;
         let published = response.letters.iter().filter(|letter| letter.error.is_none());
+        let plans = published.clone().filter_map(|letter| letter.plan.as_ref());
+        for name in plans.flat_map(|plan| &plan.repeated) {
+            if self.repeated_steps.len() < NAMED_LEN || self.repeated_steps.contains_key(name) {
+                *self.repeated_steps.entry(name.clone()).or_default() += 1;
+            }
+        }
         self.without_steps += published.filter(|letter| letter.has_expired_steps).count() as u64;
         for letter in response.letters.into_iter().map(DeadLetterOutcome::from) {
             match letter.error {
@@ -290,6 +329,7 @@ impl From<ReplayedLetter> for DeadLetterOutcome {
             subscription: wire.subscription,
             reason: wire.reason,
             replay_count: wire.replay_count,
+            task: wire.task,
             new_task: wire.new_task,
             error: wire.error,
         }
@@ -325,6 +365,13 @@ impl Output for ReplayReport {
                  restore or are in another queue",
                 self.without_steps
             ));
+        }
+        if !self.repeated_steps.is_empty() {
+            let steps = self.repeated_steps.iter().map(|(name, tasks)| format!("{name} ({tasks})"));
+            notes.push(format!("runs again: {}", one_line(&Vec::from_iter(steps).join(", "))));
+        }
+        if self.failed > 1 && !self.dry_run {
+            notes.push(format!("{} dead letters stay pending; --dry-run lists them", self.failed));
         }
         notes
     }

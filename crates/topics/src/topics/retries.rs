@@ -2,7 +2,7 @@
 //! that failed.
 
 use super::Topics;
-use super::step_rewrites::Inheritance;
+use super::step_retries::Inheritance;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
 use danube_catalog::{Companion, RESULTS_LEVEL};
@@ -10,6 +10,7 @@ use danube_core::task::TaskId;
 use danube_core::{Offset, TopicId};
 use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
+use danube_wire::retry_options::RetryOptions;
 use futures::future::join_all;
 
 impl Topics {
@@ -38,7 +39,7 @@ impl Topics {
         let mut has_expired_steps = false;
         for (offset, stored) in (first.0..).map(Offset).zip(records) {
             let Ok(copy) = Record::parse(Bytes::clone(stored)) else { continue };
-            match self.inherit_as(topic, offset, &copy).await {
+            match self.inherit_as(topic, offset, &copy, &RetryOptions::of(&copy)).await {
                 Ok(inheritance) => has_expired_steps |= inheritance == Inheritance::Expired,
                 Err(fault) => tracing::warn!(
                     topic = %name, %offset, %fault,

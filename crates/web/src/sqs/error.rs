@@ -33,6 +33,8 @@ pub(super) enum ErrorCode {
     ReceiptHandleIsInvalid,
     RequestThrottled,
     ResourceNotFoundException,
+    /// Only a reason for which a move task fails: workflows remain that need `tasks retry`.
+    RetryNeedsFromStep,
     ServiceUnavailable,
     TooManyEntriesInBatchRequest,
     UnsupportedOperation,

@@ -6,17 +6,20 @@
 
 use super::encode::message_len;
 use super::header::{
-    ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS,
-    ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS,
-    REPLAYED_SUBSCRIPTION, is_reserved,
+    NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED, ORIGINAL_IDEMPOTENCY_KEY,
+    ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY,
+    REPLAYED_AS, REPLAYED_SUBSCRIPTION, RETRY_OPTIONS, is_reserved,
 };
 use super::{Record, encode_trusted};
 use crate::proto::danube::StreamMessage;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
 use danube_core::delivery::records::SavedTaskState;
-use danube_core::task::attribute::{ANCESTORS, ANSWER, CHECKPOINT, EXPIRES_AT, ROOT};
+use danube_core::task::attribute::{
+    ANCESTORS, ANSWER, CHECKPOINT, DEFERRED_BY, EXPIRES_AT, PARENT_END, ROOT,
+};
 use danube_core::task::{TaskId, lineage};
-use danube_core::{SubscriptionName, TopicName};
+use danube_core::{ProducerId, SubscriptionName, TopicName};
 use prost::Message as _;
 use std::collections::BTreeMap;
 
@@ -56,6 +59,7 @@ pub fn keep_saved_state(
     }
     if attributes.get(REPLAYED_SUBSCRIPTION).is_none_or(|name| name != subscription.as_str()) {
         forget_saved_state(attributes);
+        forget_steps(attributes);
     }
     let Some(saved) = saved else { return };
     if !saved.checkpoint.is_empty() {
@@ -74,11 +78,40 @@ pub fn keep_saved_state(
 /// inherited. Call it after [`keep_saved_state`].
 pub fn keep_steps(copy: &mut StreamMessage, location: Option<String>) {
     if !copy.attributes.contains_key(POISON_POLICY) {
-        copy.attributes.remove(ORIGINAL_STEPS);
+        forget_steps(&mut copy.attributes);
         copy.attributes.extend(location.map(|location| (ORIGINAL_STEPS.into(), location)));
     }
 }
 
+/// Returns whether the task of a dead letter or of its retry had recorded steps.
+pub fn has_steps(attributes: &Attributes) -> bool {
+    attributes.contains_key(ORIGINAL_STEPS) || may_be_refused(attributes)
+}
+
+/// Returns whether the retry of a dead letter can need options.
+pub fn may_be_refused(attributes: &Attributes) -> bool {
+    attributes.contains_key(NEEDS_STEPS) || attributes.contains_key(ORIGINAL_DEFERRED)
+}
+
+/// Removes every attribute that is about the failed task's steps.
+pub fn forget_steps(attributes: &mut Attributes) {
+    attributes.remove(ORIGINAL_STEPS);
+    attributes.remove(NEEDS_STEPS);
+    attributes.remove(RETRY_OPTIONS);
+}
+
+/// Returns a record with only those attributes of a retry that decide which steps it inherits.
+pub fn steps_only(attributes: &Attributes) -> Bytes {
+    let names =
+        [ORIGINAL_STEPS, ORIGINAL_DEFERRED, NEEDS_STEPS, RETRY_OPTIONS, REPLAYED_SUBSCRIPTION];
+    let attributes = names
+        .into_iter()
+        .filter_map(|name| Some((name.to_owned(), attributes.get(name)?.clone())))
+        .collect();
+    encode_trusted(ProducerId(0), &StreamMessage { attributes, ..StreamMessage::default() })
+}
+
+/// Leaves [`NEEDS_STEPS`], so that the retry of a workflow without its steps is refused.
 fn forget_saved_state(attributes: &mut Attributes) {
     attributes.remove(ORIGINAL_CHECKPOINT);
     attributes.remove(ORIGINAL_ANSWER);
@@ -133,11 +166,16 @@ pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
 
 /// Removes the broker's attributes from a retry, except those by which it continues its task.
 pub fn forget_origin(attributes: &mut Attributes) {
-    const KEPT: [&str; 5] = [
+    const KEPT: [&str; 10] = [
+        DEFERRED_BY,
+        PARENT_END,
         ORIGINAL_IDEMPOTENCY_KEY,
         ORIGINAL_CHECKPOINT,
         ORIGINAL_ANSWER,
         ORIGINAL_STEPS,
+        ORIGINAL_DEFERRED,
+        NEEDS_STEPS,
+        RETRY_OPTIONS,
         REPLAYED_SUBSCRIPTION,
     ];
     let failed = failed_id(|name| attributes.get(name).map(String::as_str));
@@ -187,7 +225,7 @@ impl Record {
         subscription: &SubscriptionName,
         saved: Option<&SavedTaskState>,
     ) -> Record {
-        let inherited = [ORIGINAL_CHECKPOINT, ORIGINAL_ANSWER, ORIGINAL_STEPS];
+        let inherited = [ORIGINAL_CHECKPOINT, ORIGINAL_ANSWER, ORIGINAL_STEPS, NEEDS_STEPS];
         if inherited.iter().all(|name| self.attribute(name).is_none()) {
             return self.clone();
         }
@@ -195,7 +233,7 @@ impl Record {
         let mut message = StreamMessage::decode(self.bytes.slice(self.body as usize..))
             .expect("parse rejects records that cannot be decoded");
         let attributes = &mut message.attributes;
-        attributes.remove(ORIGINAL_STEPS);
+        forget_steps(attributes);
         if let Some(checkpoint) = attributes.remove(ORIGINAL_CHECKPOINT)
             && is_own
             && saved.is_none_or(|saved| saved.checkpoint.is_empty())
@@ -215,7 +253,6 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::ProducerId;
 
     const LEN_LIMIT: u32 = 1 << 20;
 

@@ -5,6 +5,9 @@
 //! its age and its deduplication id, and so could expire or be dropped at once. The replay of dead
 //! letters then records the message as done, so that `replay-dlq` does not publish it again.
 //!
+//! A workflow whose retry is refused stays leased while the other messages move. It then becomes
+//! visible again, and the task fails.
+//!
 //! Invariant: a message is deleted only after its copy is stored. An interruption can therefore
 //! duplicate one batch, and loses nothing.
 
@@ -28,10 +31,11 @@ use danube_broker_api::queues::{
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::REQUESTED_LEASES_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, EXPIRES_AT};
-use danube_core::{Fault, TopicName, WallMs};
+use danube_core::{Fault, FaultKind, Offset, TopicId, TopicName, WallMs};
 use danube_wire::proto::control::ReplayDeadLettersRequest;
 use danube_wire::record::header::{ORIGINAL_TOPIC, SQS_FIFO};
 use danube_wire::record::retry;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -54,6 +58,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long transient errors, such as those of a failover, are retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Maximum number of refused retries that a task passes over.
+const REFUSED_RETRIES_MAX: usize = 1_000;
+
+/// For each message whose retry was refused, the settlement that makes it visible again.
+type Refused = BTreeMap<(TopicId, Offset), Settlement>;
+
 /// The result of one attempt to move a batch.
 enum Step {
     Moved(u64),
@@ -61,6 +71,13 @@ enum Step {
     HeldBack,
     /// No message waits.
     Drained,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyOutcome {
+    Stored,
+    /// An operator has to decide which of the task's steps run again.
+    Refused,
 }
 
 pub(super) struct Mover {
@@ -152,7 +169,21 @@ impl Mover {
     }
 
     async fn move_and_end(&self) {
-        match self.move_all().await {
+        let mut refused = Refused::new();
+        let mut result = self.move_all(&mut refused).await;
+        if !refused.is_empty() && matches!(result, Ok(Status::Completed)) {
+            result = Err(ErrorCode::RetryNeedsFromStep.because(format!(
+                "{} workflows were not moved; danube ctl topics replay-dlq --dry-run says why",
+                refused.len()
+            )));
+        }
+        for batch in Vec::from_iter(refused.into_values()).chunks(SQS_BATCH_LEN_MAX) {
+            // After an error the leases expire by themselves.
+            if self.settle(Settle(batch.to_vec())).await.is_err() {
+                break;
+            }
+        }
+        match result {
             Ok(status) => self.task.send_modify(|task| task.status = status),
             Err(SqsError { code, message }) => {
                 tracing::warn!(queue = %self.source, error = message, "an SQS move task failed");
@@ -167,7 +198,7 @@ impl Mover {
 
     /// Moves as many messages as were visible at the start, so that those that fail again
     /// meanwhile do not keep the task running.
-    async fn move_all(&self) -> Result<Status, SqsError> {
+    async fn move_all(&self, refused: &mut Refused) -> Result<Status, SqsError> {
         let mut last_success = Instant::now();
         let mut last_move = last_success;
         loop {
@@ -175,13 +206,14 @@ impl Mover {
             if self.stored_status() != Some(Status::Running) {
                 return Ok(Status::Cancelled);
             }
-            if moved >= to_move {
+            let remaining = to_move.saturating_sub(moved + refused.len() as u64);
+            if remaining == 0 || refused.len() >= REFUSED_RETRIES_MAX {
                 return Ok(Status::Completed);
             }
             let rate = rate.unwrap_or(MOVE_RATE_MAX);
             let len = (rate / BATCHES_PER_SECOND).clamp(1, SQS_BATCH_LEN_MAX as u64);
             let began = Instant::now();
-            match self.move_next(len.min(to_move - moved) as u32).await {
+            match self.move_next(len.min(remaining) as u32, refused).await {
                 Ok(Step::Drained) => return Ok(Status::Completed),
                 Ok(Step::HeldBack) if began >= last_move + HELD_BACK_TIMEOUT => {
                     return Err(ErrorCode::MessagesHeldBack.because(
@@ -207,10 +239,11 @@ impl Mover {
     }
 
     /// Moves a batch of up to `len` messages, or finds out why there is none.
-    async fn move_next(&self, len: u32) -> Result<Step, SqsError> {
-        let moved = self.move_batch(len).await?;
-        if moved > 0 {
-            return Ok(Step::Moved(moved));
+    async fn move_next(&self, len: u32, refused: &mut Refused) -> Result<Step, SqsError> {
+        let moved_before = self.task.borrow().moved;
+        if self.move_batch(len, refused).await? > 0 {
+            // Refusals do not count against the rate.
+            return Ok(Step::Moved(self.task.borrow().moved - moved_before));
         }
         let partitions = self.queue(&self.source)?.view.partitions(&self.source);
         for topic in partitions {
@@ -225,7 +258,7 @@ impl Mover {
 
     /// Moves up to `len` messages in order, and returns their number. After an error, the rest of
     /// the batch becomes visible again without counting as received.
-    async fn move_batch(&self, len: u32) -> Result<u64, SqsError> {
+    async fn move_batch(&self, len: u32, refused: &mut Refused) -> Result<u64, SqsError> {
         let queues = &self.backend.queues;
         let request = Pull {
             max: len,
@@ -240,31 +273,38 @@ impl Mover {
         if leases.is_empty() {
             return Ok(0);
         }
-        let mut is_copied = Vec::with_capacity(leases.len());
+        let mut outcomes = Vec::with_capacity(leases.len());
         let mut result = Ok(leases.len() as u64);
         for run in leases.chunk_by(|a, b| self.destination_of(a) == self.destination_of(b)) {
             for copied in self.publish(run).await.unwrap_or_else(|error| vec![Err(error)]) {
-                is_copied.push(copied.is_ok());
-                result = result.and_then(|count| copied.map(|()| count));
+                outcomes.push(copied.as_ref().ok().copied());
+                result = result.and_then(|count| copied.map(|_| count));
             }
             if result.is_err() {
                 break;
             }
         }
-        is_copied.resize(leases.len(), false);
+        outcomes.resize(leases.len(), None);
         let mut settlements = Vec::with_capacity(leases.len());
         let mut offsets = Vec::with_capacity(leases.len());
-        for (lease, is_copied) in leases.iter().zip(is_copied) {
-            let action = if is_copied {
+        for (lease, outcome) in leases.iter().zip(outcomes) {
+            let action = if outcome == Some(CopyOutcome::Stored) {
                 offsets.push(lease.receipt.offset.0);
                 Action::Ack(Ack { may_be_late: true, ..Default::default() })
             } else {
                 Action::Extend(Extend { lease_ms: Some(0), ..Default::default() })
             };
-            settlements.push(Settlement { receipt: lease.receipt, action });
+            let settlement = Settlement { receipt: lease.receipt, action };
+            if outcome == Some(CopyOutcome::Refused) {
+                refused.insert((lease.receipt.topic, lease.receipt.offset), settlement);
+            } else {
+                settlements.push(settlement);
+            }
         }
         self.task.send_modify(|task| task.moved += offsets.len() as u64);
-        self.settle(Settle(settlements)).await?;
+        if !settlements.is_empty() {
+            self.settle(Settle(settlements)).await?;
+        }
         offsets.sort_unstable();
         for run in offsets.chunk_by(|a, b| a + 1 == *b) {
             self.record_replay(run[0], run.len() as u32).await;
@@ -298,7 +338,10 @@ impl Mover {
     }
 
     /// Publishes copies of messages that have the same destination. Returns the result of each.
-    async fn publish(&self, leases: &[Lease]) -> Result<Vec<Result<(), SqsError>>, SqsError> {
+    async fn publish(
+        &self,
+        leases: &[Lease],
+    ) -> Result<Vec<Result<CopyOutcome, SqsError>>, SqsError> {
         let destination = leases.first().and_then(|first| self.destination_of(first));
         let destination = destination.ok_or_else(|| {
             ErrorCode::CouldNotDetermineMessageSource.because(
@@ -315,7 +358,16 @@ impl Mover {
             ..Publish::new(destination, copies)
         };
         let published = self.backend.queues.publish(&self.credentials, request).await?;
-        Ok(published.into_iter().map(|id| id.map(drop).map_err(SqsError::from)).collect())
+        let outcomes = published.into_iter().zip(leases).map(|(id, lease)| match id {
+            Ok(_) => Ok(CopyOutcome::Stored),
+            Err(Fault { kind: FaultKind::Precondition, .. })
+                if retry::has_steps(&lease.message.attributes) =>
+            {
+                Ok(CopyOutcome::Refused)
+            }
+            Err(fault) => Err(fault.into()),
+        });
+        Ok(outcomes.collect())
     }
 
     /// Records the `len` dead letters from `offset` on as replayed. A failure is only logged,

@@ -3,6 +3,7 @@
 //! Invariant: the dead letter is written only once the copy is durable, or cannot be made. While
 //! the dead letter itself fails, the log is not copied again.
 
+use crate::step_retry::DeadCopy;
 use crate::topic::reliable::{Completion, ReliableTopic};
 use danube_core::delivery::task_log::LogHead;
 use danube_core::{Fault, FaultKind, Offset, SubscriptionId};
@@ -20,8 +21,7 @@ pub(in crate::topic::reliable) struct DyingLog {
 #[derive(Clone, Copy)]
 enum CopyState {
     Running,
-    /// With its last record.
-    Stored(Offset),
+    Stored(DeadCopy),
     Impossible,
 }
 
@@ -46,7 +46,7 @@ impl ReliableTopic {
             let key = (log.subscription, log.task);
             let copies = &mut self.logs.get_or_insert_default().dead.0;
             match copies.get(&key).filter(|(copied, _)| *copied == head).map(|(_, state)| *state) {
-                Some(CopyState::Stored(last)) => pending.steps_copy = Some(last),
+                Some(CopyState::Stored(copy)) => pending.steps_copy = Some(copy),
                 Some(CopyState::Impossible) => {}
                 Some(CopyState::Running) => ready = ready.min(number),
                 None => {
@@ -71,7 +71,7 @@ impl ReliableTopic {
     pub(in crate::topic::reliable) fn on_dead_log_copied(
         &mut self,
         DyingLog { subscription, task, head }: DyingLog,
-        result: Result<Offset, Fault>,
+        result: Result<DeadCopy, Fault>,
     ) {
         let key = (subscription, task);
         let copies = &mut self.logs.get_or_insert_default().dead.0;
@@ -79,7 +79,7 @@ impl ReliableTopic {
             return;
         };
         match result {
-            Ok(last) => *state = CopyState::Stored(last),
+            Ok(copy) => *state = CopyState::Stored(copy),
             Err(fault) if matches!(fault.kind, FaultKind::Retry | FaultKind::Exhausted) => {
                 copies.remove(&key);
                 self.dead_letters.retain(|pending| (pending.subscription, pending.offset) != key);

@@ -1,0 +1,70 @@
+//! The options and the report that `tasks retry` and `topics replay-dlq` have for a task's steps.
+
+use crate::error::OpError;
+use crate::view::one_line;
+use danube_wire::proto::task::RetryPlan;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RetryStepsArgs {
+    /// Run this step and all later ones again [default: continue at the failure]
+    #[arg(long, value_name = "NAME", conflicts_with = "from_start")]
+    pub(crate) from_step: Option<String>,
+    /// Run all steps again
+    #[arg(long)]
+    pub(crate) from_start: bool,
+    /// Give this step a new idempotency key, because its effect was undone; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) new_key: Vec<String>,
+}
+
+impl RetryStepsArgs {
+    pub(crate) fn names_steps(&self) -> bool {
+        self.from_step.is_some() || !self.new_key.is_empty()
+    }
+}
+
+/// Returns the error for a broker that would ignore the options that name steps.
+pub(crate) fn needs_upgrade() -> OpError {
+    OpError::refused("the broker does not support --from-step and --new-key")
+        .help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
+}
+
+/// What a retry does with the recorded steps. Each list has the first 50.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct RetriedSteps {
+    /// Those that run again.
+    repeated: Vec<String>,
+    repeated_count: u32,
+    /// Those that stay failed.
+    kept_failures: Vec<String>,
+    /// Deferred tasks that have run, and can run again when the retry ends.
+    deferred_again: Vec<String>,
+}
+
+impl From<RetryPlan> for RetriedSteps {
+    fn from(plan: RetryPlan) -> RetriedSteps {
+        let RetryPlan { repeated, repeated_count, kept_failures, deferred_again } = plan;
+        RetriedSteps { repeated, repeated_count, kept_failures, deferred_again }
+    }
+}
+
+impl RetriedSteps {
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let list = |names: &[String]| one_line(&names.join(", "));
+        let unlisted = (self.repeated_count as usize).saturating_sub(self.repeated.len());
+        let mut lines = vec![match unlisted {
+            0 if self.repeated.is_empty() => "no recorded step runs again".to_owned(),
+            0 => format!("runs again: {}", list(&self.repeated)),
+            more => format!("runs again: {} and {more} more", list(&self.repeated)),
+        }];
+        if !self.kept_failures.is_empty() {
+            lines.push(format!("stays failed: {}", list(&self.kept_failures)));
+        }
+        if !self.deferred_again.is_empty() {
+            lines.push(format!("deferred again: {}", list(&self.deferred_again)));
+        }
+        lines
+    }
+}

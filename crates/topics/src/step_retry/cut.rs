@@ -1,0 +1,247 @@
+//! Decides which of the workers' entries a retry drops, or why it is refused.
+
+use super::entries::{Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure};
+use danube_core::Fault;
+use danube_core::text::shell_word;
+use danube_wire::proto::task::{RetryPlan, StepEntry};
+use danube_wire::record::Record;
+use danube_wire::record::header::{NEEDS_STEPS, ORIGINAL_DEFERRED};
+use danube_wire::retry_options::RetryOptions;
+use danube_wire::task_log::{StoredStep, kind, tag};
+use std::collections::BTreeSet;
+
+/// Maximum number of names in each list of a retry's report.
+const REPORTED_STEPS_MAX: usize = 50;
+/// Number of names that a refusal lists.
+const NAMES_IN_ADVICE: usize = 10;
+/// The place after all recorded steps, unless a step has this name.
+const HANDLER: &str = "handler";
+
+/// What has become of the task that is retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    DeadLettered,
+    /// It is unfinished, so none of its deferred tasks has run.
+    Blocked,
+}
+
+/// What a retry changes in a log.
+#[derive(Debug)]
+pub(crate) struct Cut {
+    /// The indexes of the entries whose calls run again.
+    pub(super) dropped: BTreeSet<u32>,
+    pub(super) new_keys: BTreeSet<String>,
+    pub(super) from_start: bool,
+}
+
+impl Cut {
+    /// Decides for the retry `message`, given the log of its dead task if that is still kept.
+    pub(crate) fn of_retry(
+        log: Option<&[StoredStep]>,
+        message: &Record,
+        options: &RetryOptions,
+    ) -> Result<Cut, Fault> {
+        let has_deferred = message.attribute(ORIGINAL_DEFERRED).is_some();
+        let Some(log) = log else {
+            let is_guarded = has_deferred || message.attribute(NEEDS_STEPS).is_some();
+            return Cut::without_log(options, is_guarded);
+        };
+        let cut = Cut::decide(log, options, Ending::DeadLettered)?;
+        // A task stays deferred when a seek or an earlier retry removes its entry.
+        if has_deferred && !options.from_start && options.from_step.is_none() {
+            let failure = Cause::of(log).map(|cause| cause.call);
+            return Err(may_be_undone("its failure has started a deferred task", failure));
+        }
+        Ok(cut)
+    }
+
+    /// Decides from the log alone.
+    ///
+    /// # Errors
+    /// `Precondition`, with advice, if the retry needs other options.
+    pub(crate) fn decide(
+        log: &[StoredStep],
+        options: &RetryOptions,
+        ending: Ending,
+    ) -> Result<Cut, Fault> {
+        let dropped = if options.from_start {
+            indexes(log, |_, _| true)
+        } else if let Some(name) = &options.from_step {
+            from_step(log, name)?
+        } else {
+            from_failure(log, ending)?
+        };
+        let mut cut = Cut { dropped, new_keys: BTreeSet::new(), from_start: options.from_start };
+        for name in &options.new_keys {
+            cut.add_key(log, name)?;
+        }
+        Ok(cut)
+    }
+
+    /// Decides for a task whose log is no longer kept. Its new keys cannot be checked.
+    ///
+    /// # Errors
+    /// `Precondition` if the task would start over although the operator has not asked for that.
+    pub(crate) fn without_log(options: &RetryOptions, is_guarded: bool) -> Result<Cut, Fault> {
+        if !options.from_start && (is_guarded || options.names_steps()) {
+            return Err(Fault::precondition(
+                "its recorded steps have expired, were lost or are in another queue, so all steps \
+                 would run again; if that is safe, retry it with --from-start",
+            ));
+        }
+        let new_keys = options.new_keys.iter().cloned().collect();
+        Ok(Cut { dropped: BTreeSet::new(), new_keys, from_start: true })
+    }
+
+    fn add_key(&mut self, log: &[StoredStep], name: &str) -> Result<(), Fault> {
+        let is_named = |entry: &StepEntry| {
+            entry.name == name || (entry.kind == kind::SPAWN && fan_out(&entry.name) == name)
+        };
+        let named = calls(log).filter(|(call, entry)| call.has_key() && is_named(entry));
+        let entries: Vec<&StepEntry> = named.map(|(_, entry)| entry).collect();
+        let has_key = log.iter().any(|step| step.entry.tag == tag::KEY && step.entry.name == name);
+        if entries.is_empty() && !has_key {
+            let known = calls(log).map(|(call, _)| call).filter(|call| call.has_key());
+            return Err(unknown_step("--new-key", name, known));
+        }
+        if entries.iter().any(|entry| entry.tag != tag::TRY && !self.drops(entry)) {
+            return Err(Fault::precondition(format!(
+                "`{name}` would not run again, so it cannot get a new key; use --from-step {}",
+                shell_word(name)
+            )));
+        }
+        self.new_keys.insert(name.to_owned());
+        self.new_keys.extend(entries.into_iter().map(|entry| entry.name.clone()));
+        Ok(())
+    }
+
+    /// Returns whether the entry's call runs again, or the spawn that the entry is about.
+    pub(super) fn drops(&self, entry: &StepEntry) -> bool {
+        self.dropped.contains(&entry.index)
+    }
+
+    /// Describes the retry to its operator.
+    pub(crate) fn report(&self, log: &[StoredStep], ending: Ending) -> RetryPlan {
+        let kept = || calls(log).filter(|(_, entry)| !self.drops(entry));
+        let ended: BTreeSet<Call<'_>> =
+            kept().filter(|(_, entry)| entry.tag != tag::TRY).map(|(call, _)| call).collect();
+        let repeated =
+            calls(log).filter(|(call, entry)| self.drops(entry) || !ended.contains(call));
+        let repeated = labels(repeated.map(|(call, _)| call));
+        let failures = kept().filter(|(_, entry)| entry.is_failure).map(|(call, _)| call.label());
+        let deferred = kept()
+            .filter(|(_, entry)| ending == Ending::DeadLettered && runs_on_failure(entry))
+            .map(|(call, _)| call.name.to_owned());
+        RetryPlan {
+            repeated_count: repeated.len() as u32,
+            repeated: repeated.into_iter().take(REPORTED_STEPS_MAX).collect(),
+            kept_failures: failures.take(REPORTED_STEPS_MAX).collect(),
+            deferred_again: deferred.take(REPORTED_STEPS_MAX).collect(),
+        }
+    }
+}
+
+fn indexes(log: &[StoredStep], selects: impl Fn(Call<'_>, &StepEntry) -> bool) -> BTreeSet<u32> {
+    calls(log).filter(|(call, entry)| selects(*call, entry)).map(|(_, entry)| entry.index).collect()
+}
+
+/// Returns the indexes of all entries of the calls that have a selected entry.
+fn whole_calls(log: &[StoredStep], selects: impl Fn(&StepEntry) -> bool) -> BTreeSet<u32> {
+    let selected: BTreeSet<Call<'_>> =
+        calls(log).filter(|(_, entry)| selects(entry)).map(|(call, _)| call).collect();
+    // A client without a library may use one name for several steps.
+    indexes(log, |call, entry| selects(entry) || (!ends_call(entry) && selected.contains(&call)))
+}
+
+fn ends_call(entry: &StepEntry) -> bool {
+    ![tag::TRY, tag::TIMER, tag::BEGIN].contains(&entry.tag.as_str())
+}
+
+/// Drops the cause and the failures of the calls that ran beside it, and keeps their results.
+fn failures_from(log: &[StoredStep], cause: Cause<'_>) -> BTreeSet<u32> {
+    whole_calls(log, |entry| entry.is_failure && entry.index >= cause.index)
+}
+
+fn from_failure(log: &[StoredStep], ending: Ending) -> Result<BTreeSet<u32>, Fault> {
+    if !is_workflow(log) {
+        let first = log.iter().find(|step| has_own_index(&step.entry) && step.entry.is_failure);
+        check_no_deferred_task_ran(log, ending, first.and_then(|step| Call::of(&step.entry)))?;
+        let end = first.map_or(u32::MAX, |step| step.entry.index);
+        return Ok(indexes(log, |_, entry| entry.index >= end));
+    }
+    let cause = Cause::of(log);
+    check_no_deferred_task_ran(log, ending, cause.map(|cause| cause.call))?;
+    // Without a cause, the handler has tolerated every recorded failure, or has yet to say.
+    let Some(cause) = cause else { return Ok(BTreeSet::new()) };
+    if cause.is_continued {
+        let later = calls(log).filter(|(_, entry)| entry.index > cause.index);
+        let later = listed(&labels(later.map(|(call, _)| call)));
+        let why = format!("it recorded {later} after `{}` had failed", cause.call.label());
+        return Err(may_be_undone(&why, Some(cause.call)));
+    }
+    Ok(failures_from(log, cause))
+}
+
+fn check_no_deferred_task_ran(
+    log: &[StoredStep],
+    ending: Ending,
+    failure: Option<Call<'_>>,
+) -> Result<(), Fault> {
+    let deferred = calls(log).filter(|(_, entry)| runs_on_failure(entry));
+    let names: Vec<String> = deferred.map(|(call, _)| call.name.to_owned()).collect();
+    if ending == Ending::Blocked || names.is_empty() {
+        return Ok(());
+    }
+    let why = format!("its failure has started the deferred {}", listed(&names));
+    Err(may_be_undone(&why, failure))
+}
+
+fn from_step(log: &[StoredStep], name: &str) -> Result<BTreeSet<u32>, Fault> {
+    let all = || calls(log).map(|(call, _)| call);
+    let found = all()
+        .find(|call| call.label() == name)
+        .or_else(|| all().find(|call| call.name == name || call.tagged() == name));
+    let Some(found) = found else {
+        if name == HANDLER {
+            return Ok(BTreeSet::new());
+        }
+        return Err(unknown_step("--from-step", name, all()));
+    };
+    if let Some(cause) = Cause::of(log).filter(|cause| cause.call == found && !cause.is_continued) {
+        return Ok(failures_from(log, cause));
+    }
+    // What was recorded before the call ended cannot depend on it.
+    let end = calls(log).find(|(call, entry)| *call == found && ends_call(entry));
+    let end = end.or_else(|| calls(log).rfind(|(call, _)| *call == found));
+    Ok(whole_calls(log, |entry| end.is_some_and(|(_, end)| entry.index >= end.index)))
+}
+
+fn may_be_undone(why: &str, failure: Option<Call<'_>>) -> Fault {
+    let place = failure.map_or_else(|| HANDLER.to_owned(), Call::label);
+    Fault::precondition(format!(
+        "{why}, so earlier steps may have been undone; retry it with --from-step NAME or \
+         --from-start, and with --new-key NAME for each step that was undone; if none was, use \
+         --from-step {}",
+        shell_word(&place)
+    ))
+}
+
+fn unknown_step<'a>(flag: &str, name: &str, known: impl Iterator<Item = Call<'a>>) -> Fault {
+    let known = listed(&labels(known));
+    Fault::precondition(format!("it has no recorded step `{name}` for {flag}; it has {known}"))
+}
+
+/// Returns the label of each call once, in order.
+fn labels<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    calls.filter(|call| seen.insert(*call)).map(Call::label).collect()
+}
+
+fn listed(names: &[String]) -> String {
+    let shown = Vec::from_iter(names.iter().take(NAMES_IN_ADVICE).map(|name| format!("`{name}`")));
+    match names.len() - shown.len() {
+        0 if shown.is_empty() => "none".to_owned(),
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}

@@ -1,0 +1,96 @@
+//! Reads what the worker libraries mean by the entries of a step log.
+
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::{StoredStep, kind, tag};
+use serde_json::Value;
+
+/// One call of a handler, which can have several entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Call<'a> {
+    /// The tag of the entry with which it ends.
+    pub(super) tag: &'a str,
+    pub(super) name: &'a str,
+}
+
+impl<'a> Call<'a> {
+    /// Returns `None` for an entry that no replay has to reach.
+    pub(super) fn of(entry: &'a StepEntry) -> Option<Call<'a>> {
+        let tag = match entry.tag.as_str() {
+            tag::FAILED | tag::KEY | tag::VOID | tag::PATCH => return None,
+            tag::TRY => tag::STEP,
+            tag::TIMER | tag::BEGIN => tag::WAIT,
+            "" => &entry.kind,
+            tag => tag,
+        };
+        has_own_index(entry).then_some(Call { tag, name: &entry.name })
+    }
+
+    pub(super) fn has_key(self) -> bool {
+        ![tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER].contains(&self.tag)
+    }
+
+    /// Returns the name under which an operator sees the call. A join has the name of its spawn.
+    pub(super) fn label(self) -> String {
+        if self.has_key() { self.name.to_owned() } else { self.tagged() }
+    }
+
+    pub(super) fn tagged(self) -> String {
+        format!("{}:{}", self.tag, self.name)
+    }
+}
+
+/// Returns false for a signal, and for what the broker has noted about the children of a spawn.
+pub(super) fn has_own_index(entry: &StepEntry) -> bool {
+    entry.kind == kind::STEP || entry.kind == kind::SPAWN
+}
+
+/// Returns the entries that belong to calls, each with its call.
+pub(super) fn calls(log: &[StoredStep]) -> impl DoubleEndedIterator<Item = (Call<'_>, &StepEntry)> {
+    log.iter().filter_map(|step| Some((Call::of(&step.entry)?, &step.entry)))
+}
+
+/// Returns the name of the fan-out, given that of one of its pieces `NAME`, `NAME/2` and so on.
+pub(super) fn fan_out(piece: &str) -> &str {
+    let split = piece.rsplit_once('/').filter(|(_, number)| number.parse::<u32>().is_ok());
+    split.map_or(piece, |(name, _)| name)
+}
+
+pub(crate) fn is_workflow(log: &[StoredStep]) -> bool {
+    log.iter().rfind(|step| has_own_index(&step.entry)).is_some_and(|step| step.entry.is_workflow)
+}
+
+/// Returns whether the entry defers a task that is published when its parent is dead-lettered.
+pub(super) fn runs_on_failure(entry: &StepEntry) -> bool {
+    entry.on.iter().any(|end| end == "failed")
+}
+
+/// The recorded failure that has ended a workflow.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cause<'a> {
+    pub(super) call: Call<'a>,
+    pub(super) index: u32,
+    /// Whether the handler may have acted on the failure, for example by undoing earlier steps.
+    pub(super) is_continued: bool,
+}
+
+impl<'a> Cause<'a> {
+    pub(super) fn of(log: &'a [StoredStep]) -> Option<Cause<'a>> {
+        let end = &log.iter().rfind(|step| step.entry.tag == tag::FAILED)?.entry;
+        let value: Value = serde_json::from_slice(&end.value).ok()?;
+        let (call, failure) = calls(log).rfind(|(call, entry)| {
+            entry.is_failure && call.name == end.name && value["tag"] == call.tag
+        })?;
+        let has_call_after = |index| calls(log).any(|(_, entry)| entry.index > index);
+        // The joins of one spawn share an entry, so an earlier one may have tolerated a child.
+        let is_shared = call.tag == tag::JOIN && failed_children(log, call.name) > 1;
+        let is_continued = value["is_continued"] == true
+            || has_call_after(end.index)
+            || (is_shared && has_call_after(failure.index));
+        Some(Cause { call, index: failure.index, is_continued })
+    }
+}
+
+fn failed_children(log: &[StoredStep], spawn: &str) -> usize {
+    let outcomes = log.iter().map(|step| &step.entry).filter(|entry| entry.kind == kind::OUTCOME);
+    outcomes.filter(|outcome| outcome.is_failure && outcome.name == spawn).count()
+}

@@ -1,0 +1,137 @@
+//! Builds the log with which a retry begins.
+//!
+//! Invariant: an entry of a call keeps its index, because outcomes and pending spawns refer to it.
+
+use super::cut::Cut;
+use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
+use super::is_watched_again;
+use danube_core::delivery::task_log::LogHead;
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::{RetryWait, StoredStep, kind, tag};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Cut {
+    /// Turns the failed task's `log`, which ends at `head`, into that of its retry. Its length
+    /// changes if any of its entries does, because that is how the engine tells a cut from a copy.
+    pub(crate) fn apply(&self, log: &mut Vec<StoredStep>, head: LogHead, wait: RetryWait) {
+        let is_workflow = is_workflow(log);
+        let joins = FailedJoins::of(log, self);
+        let keys = self.keys(log, head);
+        let is_kept = |entry: &StepEntry| {
+            let is_spent = [tag::FAILED, tag::KEY, tag::VOID].contains(&entry.tag.as_str());
+            !self.from_start && !is_spent && !self.drops(entry)
+        };
+        let last = log.iter().rfind(|step| has_own_index(&step.entry) && is_kept(&step.entry));
+        let next_index = last.map_or(0, |step| step.entry.index + 1);
+        let mut has_written = !keys.is_empty();
+        let mut recorded = 0;
+        log.retain_mut(|step| match step.entry.kind.as_str() {
+            kind::SIGNAL => !self.from_start,
+            kind::OUTCOME => {
+                let is_final = !is_watched_again(step) || joins.tolerates(&step.entry, recorded);
+                is_kept(&step.entry) && is_final
+            }
+            kind::SPAWNED => {
+                if joins.waits_for(&step.entry) {
+                    step.set_retry_wait(wait);
+                } else {
+                    step.clear_retry_wait();
+                }
+                is_kept(&step.entry)
+            }
+            _ => {
+                let StepEntry { index, at, .. } = step.entry;
+                recorded = index + 1;
+                if index < next_index && !is_kept(&step.entry) {
+                    *step = StoredStep::of(StepEntry { index, at, ..broker_entry(tag::VOID) });
+                    has_written = true;
+                }
+                index < next_index
+            }
+        });
+        let needs_padding = has_written && log.len() + keys.len() == head.len as usize;
+        let padding = needs_padding.then(|| broker_entry(tag::VOID));
+        for (index, entry) in (next_index..).zip(keys.into_iter().chain(padding)) {
+            log.push(StoredStep::of(StepEntry { index, at: wait.from.0, ..entry }));
+        }
+        // The retry is a workflow's even if it fails before it has recorded anything.
+        if let Some(last) = log.iter_mut().rfind(|step| has_own_index(&step.entry))
+            && last.messages.is_empty()
+        {
+            last.entry.is_workflow |= is_workflow;
+        }
+    }
+
+    /// Returns the `key` entries of earlier retries and of this one.
+    fn keys(&self, log: &[StoredStep], head: LogHead) -> Vec<StepEntry> {
+        let earlier = log.iter().map(|step| &step.entry).filter(|entry| entry.tag == tag::KEY);
+        let mut keys: BTreeMap<&str, StepEntry> =
+            earlier.map(|entry| (entry.name.as_str(), entry.clone())).collect();
+        // Each failure has a salt of its own, and a retry that is published twice has only one.
+        let value = json!({"salt": head.to_string()}).to_string();
+        for name in &self.new_keys {
+            let key = StepEntry {
+                name: name.clone(),
+                value: value.clone().into_bytes(),
+                content_type: "application/json".to_owned(),
+                ..broker_entry(tag::KEY)
+            };
+            keys.insert(name, key);
+        }
+        keys.into_values().collect()
+    }
+}
+
+fn broker_entry(tag: &str) -> StepEntry {
+    StepEntry { kind: kind::STEP.to_owned(), tag: tag.to_owned(), ..StepEntry::default() }
+}
+
+/// The joins that have seen a failed child. Each names only the spawn of the first such child.
+#[derive(Default)]
+struct FailedJoins {
+    kept: BTreeSet<String>,
+    dropped: BTreeSet<String>,
+    /// The index of the last entry of any call that the retry keeps.
+    last_kept: u32,
+    is_workflow: bool,
+    /// The spawn whose join has ended a workflow, and runs again.
+    fatal: Option<String>,
+}
+
+impl FailedJoins {
+    fn of(log: &[StoredStep], cut: &Cut) -> FailedJoins {
+        let mut joins = FailedJoins { is_workflow: is_workflow(log), ..FailedJoins::default() };
+        for (call, entry) in calls(log) {
+            if !cut.drops(entry) {
+                joins.last_kept = entry.index;
+            }
+            if call.tag == tag::JOIN && entry.is_failure {
+                let names = if cut.drops(entry) { &mut joins.dropped } else { &mut joins.kept };
+                names.insert(call.name.to_owned());
+            }
+        }
+        joins.fatal = Cause::of(log)
+            .filter(|cause| cause.call.tag == tag::JOIN && cut.dropped.contains(&cause.index))
+            .map(|cause| cause.call.name.to_owned());
+        joins
+    }
+
+    /// Returns whether a call that is kept may have seen a child's failure, which was noted after
+    /// `recorded` of the workers' entries. A replay must then see it too.
+    fn tolerates(&self, outcome: &StepEntry, recorded: u32) -> bool {
+        for name in [outcome.name.as_str(), fan_out(&outcome.name)] {
+            if self.kept.contains(name) || self.dropped.contains(name) {
+                return self.kept.contains(name);
+            }
+        }
+        !self.kept.is_empty() && recorded <= self.last_kept
+    }
+
+    /// Returns whether the retry waits for an operator to retry the dead children of a spawn.
+    fn waits_for(&self, spawned: &StepEntry) -> bool {
+        let name = &spawned.name;
+        let has_own_join = self.kept.contains(name) || self.dropped.contains(name);
+        !self.is_workflow || self.fatal.as_ref().is_some_and(|fatal| fatal == name || !has_own_join)
+    }
+}
