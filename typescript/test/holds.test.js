@@ -99,10 +99,18 @@ describe("holds", { concurrency: true }, () => {
     assert.deepEqual(ran, ["pay ann", "pay bob"]);
   });
 
+  test("a fan-out with its items in another order is held", async () => {
+    const { deploy } = newTask();
+    const fanOut = (items) => async (ctx) => ctx.join(await ctx.spawnMany("ask", "parts", items));
+    await deploy(fanOut(["a", "b"]));
+    assert.deepEqual(await deploy(fanOut(["a", "c"])), [1, 1]);
+    assert.match(await deploy(fanOut(["b", "a"])), /^would confuse the calls of `ask`/);
+  });
+
   test("the arguments of a failed try count, also after a try with others", async () => {
     const { deploy } = newTask();
     const options = { args: ["ann"], backoff: "1h" };
-    await deploy((ctx) => ctx.race([ctx.step("pay", assert.fail, options), () => ctx.sleep("limit", 1)]));
+    await deploy((ctx) => ctx.race([ctx.sleep("limit", 1), ctx.step("pay", assert.fail, options)]));
     await deploy((ctx, step) => step("pay", "bob"));
     assert.match(await deploy(sequence("pay bob", "pay ann")), /^would confuse/);
   });
@@ -176,6 +184,22 @@ describe("holds", { concurrency: true }, () => {
       await step("new");
     });
     assert.equal(reason, runs("new", "old"));
+  });
+
+  test("a wait that has lost a race hides no rename once its winner is removed", async () => {
+    const { task, deploy } = newTask();
+    await deploy((ctx, step) => ctx.race([ctx.wait("go"), ctx.sleep("limit", 1)]).then(() => step("old")));
+    task.sendSignal("go");
+    assert.equal(await deploy((ctx, step) => ctx.wait("go").then(() => step("new"))), runs("go", "limit"));
+  });
+
+  test("the reason names a renamed step, and not the wait beside it", async () => {
+    const { task, deploy } = newTask();
+    const both = (name) => (ctx, step) => Promise.all([ctx.wait("end"), ctx.sleep("nap", 1).then(() => step(name))]);
+    await deploy(both("old"));
+    assert.equal(await deploy(both("new")), runs("new", "old"));
+    task.accept(runs("new", "old"));
+    assert.equal(await deploy(both("new")), WAITING);
   });
 
   test("the renamed winner of a race holds the task", async () => {

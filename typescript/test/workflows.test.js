@@ -127,6 +127,7 @@ test("a fingerprint ignores order and what cannot be encoded, and consumes nothi
   cyclic.push(cyclic);
   const expected = fingerprintOf([{ a: 1, b: new Set(["x", "y"]) }]);
   assert.equal(fingerprintOf([iterator, { b: new Set(["y", "x"]), a: 1 }, cyclic, provision]), expected);
+  assert.notEqual(fingerprintOf([{ iterator, user: 1 }]), fingerprintOf([{ iterator, user: 2 }]));
   assert.notEqual(fingerprintOf([{ a: 1, b: ["y", "x"] }]), expected);
   assert.deepEqual([fingerprintOf([iterator]), [...iterator]], ["", [1]]);
 });

@@ -7,7 +7,7 @@ import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
-import { fingerprintOf } from "./fingerprint.js";
+import { fingerprintOf, fingerprintOfItems } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
 import { SPAWN_CHILDREN_MAX } from "./replay.js";
@@ -54,7 +54,7 @@ export class Children {
   spawn(name: string, topic: string, items: readonly unknown[], encodeFrom: ChildEncoder): Promise<Child[]> {
     const { calls } = this;
     const { log } = calls.run;
-    return calls.named("spawn", name, fingerprintOf(items), async (call) => {
+    return calls.named("spawn", name, fingerprintOfItems(items), async (call) => {
       if (items.length > 1 && !log.find("spawn", call.name)) this.#checkRoom(call.name, items.length);
       const children: Child[] = [];
       let batches: NewMessage[][] | undefined;

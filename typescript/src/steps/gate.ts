@@ -14,7 +14,7 @@ const QUIET_MS = 1_000;
 const SHORT_QUIET_MS = 10;
 
 export class Gate {
-  /** The moves that diverge unless other branches reach their entries. The first gives a hold its reason. */
+  /** The moves that diverge unless other branches reach their entries. */
   readonly #blocked = new Set<Move>();
   /** The number of moves in the gate. Each counts as a running call, so the task cannot park. */
   #waiting = 0;
@@ -68,7 +68,7 @@ export class Gate {
       if (reason) this.#blocked.add(move);
       else if (this.#blocked.delete(move)) run.notify();
 
-      const [first] = this.#blocked;
+      const first = this.#firstBlocked();
       // The entries that block another move may lie behind an inserted call.
       if (!first || (!reason && move.action === "run" && path.isInserted(move.call))) return;
       if (first !== move || !reason) {
@@ -84,6 +84,15 @@ export class Gate {
         await run.nextChange(isIdle && recentHolds.has(reason) ? SHORT_QUIET_MS : QUIET_MS);
       }
     }
+  }
+
+  /** Returns the move that gives a hold its reason. A new call says more about the change than one that has begun. */
+  #firstBlocked(): Move | undefined {
+    for (const move of this.#blocked) {
+      if (move.action !== "run" || !this.run.log.path.hasEntries(move.call)) return move;
+    }
+    const [first] = this.#blocked;
+    return first;
   }
 
   #hold(reason: string): Error {

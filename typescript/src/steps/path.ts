@@ -2,6 +2,8 @@
 //
 // The rules and the texts of the reasons are those of the Python package.
 
+import { isReordered } from "./fingerprint.js";
+
 /** The calls that a replay must reach. */
 const KINDS_BY_TAG = new Map([
   ["step", "step"],
@@ -104,6 +106,8 @@ export class Path {
     const recorded = this.#recorded.get(keyOf(call));
     if (recorded) {
       this.#unused.delete(recorded);
+      // A join would give each item the result of another.
+      if (isReordered(recorded.fingerprint, call.fingerprint)) this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
     }
     const equals = call.fingerprint && this.#byArguments.get(argumentsOf(call));
@@ -131,10 +135,10 @@ export class Path {
 
   /** Returns why a move would leave the path. Other branches may still remove the cause, by asking for their entries. */
   divergence(move: Move): Divergence | undefined {
-    if (move.action === "run" && this.hasEntries(move.call))
-      return move.call.kind === "step" ? this.confusion() : undefined;
     const skip = this.#skip(move);
-    return skip && !skip.isAccepted ? skip : (this.confusion() ?? skip);
+    const isBegunWait = move.action === "run" && move.call.kind === "wait" && this.hasEntries(move.call);
+    if (isBegunWait || (skip && !skip.isAccepted)) return skip;
+    return this.confusion() ?? skip;
   }
 
   /** Finds a call and an entry with equal names and arguments, of which neither was matched with its equal. */
@@ -163,6 +167,9 @@ export class Path {
   }
 
   #skippedBy(call: PathCall): RecordedCall | undefined {
+    // The end of a call that has begun would move the mark past the unused calls after its beginning.
+    const begun = this.#recorded.get(keyOf(call));
+    if (begun) return this.firstUnused(begun.lastIndex);
     // The accepted call may have been an addition, and this one the rename.
     const doubtful = this.#doubtful.get(call.fingerprint);
     const isSkipped = doubtful && doubtful.lastIndex > call.mark && !this.#asked.has(keyOf(doubtful));
