@@ -180,6 +180,23 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.ctx.signal("go")
         self.assertEqual(await self.deploy(racing("quick")), skipping("quick", "fast"))
 
+    async def test_a_wait_that_has_lost_cannot_end_in_the_past(self):
+        async def handler(ctx):
+            await ctx.race(ctx.wait("go"), ctx.sleep("deadline", 1))
+            await self.script("refund !")(ctx)
+
+        await self.deploy(handler)
+        self.ctx.signal("go")
+        self.assertIn("would run `go`", await self.deploy("?go ship"))
+
+    async def test_a_fan_out_in_another_order_is_held(self):
+        def fan_out(items):
+            return lambda ctx: ctx.spawn_many("all", "other", items)
+
+        await self.deploy(fan_out(["a", "b"]))
+        self.assertIn("would confuse the calls of `all`", await self.deploy(fan_out(["b", "a"])))
+        self.assertIsNone(await self.deploy(fan_out(["a", "changed"])))
+
     async def test_a_held_handler_has_no_effect(self):
         def stubborn(ctx):
             calls = [

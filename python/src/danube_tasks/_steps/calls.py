@@ -20,7 +20,7 @@ from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .entries import check_name, failure_step, json_step
-from .fingerprint import fingerprint_of
+from .fingerprint import fingerprint_of, fingerprint_of_items
 from .gate import Gate
 from .log import StepLog, check_size
 from .origins import Origin, Origins
@@ -170,9 +170,8 @@ class Steps:
         async with self._open("wait", name):
             call = await self._ask("wait", name)
             try:
-                if call.is_new:
-                    await self._gate.admit(call)
                 if not self._replay.find("wait", call.name):
+                    await self._gate.admit(call)
                     # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
                     await self._branches.take_turn(self._replay.end_of_read())
                     await self._record_wait(call, await self._await_signal(call, signals, timeout_ms, kind), may_time_out)
@@ -214,7 +213,7 @@ class Steps:
     async def spawn(self, name: str, topic: str, items: Sequence[Any], expected: Expected, build: Build) -> list[Child[Any]]:
         children: list[Child[Any]] = []
         async with self._open("spawn", name):
-            piece = first = await self._ask("spawn", name, fingerprint_of(items))
+            piece = first = await self._ask("spawn", name, fingerprint_of_items(items))
             if len(items) > 1 and first.is_new:
                 self._check_room(first.name, len(items))
             pieces = 1

@@ -25,8 +25,23 @@ def fingerprint_of(arguments: Iterable[Any], named: Mapping[str, Any] | None = N
     texts = [text for argument in arguments if (text := _encoded(argument))]
     if named:
         texts += [f"{name}={text}" for name in sorted(named) if (text := _encoded(named[name]))]
-    if not texts:
-        return ""
+    return _hashed(texts) if texts else ""
+
+
+def fingerprint_of_items(items: Iterable[Any]) -> str:
+    """For several items of a fan-out, a dot and a hash that ignores their order follow."""
+    texts = [text for item in items if (text := _encoded(item))]
+    if len(texts) > 1:
+        return f"{_hashed(texts)}.{_hashed(sorted(texts))}"
+    return _hashed(texts) if texts else ""
+
+
+def has_same_items(one: str, other: str) -> bool:
+    unordered = one.partition(".")[2]
+    return bool(unordered) and unordered == other.partition(".")[2]
+
+
+def _hashed(texts: list[str]) -> str:
     return hashlib.sha256(f"[{','.join(texts)}]".encode(errors="surrogatepass")).hexdigest()[:_DIGITS]
 
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from .fingerprint import has_same_items
+
 START = -1
 """The mark before any call has returned."""
 
@@ -74,6 +76,8 @@ class Path:
         self._unmatched_entries: dict[_Arguments, set[Recorded]] = {}
         self._unmatched_calls: Counter[_Arguments] = Counter()
         self._confused: dict[_Arguments, None] = {}
+        # The fan-outs whose items are now in another order, so that each would get the result of another.
+        self._reordered: list[Recorded] = []
         # For each accepted reason, the number of the workers' entries before its latest acceptance.
         self._accepted: dict[str, int] = {}
         # By fingerprint, the calls that were given up for an accepted one with other arguments.
@@ -88,6 +92,7 @@ class Path:
         key = (kind, entry.name)
         if recorded := self._recorded.get(key):
             recorded.last = entry.index
+            recorded.is_inserted |= entry.is_inserted
         else:
             recorded = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
             self._recorded[key] = recorded
@@ -113,6 +118,8 @@ class Path:
             if fingerprint in recorded.fingerprints or not recorded.fingerprints:
                 self._match_entry(recorded, fingerprint)
                 return call
+            if kind == "spawn" and any(has_same_items(fingerprint, known) for known in recorded.fingerprints):
+                self._reordered.append(recorded)
         if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
@@ -157,11 +164,13 @@ class Path:
             skipped = self.next_unused(call.mark)
             if skipped and skipped.first < entries and not self._is_accepted(call, skipped):
                 return self._reason(call, skipped)
+        confused = list(self._reordered)
         for arguments in self._confused:
-            for recorded in self._unmatched_entries[arguments]:
-                reason = f"would confuse the calls of `{self._shown(recorded)}`, whose arguments were recorded in another order"
-                if recorded.first >= self._accepted.get(reason, 0):
-                    return reason
+            confused += self._unmatched_entries[arguments]
+        for recorded in confused:
+            reason = f"would confuse the calls of `{self._shown(recorded)}`, whose arguments were recorded in another order"
+            if recorded.first >= self._accepted.get(reason, 0):
+                return reason
         return None
 
     def next_unused(self, mark: int) -> Recorded | None:
@@ -182,7 +191,8 @@ class Path:
 
     def _skipped_by(self, call: Call) -> Recorded | None:
         if not call.is_new:
-            return None
+            # Its next entry would move the mark past whatever was recorded since it began.
+            return self.next_unused(self._recorded[call.kind, call.name].last)
         doubtful = self._doubtful.get(call.fingerprint)
         if doubtful and doubtful.last > call.mark and (doubtful.kind, doubtful.name) not in self._asked:
             if not self._is_accepted(call, doubtful):
