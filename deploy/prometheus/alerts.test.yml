@@ -204,6 +204,21 @@ tests:
               summary: "Subscription s of /a/t moved messages to the dead-letter topic"
               action: "Run `danube ctl topics peek TOPIC-dlq` to see the messages and their failure reasons. Fix the consumer, then run `danube ctl topics replay-dlq TOPIC-dlq`."
 
+  - name: held tasks, unless a rolling deploy soon continues them
+    interval: 15s
+    input_series:
+      - {series: 'danube_depth_held_messages{topic="/a/t",subscription="s"}', values: "7x40"}
+      - {series: 'danube_depth_held_messages{topic="/a/rolling",subscription="s"}', values: "7x16 0x24"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DanubeTasksHeld, exp_alerts: []}
+      - eval_time: 6m
+        alertname: DanubeTasksHeld
+        exp_alerts:
+          - exp_labels: {severity: page, topic: /a/t, subscription: s}
+            exp_annotations:
+              summary: "7 tasks of /a/t are held, because their code has left their recorded steps"
+              action: "Run `danube ctl tasks list --topic TOPIC --state held` for the reasons. Roll back or fix the workers' code, or run `danube ctl tasks accept` if the change is safe."
+
   - name: high latency, rejected publishes and background failures
     interval: 15s
     input_series:

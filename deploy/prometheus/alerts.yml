@@ -153,6 +153,14 @@ groups:
           summary: "The backlog of {{ $labels.topic }} cannot be counted completely"
           action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION`, and check the use of limits.delivery_bytes. The alerts on old and unconsumed messages do not cover this queue meanwhile."
 
+      - alert: DanubeTasksHeld
+        expr: danube_depth_held_messages > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} tasks of {{ $labels.topic }} are held, because their code has left their recorded steps"
+          action: "Run `danube ctl tasks list --topic TOPIC --state held` for the reasons. Roll back or fix the workers' code, or run `danube ctl tasks accept` if the change is safe."
+
       - alert: DanubeDeadLetters
         expr: increase(danube_subscription_dlq_total[15m]) > 0
         labels: {severity: ticket}

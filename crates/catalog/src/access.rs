@@ -181,8 +181,11 @@ pub const CALLS: &[Access] = &[
     // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/SignalTask", Produce, Topic, Write),
-    // `ReadPayload` is enough too.
+    // For these two, `ReadPayload` is enough too.
     row("/danube.task.v1.Tasks/ReadSteps", Consume, Topic, Read),
+    row("/danube.task.v1.Tasks/ExportTasks", Consume, Topic, Read),
+    // Accepting can repeat a payment, so neither a worker nor a producer may do it.
+    row("/danube.task.v1.Tasks/AcceptChange", ManageTopic, Topic, Destructive),
     row("/danube.task.v1.Tasks/ReadOutput", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/IssueTaskToken", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),

@@ -38,7 +38,7 @@ pub(crate) fn principal_type() -> ChoiceParser {
 }
 
 pub(crate) fn task_state() -> ChoiceParser {
-    let states = STATES.into_iter().chain(["failed"]);
+    let states = STATES.into_iter().chain(["failed", "held"]);
     ChoiceParser { canonical: PossibleValuesParser::new(states), accepts: |_| false }
 }
 

@@ -16,6 +16,8 @@ pub(crate) struct Depth {
     pub(crate) delayed: u64,
     /// Those that wait for an answer.
     pub(crate) parked: u64,
+    /// Those whose code has left their recorded steps. They also count in their state.
+    held: u64,
     /// Those that have no retries left.
     blocked: u64,
     /// Those that would be ready if delivery were not paused.
@@ -37,6 +39,7 @@ impl From<wire::Depth> for Depth {
             running: depth.running,
             delayed: depth.delayed,
             parked: depth.parked,
+            held: depth.held,
             blocked: depth.blocked,
             paused: depth.paused,
             retrying: depth.retrying,
@@ -52,6 +55,9 @@ impl fmt::Display for Depth {
         let Depth { ready, running, delayed, parked, blocked, paused, .. } = self;
         write!(f, "Ready: {ready}  Running: {running}  Delayed: {delayed}  Parked: {parked}")?;
         write!(f, "  Blocked: {blocked}")?;
+        if self.held > 0 {
+            write!(f, "  Held: {}", self.held)?;
+        }
         if *paused > 0 {
             write!(f, "  Paused: {paused}")?;
         }

@@ -80,6 +80,8 @@ pub static OPS: &[Op] = &[
     Op::of::<tasks::Cancel>(),
     Op::of::<tasks::Park>(),
     Op::of::<tasks::Resume>(),
+    Op::of::<tasks::Accept>(),
+    Op::of::<tasks::Export>(),
     Op::of::<tasks::Signal>(),
     Op::of::<tasks::Schedule>(),
     Op::of::<tasks::Schedules>(),

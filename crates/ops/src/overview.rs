@@ -4,6 +4,7 @@ use crate::channel::{self, call};
 use crate::depth::Depth;
 use crate::error::OpError;
 use crate::flags;
+use crate::holds::HoldReason;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{self, Table, one_line, time};
@@ -16,6 +17,8 @@ use serde::Serialize;
 
 /// Default number of topics to list.
 const LIMIT_DEFAULT: u32 = 20;
+/// The number of partitions whose held tasks are explained, and of the reasons shown for each.
+const EXPLAINED_HOLDS: usize = 3;
 
 /// Show broker activity, the problems that need attention, and statistics for each topic
 #[derive(Debug, clap::Args)]
@@ -201,7 +204,15 @@ impl Operation for Overview {
         let response = call(control.overview(request)).await;
         let response = response
             .map_err(|status| channel::error("failed to read the broker overview", &status))?;
-        Ok(response.into())
+        let mut overview = BrokerOverview::from(response);
+        let held = overview.attention.iter_mut().filter(|item| item.code == "held");
+        for item in Vec::from_iter(held.take(EXPLAINED_HOLDS)) {
+            let reasons = HoldReason::fetch(session, &item.topic).await.unwrap_or_default();
+            for held in reasons.iter().take(EXPLAINED_HOLDS) {
+                item.why = format!("{}; {}", item.why, held.summary());
+            }
+        }
+        Ok(overview)
     }
 }
 

@@ -70,6 +70,8 @@ const TOOL_NAMES: &[ToolName] = &[
     (("tasks", "park"), "park_task", &[]),
     (("tasks", "resume"), "resume_task", &[]),
     (("tasks", "signal"), "signal_task", &[]),
+    (("tasks", "accept"), "accept_change", &[]),
+    (("tasks", "export"), "export_task", &[]),
     (("tasks", "schedule"), "set_schedule", &[]),
     (("tasks", "schedules"), "list_schedules", &[]),
     (("tasks", "unschedule"), "delete_schedule", &[]),

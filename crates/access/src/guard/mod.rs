@@ -49,8 +49,9 @@ use task_token::TokenReaders;
 const SEND: Access = access::of_method("ProducerService", "send_message");
 /// Access rule of the RPC that opens a native session.
 const SESSION: Access = access::of_method("Stream", "session");
-/// Access rule of the RPC that reads a task's steps, for which `ReadPayload` is enough too.
-const READ_STEPS: Access = access::of_method("Tasks", "read_steps");
+/// Access rules of the RPCs that read the steps of tasks, for which `ReadPayload` is enough too.
+const STEP_READS: [Access; 2] =
+    [access::of_method("Tasks", "read_steps"), access::of_method("Tasks", "export_tasks")];
 /// Access rules of the RPCs that return only a subject's versions. A tenant may call them for the
 /// subjects of its topics, even those that it may not change.
 const SCHEMA_READS: [Access; 3] = [
@@ -353,7 +354,7 @@ pub fn may_forward(
 
 /// Returns the permission that admits a call besides that of its access rule, if there is one.
 pub fn alternative_permission(access: &Access) -> Option<Permission> {
-    (access.call == READ_STEPS.call).then_some(Permission::ReadPayload)
+    STEP_READS.iter().any(|read| read.call == access.call).then_some(Permission::ReadPayload)
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.

@@ -391,6 +391,13 @@ resources! {
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::SignalTaskRequest: |req, _| task_topic(&req.task);
     task::ReadStepsRequest: |req, _| task_topic(&req.task);
+    task::AcceptChangeRequest: |req, _| {
+        if req.task.is_empty() { topic(&req.topic) } else { task_topic(&req.task) }
+    };
+    // The handler checks each topic that a pattern matches.
+    task::ExportTasksRequest: |req, _| {
+        if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
+    };
     task::GetResultsRequest: |req, _| topic(&req.topic);
     task::ListSchedulesRequest: |req, _| topic(&req.topic);
     // A schedule publishes on behalf of the caller that sets it.

@@ -46,6 +46,7 @@ pub(super) async fn collect(
                 items.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
             }
         }
+        items.extend(held_tasks(part));
         items.extend(parked_tasks(part));
         items.extend(without_first_worker(part));
         items.extend(stalled_webhooks(deps, &view, part));
@@ -100,6 +101,22 @@ fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     };
     let next = Some(format!("danube ctl tasks list --topic {} --state parked", part.base));
     Some(Attention { next, ..attention_item("awaiting_answer", part, &why, count) })
+}
+
+/// Returns an item if tasks are held. It leaves out their reasons, which need `ReadPayload`.
+fn held_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
+    let count: u64 = part.depths.iter().map(|one| one.depth.held).sum();
+    let why = match count {
+        0 => return None,
+        1 => "1 task is held, because its code has left its recorded steps".to_owned(),
+        _ => format!("{count} tasks are held, because their code has left their recorded steps"),
+    };
+    let next = Some(format!(
+        "roll back or fix the workers' code, or accept the change; see danube ctl tasks list \
+         --topic {} --state held",
+        part.base
+    ));
+    Some(Attention { next, ..attention_item("held", part, &why, count) })
 }
 
 /// Returns an item if tasks are ready in a queue to which no worker has subscribed.
@@ -238,7 +255,7 @@ fn rank(code: &str) -> Option<u8> {
         "stalled" | "read_failing" => 1,
         "dead_letter_failing" => 2,
         "key_blocked" | "blocked" | "webhook_paused" | "webhook_suspended" => 3,
-        "failing" | "webhook_backing_off" => 4,
+        "held" | "failing" | "webhook_backing_off" => 4,
         "no_consumer" | "no_consumer_for_key" | "no_worker" => 5,
         "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full"
         | "state_limited" => 6,

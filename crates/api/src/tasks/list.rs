@@ -7,7 +7,7 @@
 
 use super::key_search::{self, KeySearch, Matches};
 use super::unsubscribed::{self, UNSUBSCRIBED_CHECKED_MAX};
-use super::{history, results, row};
+use super::{held, history, results, row};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::ReadBudget;
@@ -24,6 +24,8 @@ use danube_wire::record::Record;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The filter that selects held tasks, whatever their state.
+const HELD: &str = "held";
 /// Default number of tasks in a response.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
@@ -42,7 +44,7 @@ pub(super) async fn call(
         let state = request.state.escape_debug();
         let valid = STATES.join(", ");
         return Err(Fault::invalid(format!(
-            "unknown task state `{state}`; expected one of {valid}, failed"
+            "unknown task state `{state}`; expected one of {valid}, failed, held"
         )));
     }
     let task_id: Option<TaskId> = Some(&request.task)
@@ -64,7 +66,9 @@ pub(super) async fn call(
     let mut by_key = KeySearch::new(&request.key);
     let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
     response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
-    let is_counted = wants_latest(&request) && request.key.is_empty() && response.gaps.is_empty();
+    let is_counted = (wants_latest(&request) || wants_held(&request))
+        && request.key.is_empty()
+        && response.gaps.is_empty();
     response.total = is_counted.then_some(0);
     for (name, topic) in view.topics().filter(|(name, entry)| {
         entry.owner == deps.catalog.node()
@@ -110,7 +114,7 @@ fn is_owner(deps: &TaskDeps, id: &TaskId) -> bool {
 
 fn selects(request: &ListTasksRequest, state: &str) -> bool {
     match request.state.as_str() {
-        "" => true,
+        "" | HELD => true,
         "failed" => FAILED_STATES.contains(&state),
         only => only == state,
     }
@@ -121,6 +125,14 @@ fn wants_latest(request: &ListTasksRequest) -> bool {
     request.task.is_empty()
         && request.root.is_empty()
         && (request.state == "failed" || has_ended(&request.state))
+}
+
+/// Returns whether the request asks for all held tasks.
+fn wants_held(request: &ListTasksRequest) -> bool {
+    request.state == HELD
+        && request.task.is_empty()
+        && request.root.is_empty()
+        && request.key.is_empty()
 }
 
 fn latest(request: &ListTasksRequest, len_max: usize) -> TaskSelector {
@@ -198,6 +210,7 @@ impl PartitionTaskQuery<'_> {
                 messages = found.messages;
                 TaskSelector::At(found.offsets.into_iter().collect())
             }
+            None if wants_held(request) => TaskSelector::At(self.count_held(response)),
             None if wants_latest(request) => latest(request, limit(request)),
             None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
                 TaskSelector::Unfinished(if request.state.is_empty() {
@@ -229,7 +242,9 @@ impl PartitionTaskQuery<'_> {
         if task_id.is_some() {
             results::sort_by_runner(topic, &mut inspected.tasks);
         }
-        response.total = response.total.zip(inspected.total).map(|(sum, count)| sum + count);
+        if !wants_held(request) {
+            response.total = response.total.zip(inspected.total).map(|(sum, count)| sum + count);
+        }
         if wants_unfinished && inspected.backlog > inspected.tasks.len() as u64 {
             response.gaps.push(format!(
                 "`{name}` has {} unfinished tasks; only {} were inspected",
@@ -260,6 +275,7 @@ impl PartitionTaskQuery<'_> {
                 || (task.state == "done" && task.priority.is_empty() && task.since == 0);
             if (wants_unfinished && has_ended(&task.state))
                 || (wants_latest(request) && is_forgotten)
+                || (request.state == HELD && task.held_since == 0)
                 || !by_key.accepts(&task)
                 || (checks_each && !selects(request, &task.state))
             {
@@ -274,6 +290,17 @@ impl PartitionTaskQuery<'_> {
         }
         response.topics.push(name.to_string());
         Ok(())
+    }
+
+    /// Adds the held tasks to the counts of `response`, and returns the oldest ones.
+    fn count_held(&self, response: &mut ListTasksResponse) -> Vec<Offset> {
+        let held = held::find(self.topic, &self.log, None);
+        response.total = response.total.map(|total| total + held.len() as u64);
+        for task in &held {
+            *response.hold_reasons.entry(task.reason.to_string()).or_default() += 1;
+        }
+        let offsets = BTreeSet::from_iter(held.iter().map(|task| task.offset));
+        offsets.into_iter().take(limit(self.request)).collect()
     }
 
     /// Finds the tasks with the requested key. In a long queue the search does not reach the tasks
@@ -378,6 +405,8 @@ fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksRespons
     }
     response.tasks.truncate(limit(request));
     response.gaps.truncate(GAPS_MAX);
+    response.hold_reasons =
+        held::most_frequent(std::mem::take(&mut response.hold_reasons)).collect();
 }
 
 pub(super) fn merge(
@@ -388,11 +417,14 @@ pub(super) fn merge(
     let total = responses.iter().map(|response| response.total).sum();
     let mut all = ListTasksResponse { is_by_key, total, ..ListTasksResponse::default() };
     for response in responses {
-        let ListTasksResponse { tasks, states, topics, gaps, .. } =
+        let ListTasksResponse { tasks, states, topics, gaps, hold_reasons, .. } =
             if is_by_key { key_search::checked(response) } else { response };
         states
             .into_iter()
             .for_each(|(state, count)| *all.states.entry(state).or_default() += count);
+        for (reason, count) in hold_reasons {
+            *all.hold_reasons.entry(reason).or_default() += count;
+        }
         all.tasks.extend(tasks);
         all.topics.extend(topics);
         all.gaps.extend(gaps);

@@ -7,6 +7,8 @@ mod deleted;
 mod deps;
 mod depth;
 mod descendants;
+mod export;
+mod held;
 mod history;
 mod key_search;
 mod list;
@@ -79,7 +81,8 @@ impl TaskService {
             {
                 return Ok(root);
             }
-            Ok(listed?)
+            let knows_retry_options = self.deps.catalog.check_workflows().is_ok();
+            Ok(proto::ListTasksResponse { knows_retry_options, ..listed? })
         })
     }
 
@@ -255,14 +258,8 @@ impl Tasks for TaskService {
         "Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed
     );
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
-    grpc_method!(
-        accept_change, proto::AcceptChangeRequest => proto::AcceptChangeResponse,
-        |_this, _context, _request| { Err(tonic::Status::unimplemented("not supported")) }
-    );
-    grpc_method!(
-        export_tasks, proto::ExportTasksRequest => proto::ExportTasksResponse,
-        |_this, _context, _request| { Err(tonic::Status::unimplemented("not supported")) }
-    );
+    adapter!(accept_change, proto::AcceptChangeRequest => proto::AcceptChangeResponse);
+    adapter!(export_tasks, proto::ExportTasksRequest => proto::ExportTasksResponse);
     adapter!(read_steps, proto::ReadStepsRequest => proto::ReadStepsResponse);
     adapter!(read_output, proto::ReadOutputRequest => proto::ReadOutputResponse);
     adapter!(issue_task_token, proto::IssueTaskTokenRequest => proto::IssueTaskTokenResponse);

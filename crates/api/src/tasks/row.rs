@@ -3,13 +3,17 @@
 use danube_broker_topics::task_events;
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::{Catalog, Tombstone};
-use danube_core::delivery::records::EndReason;
+use danube_core::delivery::records::{EndReason, Hold, ParkState};
 use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, attribute, has_ended, lineage};
 use danube_core::{TopicName, WallMs};
 use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
+
+/// How long the recheck of a held task runs until it shows as running, in milliseconds. By then it
+/// has probably passed its hold, and is in a new step.
+const RECHECK_MS: u64 = 10_000;
 
 /// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
 pub(super) fn from_message(record: &Record) -> proto::Task {
@@ -26,6 +30,8 @@ pub(super) fn from_message(record: &Record) -> proto::Task {
         dedup_key: record.dedup_key().to_owned(),
         priority: task.priority.as_str().to_owned(),
         retry_of: record.retry_of().map(|task| task.id.to_string()).unwrap_or_default(),
+        deferred_by: record.attribute(attribute::DEFERRED_BY).unwrap_or_default().to_owned(),
+        parent_end: record.attribute(attribute::PARENT_END).unwrap_or_default().to_owned(),
         checkpoint_bytes: record.inherited_checkpoint_len() as u32,
         published: record.publish_time().0,
         until: task.deliver_at.unwrap_or_default().0,
@@ -53,7 +59,12 @@ pub(super) fn with_state(
     inspected: InspectedTask,
 ) -> proto::Task {
     let TaskDeliveryStatus { phase, attempts, failure, saved, notes, log, .. } = inspected.status;
+    let phase = match &saved.hold {
+        Some(hold) => held_phase(phase, hold, now),
+        None => phase,
+    };
     let awaited = match (&phase, &log) {
+        _ if saved.hold.is_some() => Some(Awaited::Code),
         (TaskPhase::Parked(park), Some(log)) => log.awaited(park),
         _ => None,
     };
@@ -126,8 +137,24 @@ pub(super) fn with_state(
         events: task_events::of(&notes, tombstone.filter(|_| state == "cancelled"), now),
         yes_or_no: state == "parked" && saved.is_yes_or_no,
         awaits: awaited.filter(|_| state == "parked").map_or("", Awaited::as_str).to_owned(),
+        held_since: saved.hold.filter(|_| !has_ended(state)).map_or(0, |hold| hold.since.0),
         ..message
     }
+}
+
+/// Shows a held task as parked, also during its rechecks.
+fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
+    let until = match &phase {
+        TaskPhase::Running { lease: Some((since, _)), .. }
+            if now.0.saturating_sub(since.0) > RECHECK_MS =>
+        {
+            return phase;
+        }
+        TaskPhase::Blocked | TaskPhase::Exhausted => return phase,
+        TaskPhase::Parked(park) => park.until,
+        _ => None,
+    };
+    TaskPhase::Parked(ParkState { since: hold.since, until, reason: hold.reason.clone() })
 }
 
 /// Names the retry in the row of a task, unless a seek has run the task again since.

@@ -10,6 +10,7 @@
 //! wall-clock readings that the broker has reported, never with an extrapolated time.
 
 use super::dispatcher::Dispatcher;
+use super::hold::Rechecks;
 use super::records::take_range;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
@@ -36,6 +37,7 @@ pub(super) struct DeferredMessages {
     /// released at a limited rate, to avoid a burst.
     pub overdue: VecDeque<Offset>,
     overdue_limit: RateLimit,
+    pub rechecks: Rechecks,
     /// Maps the offset of a running task to the offset of the task with the same deduplication key
     /// that runs after it.
     pub followers: BTreeMap<Offset, Offset>,
@@ -60,6 +62,7 @@ impl SharedDefault for DeferredMessages {
             by_time: BinaryHeap::new(),
             overdue: VecDeque::new(),
             overdue_limit: RateLimit::new(0),
+            rechecks: Rechecks::new(),
             followers: BTreeMap::new(),
             recalled: BTreeSet::new(),
             ready_since: BTreeMap::new(),
@@ -97,13 +100,14 @@ impl DeferredMessages {
     /// Returns the number of messages that wait for their delivery time, including those already
     /// due.
     pub fn len(&self) -> usize {
-        self.by_time.len() + self.overdue.len()
+        self.by_time.len() + self.overdue.len() + self.rechecks.due.len()
     }
 
     /// Returns the due time and offset of the earliest deferred message.
     pub fn first(&self) -> Option<(WallMs, Offset)> {
         let overdue = self.overdue.front().map(|offset| (WallMs(0), *offset));
-        overdue.or(self.by_time.peek().map(|first| first.0))
+        let recheck = self.rechecks.due.first().copied();
+        overdue.or(recheck).or(self.by_time.peek().map(|first| first.0))
     }
 
     /// Removes and returns the offset of a deferred message whose delivery time has come. If there
@@ -158,16 +162,15 @@ impl DeliveryEngine {
             let takes_overdue =
                 self.members.any_open() || burst < self.config.queue.overdue_per_second as usize;
             match self.deferred.pop(now, read_at, wall, takes_overdue) {
-                Ok(offset) if self.is_deferred(offset) && self.deferred.recalled.insert(offset) => {
-                    self.bodies.request(offset)
-                }
-                Ok(_) => {}
+                Ok(offset) if self.queue_recheck(offset) => {}
+                Ok(offset) => _ = self.start_recall(offset),
                 Err(timer) => {
                     self.deferred.timer = timer;
                     break;
                 }
             }
         }
+        self.recall_rechecks(now);
         if self.deferred.len() == 0 {
             // Release the memory left over from a burst.
             (self.deferred.by_time, self.deferred.overdue) = Default::default();
@@ -179,6 +182,15 @@ impl DeliveryEngine {
         self.deferred.by_time.peek().is_some_and(|Reverse((at, offset))| {
             (*at <= self.clock.1 || self.deferred.overdue.is_empty()) && self.has_state(*offset)
         })
+    }
+
+    /// Begins to read a message again. Returns false if it is not deferred, or is being read.
+    pub(super) fn start_recall(&mut self, offset: Offset) -> bool {
+        let starts = self.is_deferred(offset) && self.deferred.recalled.insert(offset);
+        if starts {
+            self.bodies.request(offset);
+        }
+        starts
     }
 
     fn is_deferred(&self, offset: Offset) -> bool {

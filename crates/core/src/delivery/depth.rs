@@ -7,6 +7,7 @@
 //! Invariant: a message is in at most one state, and in none if it will end without a delivery as
 //! soon as the subscription reads it.
 
+use super::hold::RECHECK_OVERDUE_MS;
 use super::slot::{SlotId, SlotState};
 use super::survey::{Survey, SurveyedTask};
 use super::task_log::Awaited;
@@ -31,9 +32,9 @@ pub struct Depth {
     pub paused: u64,
     /// The part of `delayed` that waits for a retry.
     pub retrying: u64,
-    /// The part of `parked` that waits only for a time or for children.
+    /// The part of `parked` that waits only for a time, for children or for other code.
     pub self_resuming: u64,
-    /// The part of `parked` whose replay has left its recorded path.
+    /// Tasks whose replay has left its recorded path. They are `parked` between their rechecks.
     pub held: u64,
     /// The part of `ready` whose subscription has no consumer and no running message.
     pub unattended: u64,
@@ -134,7 +135,10 @@ impl DeliveryEngine {
         let end = end.min(self.tail);
         let surveyed = tally.add_untouched(survey.tasks(), end);
         for offset in &touched {
-            tally.add(*offset, self.state(now, *offset, survey.get(*offset), true));
+            let state = self.state(now, *offset, survey.get(*offset), true);
+            let is_held = self.hold(*offset).is_some() && !matches!(state, State::Ended);
+            tally.count.depth.held += u64::from(is_held);
+            tally.add(*offset, state);
         }
         survey.prune(&self.progress, surveyed);
         tally.omit_unread(end..self.tail);
@@ -207,6 +211,14 @@ impl DeliveryEngine {
             return State::Ended;
         }
         let park = self.progress.tasks().parked(offset);
+        if self.hold(offset).is_some() {
+            let due = park
+                .and_then(|park| park.until)
+                .or_else(|| self.deferred.ready_since.get(&offset).copied());
+            if due.is_some_and(|due| wall.0.saturating_sub(due.0) < RECHECK_OVERDUE_MS) {
+                return State::Parked(Some(Awaited::Code));
+            }
+        }
         if let Some(park) = park.filter(|park| park.until.is_none_or(|until| wall < until)) {
             return State::Parked(self.task_log(offset).and_then(|log| log.awaited(park)));
         }

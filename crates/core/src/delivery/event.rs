@@ -10,7 +10,7 @@ use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
 use super::state_limit::StateLimit;
-use super::task_log::{LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
+use super::task_log::{DeferralId, LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
 use crate::task::{QueuePolicy, TaskOptions};
@@ -214,6 +214,10 @@ pub enum EngineEvent {
     /// The entry of a pending spawn has been copied from the record `from` to `to`. The outcome is
     /// `Unchanged` unless the spawn is still there, and in the log of no unfinished task.
     SpawnCopied { id: SpawnId, from: Offset, to: Offset },
+    /// Like `SpawnCopied`, for a deferral that is detached.
+    DeferralCopied { id: DeferralId, from: Offset, to: Offset },
+    /// A deferral that is due has its sequence numbers, and becomes a pending spawn.
+    DeferralNumbered { id: DeferralId, spawn: SpawnId },
     /// The cancellation of a task has reached the queues of its children.
     CancellationPassedOn { offset: Offset },
     /// A blocked message is to be delivered again, from its first attempt.
@@ -338,6 +342,8 @@ pub struct ParkOptions {
     pub is_yes_or_no: bool,
     /// Set if the task waits for its step log, and gets no answer. Only its worker can set it.
     pub wait: Option<StepWait>,
+    /// Whether the task is held. It needs a `wait`, and the engine chooses its timeout.
+    pub is_hold: bool,
 }
 
 /// Identifies one delivery of a message in an ack, nack or lease extension. Only clients of the

@@ -5,6 +5,7 @@
 //! start-time fair queueing (Goyal, Vin, Cheng 1996): a delivery advances its key's virtual time by
 //! cost divided by weight, and the key with the lowest virtual time is next. Weighted priorities
 //! use the same rule. A rate limit is a token bucket, stored as the time at which it is full again.
+//! A *continuation* resumes an attempt after a wait. It takes no token, and waits for none.
 //!
 //! Invariant: a key is scheduled exactly while it has a ready message and is within its limits, so
 //! a throttled key does not slow down the others.
@@ -39,8 +40,10 @@ pub(super) struct FairDispatcher {
     unused: Vec<KeyId>,
     /// The estimated memory of the keys in use.
     key_bytes: usize,
-    /// Priority and cost of each message, indexed by slot id.
-    ranks: Vec<(Priority, u32)>,
+    /// Indexed by slot id.
+    ranks: Vec<Rank>,
+    /// The number of messages that were inserted. It wraps around.
+    inserted: u32,
     levels: [PriorityLevel; LEVELS],
     /// The virtual clock for weighted scheduling among priority levels.
     clock: u128,
@@ -51,6 +54,16 @@ pub(super) struct FairDispatcher {
     now: Tick,
     /// Whether dispatching is paused for all keys.
     is_paused: bool,
+}
+
+/// What decides a message's turn among those of its key.
+#[derive(Debug, Clone, Copy)]
+struct Rank {
+    priority: Priority,
+    cost: u32,
+    is_continuation: bool,
+    /// Orders the continuations and the other messages.
+    sequence: u32,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -69,6 +82,10 @@ struct FairKeyQueue {
     /// key's latest messages.
     requested_limits: KeyLimits,
     ready: [SlotList; LEVELS],
+    /// The ready continuations, which are not in `ready`.
+    continuations: [SlotList; LEVELS],
+    /// Whether the key has reached a limit.
+    is_limited: bool,
     /// The fairness key's position in the schedule of each priority level. The second element is 0
     /// while the key is not in that schedule.
     positions: [SchedulePosition; LEVELS],
@@ -104,6 +121,8 @@ impl FairDispatcher {
             key: Arc::clone(key),
             requested_limits: KeyLimits::default(),
             ready: [SlotList::EMPTY; LEVELS],
+            continuations: [SlotList::EMPTY; LEVELS],
+            is_limited: false,
             positions: [(0, 0); LEVELS],
             held: 0,
             out: 0,
@@ -132,7 +151,10 @@ impl FairDispatcher {
     /// against the key's concurrency limit.
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId, task: Option<&TaskOptions>) {
         let slot = *slots.get(id);
-        let rank = task.map_or_else(Default::default, |task| (task.priority, task.cost));
+        let (priority, cost) =
+            task.map_or_else(Default::default, |task| (task.priority, task.cost));
+        self.inserted = self.inserted.wrapping_add(1);
+        let rank = Rank { priority, cost, is_continuation: false, sequence: self.inserted };
         self.ranks.resize(self.ranks.len().max(id as usize + 1), rank);
         self.ranks[id as usize] = rank;
         let queue = &mut self.queues[slot.key as usize];
@@ -141,7 +163,22 @@ impl FairDispatcher {
         queue.held += 1;
         queue.out += u32::from(slot.state().is_out());
         if slot.is_ready() {
-            queue.ready[rank.0 as usize].insert_before(slots, id, NIL);
+            queue.ready[priority as usize].insert_before(slots, id, NIL);
+        }
+        self.refresh(slot.key);
+    }
+
+    pub fn set_continuation(&mut self, slots: &mut Slots, id: SlotId, is_continuation: bool) {
+        if self.ranks[id as usize].is_continuation == is_continuation {
+            return;
+        }
+        let slot = *slots.get(id);
+        if slot.is_ready() {
+            self.list(slots, id).remove(slots, id);
+        }
+        self.ranks[id as usize].is_continuation = is_continuation;
+        if slot.is_ready() {
+            self.list(slots, id).insert_before(slots, id, NIL);
         }
         self.refresh(slot.key);
     }
@@ -180,7 +217,7 @@ impl FairDispatcher {
     /// Charges the message's cost to its key's virtual time and rate limit. `id` must come from
     /// [`first`](Self::first) and must be dispatched next.
     pub fn charge(&mut self, slots: &Slots, id: SlotId) {
-        let (priority, cost) = self.ranks[id as usize];
+        let Rank { priority, cost, is_continuation, .. } = self.ranks[id as usize];
         let rank = priority as usize;
         let cost = u128::from(cost.max(1));
         let queue = &mut self.queues[slots.get(id).key as usize];
@@ -192,7 +229,7 @@ impl FairDispatcher {
         queue.positions[rank] = (level.clock + stride, 0);
         self.clock = self.clock.max(level.next);
         level.next = self.clock + (1 << rank);
-        if let Some(rate) = limits.rate {
+        if let Some(rate) = limits.rate.filter(|_| !is_continuation) {
             let refill_nanos = cost * nanos(rate.period_ms) / u128::from(rate.count.max(1));
             queue.full_at = queue.full_at.max(nanos(self.now.0)).saturating_add(refill_nanos);
         }
@@ -223,17 +260,33 @@ impl FairDispatcher {
             Some(PriorityMode::Strict) | None => waiting.next()?,
         };
         let (_, key) = self.levels[rank].schedule.first_key_value()?;
-        Some(self.queues[*key as usize].ready[rank].first)
+        Some(self.head(*key, rank))
+    }
+
+    /// Returns the next message of a key that is scheduled at this priority.
+    fn head(&self, key: KeyId, rank: usize) -> SlotId {
+        let queue = &self.queues[key as usize];
+        let continuation = queue.continuations[rank].first;
+        let other = queue.ready[rank].first;
+        if continuation == NIL {
+            return other;
+        }
+        if other == NIL || queue.is_limited {
+            return continuation;
+        }
+        let sequence = |id: SlotId| self.ranks[id as usize].sequence;
+        let is_earlier = sequence(continuation).wrapping_sub(sequence(other)).cast_signed() < 0;
+        if is_earlier { continuation } else { other }
     }
 
     /// Returns the message `first` and those likely to be dispatched after it, so that their bodies
     /// can be read together.
     pub fn upcoming(&self, slots: &Slots, first: SlotId) -> Vec<SlotId> {
-        let rank = self.ranks[first as usize].0 as usize;
+        let rank = self.ranks[first as usize].priority as usize;
         let keys = self.levels[rank].schedule.values().take(READ_LEN_MAX as usize);
         let per_key = READ_LEN_MAX as usize / keys.len().max(1);
         let next_in_list = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
-        let heads = keys.map(|key| self.queues[*key as usize].ready[rank].first);
+        let heads = keys.map(|key| self.head(*key, rank));
         heads
             .flat_map(|head| std::iter::successors(Some(head), next_in_list).take(per_key))
             .collect()
@@ -254,6 +307,13 @@ impl FairDispatcher {
         (self.now < at).then(|| KeyLimit::Rate { in_ms: at.0 - self.now.0 })
     }
 
+    /// Returns the limit for which a ready message waits, if any.
+    pub fn limit_of(&self, slots: &Slots, id: SlotId) -> Option<KeyLimit> {
+        let needs_token = !self.ranks[id as usize].is_continuation;
+        self.limit(slots.get(id).key)
+            .filter(|limit| needs_token || !matches!(limit, KeyLimit::Rate { .. }))
+    }
+
     /// Returns whether a fairness key has neither a concurrency limit nor a rate limit.
     pub fn is_unlimited(&self, key: &str) -> bool {
         let requested = self.key_ids.get(key).map(|id| self.queues[*id as usize].requested_limits);
@@ -262,7 +322,10 @@ impl FairDispatcher {
     }
 
     fn list(&mut self, slots: &Slots, id: SlotId) -> &mut SlotList {
-        &mut self.queues[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
+        let rank = self.ranks[id as usize];
+        let queue = &mut self.queues[slots.get(id).key as usize];
+        let lists = if rank.is_continuation { &mut queue.continuations } else { &mut queue.ready };
+        &mut lists[rank.priority as usize]
     }
 
     /// Adds a fairness key to the schedule or removes it, depending on whether it can send now, and
@@ -270,11 +333,17 @@ impl FairDispatcher {
     fn refresh(&mut self, key: KeyId) {
         let limit = self.limit(key);
         let queue = &mut self.queues[key as usize];
-        for ((level, position), ready) in
-            self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
+        queue.is_limited = limit.is_some();
+        for (rank, (level, position)) in
+            self.levels.iter_mut().zip(&mut queue.positions).enumerate()
         {
             let is_scheduled = position.1 > 0;
-            let is_eligible = limit.is_none() && !ready.is_empty();
+            let has_continuation = !queue.continuations[rank].is_empty();
+            let is_eligible = match limit {
+                None => has_continuation || !queue.ready[rank].is_empty(),
+                Some(KeyLimit::Rate { .. }) => has_continuation,
+                Some(KeyLimit::Concurrency { .. }) => false,
+            };
             if is_eligible && !is_scheduled {
                 self.arrivals += 1;
                 // Start one round after the current turn. Otherwise a stream of new keys would keep

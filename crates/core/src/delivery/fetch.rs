@@ -244,6 +244,7 @@ impl DeliveryEngine {
             self.bodies.push_newest(offset);
         }
         self.dispatcher.insert(&mut self.slots, id, task.as_deref());
+        self.mark_continuation(id);
         if attempts == 0 {
             return;
         }
@@ -302,6 +303,9 @@ impl DeliveryEngine {
                 return false;
             }
         }
+        if !is_recalled && self.queue_recheck(offset) {
+            return false;
+        }
         !self.stays_parked(offset, out)
     }
 
@@ -313,6 +317,7 @@ impl DeliveryEngine {
             self.slots.get_mut(id).key = dispatcher.key_id(&item.key);
             dispatcher.insert(&mut self.slots, id, item.task.as_deref());
         }
+        self.mark_continuation(id);
     }
 
     /// Drops the cached body of a message that was read but is not needed. Does nothing if the

@@ -44,6 +44,7 @@ mod fair;
 mod fetch;
 pub mod glob;
 pub mod history;
+mod hold;
 mod index;
 mod late_receipt;
 mod lease;
@@ -57,6 +58,7 @@ pub mod notes;
 mod on_ack;
 mod on_change;
 mod on_deadline;
+mod on_deferral;
 mod on_discard;
 mod on_extend;
 mod on_log;
@@ -495,6 +497,12 @@ impl DeliveryEngine {
             EngineEvent::SpawnCopied { id, from, to } => {
                 return self.on_spawn_copied(id, from, to, out);
             }
+            EngineEvent::DeferralCopied { id, from, to } => {
+                return self.on_deferral_copied(id, from, to, out);
+            }
+            EngineEvent::DeferralNumbered { id, spawn } => {
+                self.on_deferral_numbered(id, spawn, out)
+            }
             EngineEvent::CancellationPassedOn { offset } => {
                 self.record(TaskStep::Cancelling(offset, None).into(), out);
             }
@@ -613,7 +621,13 @@ impl DeliveryEngine {
                 self.paused_until = can_dispatch.then(|| now.after_ms(wait_ms));
                 return;
             }
-            match self.dispatcher.next(&self.slots, &mut self.members, &self.streams) {
+            let decision = self.dispatcher.next(&self.slots, &mut self.members, &self.streams);
+            if matches!(decision, DispatchDecision::Send(..))
+                && let Some(deferred) = self.deferred.allocated_mut()
+            {
+                deferred.rechecks.count_delivery();
+            }
+            match decision {
                 DispatchDecision::Send(id, ConsumerId::PULL) => self.deliver_pulled(now, id, out),
                 DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
                 DispatchDecision::Unmatched(id) => {
@@ -768,6 +782,8 @@ impl DeliveryEngine {
     /// Marks the offsets `first..end` as settled, so that they are never delivered again. Adjacent
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
+        // Any end but an ack has dealt with them already.
+        self.end_deferrals(first, end, task_log::ParentEnd::Done, out);
         self.progress.apply(&ProgressStep::Finished { first, end });
         if let Some(roots) = self.roots.allocated_mut() {
             roots.remove_range(first, end);

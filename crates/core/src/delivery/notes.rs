@@ -153,7 +153,8 @@ impl DeliveryEngine {
         let tasks = self.progress.tasks();
         match tasks.parked(offset) {
             Some(parked) if !tasks.notes.has(offset) => {
-                let detail = Arc::clone(&parked.reason);
+                let reason = tasks.hold(offset).map_or(&parked.reason, |hold| &hold.reason);
+                let detail = Arc::clone(reason);
                 vec![TaskNote { at: parked.since, detail, ..TaskNote::default() }]
             }
             _ => tasks.notes.of(offset).to_vec(),

@@ -3,10 +3,11 @@
 //! Invariant: only a task's current lease commits a step or output. A wait ends with the first
 //! commit that satisfies it, or at once if one that the worker has not seen already does.
 
+use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome};
 use super::notes::{self, NoteKind, TaskNote};
 use super::records::TaskStep;
-use super::slot::SlotState;
+use super::slot::{SlotId, SlotState};
 use super::task_log::{
     CancelledLog, LogDraft, LogRewrite, LogWait, PendingSpawn, SpawnId, StepWait, TaskLog,
 };
@@ -83,12 +84,16 @@ impl DeliveryEngine {
         };
         let Some(steps) = draft.commit(self.task_log(task)) else { return EventOutcome::Unchanged };
         steps.into_iter().for_each(|step| self.record(step.into(), out));
+        self.drop_replaced_deferrals(draft, out);
         if has_failed && let Some(id) = self.slots.find(task) {
             self.dead_letter(id, out);
         }
         let is_reached = |log: &TaskLog| log.wait.is_some_and(|wait| wait.is_reached(&log.counts));
         if draft.has_signal() || self.task_log(task).is_some_and(is_reached) {
             self.end_wait(task, Arc::clone(&draft.principal), Arc::clone(&draft.detail), out);
+        }
+        if draft.ends_hold() {
+            self.end_hold(task, Arc::clone(&draft.principal), Arc::clone(&draft.detail), out);
         }
         EventOutcome::Applied
     }
@@ -119,6 +124,7 @@ impl DeliveryEngine {
             }));
         }
         steps.into_iter().for_each(|step| self.record(step.into(), out));
+        self.detach_cut_deferrals(rewrite, out);
         if rewrite.changes_entries() {
             self.end_wait(task, Arc::default(), Arc::default(), out);
         }
@@ -196,6 +202,20 @@ impl DeliveryEngine {
         if !self.is_waiting(task) || self.parked(task).is_none() {
             return;
         }
+        // For a held task, this only brings its recheck forward.
+        if self.hold(task).is_none() {
+            self.note_end_of_wait(task, principal, detail, out);
+        }
+        self.unpark(task, None, out);
+    }
+
+    pub(super) fn note_end_of_wait(
+        &mut self,
+        task: Offset,
+        principal: Arc<str>,
+        detail: Arc<str>,
+        out: &mut Vec<EngineEffect>,
+    ) {
         if self.progress.tasks().notes.has(task) {
             let kind = NoteKind::Answered;
             let note =
@@ -204,7 +224,26 @@ impl DeliveryEngine {
             notes::append(&mut all, note);
             self.on_noted(task, &all, 0, out);
         }
-        self.unpark(task, None, out);
+    }
+
+    /// Tells the dispatcher whether a task continues an attempt that has paid its rate limit.
+    #[inline]
+    pub(super) fn mark_continuation(&mut self, id: SlotId) {
+        if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher
+            && let Some(log) = self.progress.tasks().logs.get(self.slots.get(id).offset)
+        {
+            dispatcher.set_continuation(&mut self.slots, id, log.wait.is_some());
+        }
+    }
+
+    /// Forgets the wait and the hold of an attempt that has failed.
+    pub(super) fn forget_wait(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        let task = self.slots.get(id).offset;
+        if self.task_log(task).is_some() {
+            self.end_hold(task, Arc::default(), Arc::default(), out);
+            self.set_wait(task, None, out);
+            self.mark_continuation(id);
+        }
     }
 
     /// Returns how many of a task's `attempts` count against its failure policy: those since the

@@ -106,6 +106,7 @@ impl DeliveryEngine {
     ) {
         self.note_attempt_end(now, id, |ran_ms| AttemptNotice::Failed { ran_ms }, out);
         self.remember_ended_pull(id, true);
+        self.forget_wait(id, out);
         let slot = self.slots.get(id);
         let offset = slot.offset;
         let attempt = slot.attempts;

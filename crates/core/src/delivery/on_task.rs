@@ -10,6 +10,7 @@ use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
 use super::history::Ending;
 use super::records::{EndReason, ParkState, SavedTaskState, TaskStep};
 use super::slot::{Slot, SlotId, SlotState};
+use super::task_log::ParentEnd;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::policy::SubscriptionType;
@@ -51,6 +52,7 @@ impl DeliveryEngine {
         if self.progress.is_finished(offset) {
             return;
         }
+        self.end_deferrals(offset, offset.next(), ParentEnd::Unacked(reason), out);
         if self.config.records_end_reasons {
             self.report_ending(offset, Ending::Unacked(reason), out);
             self.record_end(offset, reason, out);
@@ -97,18 +99,26 @@ impl DeliveryEngine {
                 .filter(|_| attempt.is_none())
                 .map(|attempt| EngineEffect::Revoke { offset, attempt }),
         );
-        let until = park.timeout_ms.map(|ms| self.wall(now.after_ms(ms)));
+        let wait = park.wait.filter(|_| attempt.is_some());
+        let is_hold = park.is_hold && wait.is_some();
+        let hold = is_hold.then(|| self.next_hold(now, offset, &park.reason));
+        let interval_ms = hold.as_ref().map(|hold| hold.interval_ms(self.wall(now)));
+        let until = interval_ms.or(park.timeout_ms).map(|ms| self.wall(now.after_ms(ms)));
         let is_yes_or_no = self.asks_yes_or_no(offset, attempt, &park);
         let default = if is_yes_or_no {
             answer::encode(answer::parse_default(&park.default).unwrap_or(false)).into()
         } else {
             park.default
         };
-        let wait = park.wait.filter(|_| attempt.is_some());
         let is_over = self.set_wait(offset, wait, out);
-        let parked = ParkState { since: self.wall(now), until, reason: park.reason };
+        let reason = if is_hold { Arc::default() } else { park.reason };
+        let parked = ParkState { since: self.wall(now), until, reason };
         self.update_saved_state(offset, out, |saved| {
             saved.parked = (!is_over).then_some(parked);
+            // The signal that a holding worker has not seen may be the acceptance of its change.
+            if !(is_hold && is_over) {
+                saved.hold = hold;
+            }
             if wait.is_none() {
                 saved.answer = Some(default);
             }

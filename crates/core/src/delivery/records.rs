@@ -11,7 +11,9 @@ pub use outcomes::{EndedRange, OutcomeScope, Outcomes};
 
 use super::lease_token::LeaseToken;
 use super::notes::{TaskNote, TaskNotes};
-use super::task_log::{CancelledLog, LogTable, PendingSpawn, SpawnId, TaskLog};
+use super::task_log::{
+    CancelledLog, Deferral, DeferralId, LogTable, ParentEnd, PendingSpawn, SpawnId, TaskLog,
+};
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
 use crate::task::{DiscardReason, KeyHash};
@@ -59,6 +61,8 @@ pub enum TaskStep {
     /// Records that the cancellation of the task at this offset is still to be passed on to its
     /// children, or forgets that if `None`.
     Cancelling(Offset, Option<CancelledLog>),
+    /// Records tasks that are deferred to the end of their parent, or forgets them if `None`.
+    Deferring(DeferralId, Option<Box<Deferral>>),
 }
 
 /// How often a task's workers have died, and what a further death would mean.
@@ -132,7 +136,19 @@ pub struct SavedTaskState {
     pub parked: Option<ParkState>,
     /// Whether the task's last park asked a yes-or-no question.
     pub is_yes_or_no: bool,
+    /// Set while the task is held. Its park then has no reason of its own.
+    pub hold: Option<Arc<Hold>>,
 }
+
+/// Since when and why a task's replay has left its recorded path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hold {
+    pub since: WallMs,
+    pub reason: Arc<str>,
+}
+
+/// The journal size of a [`Hold`] without its reason.
+pub const HOLD_BYTES: usize = 12;
 
 /// The state of a parked task, which is suspended until it is resumed or times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -209,7 +225,8 @@ impl SavedTaskState {
     pub fn bytes(&self) -> usize {
         let reason = self.parked.as_ref().map_or(0, |parked| parked.reason.len());
         let answer = self.answer.as_ref().map_or(0, |answer| answer.len());
-        64 + self.status.len() + self.checkpoint.len() + answer + reason
+        let hold = self.hold.as_ref().map_or(0, |hold| HOLD_BYTES + hold.reason.len());
+        64 + self.status.len() + self.checkpoint.len() + answer + reason + hold
     }
 }
 
@@ -295,7 +312,16 @@ impl TaskRecords {
             TaskStep::Logged(offset, log) => self.logs.set(offset, *log),
             TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
             TaskStep::Cancelling(offset, log) => self.logs.set_cancellation(offset, log),
-            TaskStep::Ended(offset, reason) => self.add_end_reason(offset, reason),
+            TaskStep::Deferring(id, deferral) => {
+                self.logs.deferrals.set(id, deferral.map(|deferral| *deferral));
+            }
+            TaskStep::Ended(offset, reason) => {
+                // The frame of a dead letter ends its task before the engine knows of it.
+                if let Some(logs) = self.logs.allocated_mut() {
+                    logs.deferrals.end(offset, offset.next(), ParentEnd::Unacked(reason));
+                }
+                self.add_end_reason(offset, reason);
+            }
             TaskStep::EndedRange(range) => self.add_ended_range(range),
             TaskStep::Duplicated { offset, original } => {
                 self.outcomes.add_original(offset, original)

@@ -150,7 +150,7 @@ impl DeliveryEngine {
         match (slot.state(), &self.dispatcher) {
             (SlotState::Delayed { .. }, _) => TaskPhase::Retrying(until.unwrap_or_default()),
             (SlotState::Ready, Dispatcher::Fair(dispatcher)) => {
-                dispatcher.limit(slot.key).map_or(TaskPhase::Waiting, TaskPhase::Limited)
+                dispatcher.limit_of(&self.slots, id).map_or(TaskPhase::Waiting, TaskPhase::Limited)
             }
             (SlotState::Ready, _) => TaskPhase::Waiting,
             _ => TaskPhase::Blocked,

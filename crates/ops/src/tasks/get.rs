@@ -3,7 +3,7 @@
 use super::events::{Event, events_table};
 use super::history::{Attempt, TaskError, TaskResult, attempts_table};
 use super::steps::{self, Steps};
-use super::{Task, TaskArg, find_one_with_gaps};
+use super::{Task, TaskArg, find_one_with_gaps, user_frames};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
@@ -104,6 +104,10 @@ impl Output for TaskDetails {
     }
 }
 
+fn hold_advice(task: &Task) -> String {
+    format!("roll back or fix its code, or run danube ctl tasks accept {}", task.id)
+}
+
 fn signal_command(task: &Task) -> String {
     let name = match task.wait.signals.as_slice() {
         [name] if !name.starts_with('-') => shell_word(name),
@@ -133,6 +137,8 @@ fn lines(detailed: &DetailedTask) -> String {
         ("detail", task.detail.clone()),
         ("answers", task.yes_or_no.then(|| "yes or no".to_owned())),
         ("to continue", task.wait.is_for_signal().then(|| signal_command(task))),
+        ("held since", task.wait.held_since.map(time)),
+        ("to continue", task.wait.held_since.map(|_| hold_advice(task))),
         ("duplicate of", task.duplicate_of.clone()),
         ("worker", task.worker.clone()),
         ("attempts", (task.attempts > 0).then(|| task.attempts.to_string())),
@@ -151,6 +157,8 @@ fn lines(detailed: &DetailedTask) -> String {
         ("root", task.root.clone()),
         ("parent", task.parent.clone()),
         ("retry of", task.retry_of.clone()),
+        ("deferred by", task.deferred_by.clone()),
+        ("parent end", task.parent_end.clone()),
         ("retried as", task.retried_as.clone()),
         ("key", task.key.clone()),
         ("routing key", task.routing_key.clone()),
@@ -161,6 +169,7 @@ fn lines(detailed: &DetailedTask) -> String {
         ("ran", task.ran_ms.map(duration)),
         ("result", result.as_ref().map(shown).or_else(|| is_expired.then(|| "expired".to_owned()))),
         ("result type", result.as_ref().map(described)),
+        ("failed step", task.failed_step().map(str::to_owned)),
         ("error", task.error.as_ref().map(TaskError::summary)),
         ("history", is_unrecorded.then(|| UNRECORDED.to_owned())),
     ];
@@ -170,7 +179,7 @@ fn lines(detailed: &DetailedTask) -> String {
     let mut lines: Vec<_> = present.collect();
     if let Some(traceback) = task.error.as_ref().and_then(|error| error.traceback.as_ref()) {
         lines.push("traceback".to_owned());
-        lines.extend(traceback.lines().map(|line| format!("  | {}", one_line(line))));
+        lines.extend(user_frames(traceback).lines().map(|line| format!("  | {}", one_line(line))));
     }
     if let Some(steps) = steps {
         lines.push("steps".to_owned());

@@ -1,8 +1,10 @@
 //! Operations on tasks and schedules: one file per verb.
 
+mod accept;
 mod cancel;
 mod depth;
 mod events;
+mod export;
 mod get;
 mod history;
 mod list;
@@ -17,13 +19,16 @@ mod signal;
 mod steps;
 mod submit;
 mod timing;
+mod traceback;
 mod tree;
 mod unschedule;
 mod wait;
 
+pub use accept::Accept;
 pub use cancel::Cancel;
 pub use danube_core::task::{FAILED_STATES, STATES, TaskId, has_ended, result_error_type};
 pub use depth::GetDepth;
+pub use export::Export;
 pub use get::Get;
 pub use list::List;
 pub use output::{GetOutput, TaskOutput, Transcript};
@@ -35,6 +40,7 @@ pub use schedule::Schedule;
 pub use schedules::Schedules;
 pub use signal::Signal;
 pub use submit::Submit;
+pub use traceback::user_frames;
 pub use tree::Tree;
 pub use unschedule::Unschedule;
 pub use wait::needs_input;
@@ -42,6 +48,7 @@ pub use wait::needs_input;
 use crate::args::{topic_name, topic_pattern};
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::holds::HoldReason;
 use crate::operation::Output;
 use crate::session::Session;
 use crate::view::{Table, duration, one_line, time};
@@ -49,7 +56,7 @@ use danube_wire::proto::task::{self as wire, ListTasksRequest, ListTasksResponse
 use history::{TaskError, at, text};
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use timing::Span;
 use tonic::{Code, Status};
 use wait::Wait;
@@ -141,12 +148,30 @@ pub struct Task {
     retried_as: Option<String>,
     /// The failed task that this one continues.
     retry_of: Option<String>,
+    /// For a deferred task, the id of its parent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deferred_by: Option<String>,
+    /// For a deferred task, the state in which its parent has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent_end: Option<String>,
     /// Whether it is parked with a question that takes only yes or no.
     yes_or_no: bool,
     #[serde(flatten)]
     wait: Wait,
     /// Number of records in its output, which `tasks output` shows.
     output_records: u32,
+}
+
+impl Task {
+    /// Returns the step whose error has put the task in its state.
+    fn failed_step(&self) -> Option<&str> {
+        self.error.as_ref()?.step.as_deref().filter(|_| is_failing(&self.state))
+    }
+}
+
+/// Returns whether a task is in `state` because of its last error.
+pub fn is_failing(state: &str) -> bool {
+    state == "retrying" || FAILED_STATES.contains(&state)
 }
 
 impl From<wire::Task> for Task {
@@ -179,6 +204,8 @@ impl From<wire::Task> for Task {
             is_retried: task.is_retried,
             retried_as: text(task.retried_as),
             retry_of: text(task.retry_of),
+            deferred_by: text(task.deferred_by),
+            parent_end: text(task.parent_end),
             duplicate_of: text(task.duplicate_of),
             yes_or_no: task.yes_or_no,
             error: task.error.map(TaskError::from),
@@ -192,8 +219,14 @@ pub struct TaskList {
     tasks: Vec<Task>,
     /// Number of scanned tasks in each state.
     states: BTreeMap<String, u64>,
-    /// Number of tasks in the requested state, listed or not. Only for failed and finished tasks.
+    /// Number of tasks in the requested state, listed or not. Only for failed, held and finished
+    /// tasks.
     total: Option<u64>,
+    /// For the state held, the 20 most frequent reasons.
+    hold_reasons: Vec<HoldReason>,
+    /// The queue of the listed tasks, if they have only one.
+    #[serde(skip)]
+    queue: Option<String>,
     /// The topics or brokers that could not be searched. If there are any, the list may be
     /// incomplete.
     gaps: Vec<String>,
@@ -201,9 +234,13 @@ pub struct TaskList {
 
 impl From<ListTasksResponse> for TaskList {
     fn from(found: ListTasksResponse) -> TaskList {
+        let hold_reasons = HoldReason::all_of(&found);
+        let partitions = found.topics.iter().filter_map(|name| topic_name(name).ok());
+        let mut queues = BTreeSet::from_iter(partitions.map(|name| name.base().to_string()));
+        let queue = queues.pop_first().filter(|_| queues.is_empty());
         let tasks = found.tasks.into_iter().map(Task::from).collect();
         let states = found.states.into_iter().collect();
-        TaskList { tasks, states, total: found.total, gaps: found.gaps }
+        TaskList { tasks, states, total: found.total, hold_reasons, queue, gaps: found.gaps }
     }
 }
 
@@ -242,6 +279,7 @@ impl Output for TaskList {
                     .map(one_line)
                     .or_else(|| task.error.as_ref().map(TaskError::summary))
                     .into_iter()
+                    .chain(task.failed_step().map(|step| format!("in step {}", one_line(step))))
                     .chain(until)
                     .collect::<Vec<_>>()
                     .join("; "),
@@ -254,6 +292,11 @@ impl Output for TaskList {
         lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));
         let total = self.total.filter(|total| *total > self.tasks.len() as u64);
         lines.extend(total.map(|total| format!("{total} in total")));
+        for held in &self.hold_reasons {
+            let command = held.accept_command(self.queue.as_deref().unwrap_or("TOPIC"));
+            lines.push(held.summary());
+            lines.push(format!("  roll back or fix the code, or run: {command}"));
+        }
         lines.extend(self.gaps.iter().cloned());
         lines.join("\n")
     }

@@ -8,18 +8,21 @@ use serde::Serialize;
 /// What a parked task waits for, if that is not an answer.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub(super) struct Wait {
-    /// What the task is parked for instead of an answer: signal, children or time.
+    /// What the task is parked for instead of an answer: signal, children, time or code.
     pub(super) awaits: Option<String>,
     /// The names of the signals that it waits for, if its worker has listed them.
     pub(super) signals: Vec<String>,
+    /// Since when the task is held, because its code has left its recorded steps.
+    pub(super) held_since: Option<u64>,
 }
 
 impl Wait {
     pub(super) fn of(task: &wire::Task) -> Wait {
+        let held_since = Some(task.held_since).filter(|at| *at > 0);
         if task.awaits.is_empty() {
-            return Wait::default();
+            return Wait { held_since, ..Wait::default() };
         }
-        Wait { awaits: Some(task.awaits.clone()), signals: signal_names(&task.detail) }
+        Wait { awaits: Some(task.awaits.clone()), signals: signal_names(&task.detail), held_since }
     }
 
     pub(super) fn is_for_signal(&self) -> bool {

@@ -5,6 +5,7 @@
 
 mod delays;
 mod expiry;
+mod holds;
 mod logs;
 mod mutants;
 mod offers;

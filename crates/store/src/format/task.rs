@@ -7,10 +7,10 @@ use crate::format::input::ByteReader;
 use danube_core::delivery::LeaseToken;
 use danube_core::delivery::notes::{NoteKind, TaskNote};
 use danube_core::delivery::records::{
-    DedupEntry, EndReason, EndedRange, Isolation, Lease, OutcomeScope, ParkState, SavedTaskState,
-    Suspicion, TaskStep,
+    DedupEntry, EndReason, EndedRange, Hold, Isolation, Lease, OutcomeScope, ParkState,
+    SavedTaskState, Suspicion, TaskStep,
 };
-use danube_core::delivery::task_log::SpawnId;
+use danube_core::delivery::task_log::{DeferralId, SpawnId};
 use danube_core::task::{DiscardReason, KeyHash};
 use danube_core::{ConsumerId, Offset, WallMs};
 use std::sync::Arc;
@@ -32,6 +32,9 @@ const RETRIES_AT: u8 = 19;
 const LOGGED: u8 = 20;
 const SPAWNING: u8 = 21;
 const CANCELLING: u8 = 22;
+const SAVED_WITH_HOLD: u8 = 23;
+const DEFERRING: u8 = 24;
+const SPAWNING_DEFERRED: u8 = 25;
 /// The final outcomes of a task, indexed by their stored code. The codes of [`DiscardReason::ALL`]
 /// follow.
 const ENDINGS: [EndReason; 5] = [
@@ -53,9 +56,13 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
         }
         TaskStep::Saved(
             offset,
-            SavedTaskState { reported, status, checkpoint, answer, parked, is_yes_or_no },
+            SavedTaskState { reported, status, checkpoint, answer, parked, is_yes_or_no, hold },
         ) => {
-            out.push(if *is_yes_or_no { SAVED_YES_OR_NO } else { SAVED });
+            out.push(match hold {
+                Some(_) => SAVED_WITH_HOLD,
+                None if *is_yes_or_no => SAVED_YES_OR_NO,
+                None => SAVED,
+            });
             put_numbers(out, [offset.0, reported.0]);
             put_bytes(out, status.as_bytes());
             put_bytes(out, checkpoint);
@@ -65,6 +72,10 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
                 put_optional(out, parked.until.map(|until| [until.0]), put_numbers);
                 put_bytes(out, parked.reason.as_bytes());
             });
+            if let Some(hold) = hold {
+                put_numbers(out, [hold.since.0]);
+                put_bytes(out, hold.reason.as_bytes());
+            }
         }
         TaskStep::Noted(offset, notes) => {
             out.push(NOTED);
@@ -104,6 +115,16 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             out.push(LOGGED);
             put_numbers(out, [offset.0]);
             log::put_log(out, state);
+        }
+        TaskStep::Deferring(DeferralId { task, entry }, deferral) => {
+            out.push(DEFERRING);
+            put_numbers(out, [task.0, entry.producer, entry.first_sequence]);
+            put_optional(out, deferral.as_deref(), log::put_deferral);
+        }
+        TaskStep::Spawning(id, Some(spawn)) if spawn.parent_end.is_some() => {
+            out.push(SPAWNING_DEFERRED);
+            put_numbers(out, [id.producer, id.first_sequence]);
+            log::put_deferred_spawn(out, *spawn);
         }
         TaskStep::Spawning(id, spawn) => {
             out.push(SPAWNING);
@@ -156,7 +177,7 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
                 root: optional(input, |input| input.text().map(Arc::from))?,
             },
         ),
-        SAVED | SAVED_YES_OR_NO => TaskStep::Saved(
+        SAVED | SAVED_YES_OR_NO | SAVED_WITH_HOLD => TaskStep::Saved(
             offset(input)?,
             SavedTaskState {
                 reported: time(input)?,
@@ -165,6 +186,7 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
                 answer: optional(input, bytes)?,
                 parked: optional(input, parked)?,
                 is_yes_or_no: kind == SAVED_YES_OR_NO,
+                hold: if kind == SAVED_WITH_HOLD { Some(hold(input)?) } else { None },
             },
         ),
         NOTED => TaskStep::Noted(offset(input)?, notes(input)?),
@@ -198,9 +220,14 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
         ),
         RETRIES_AT => TaskStep::RetriesAt(offset(input)?, time(input)?),
         LOGGED => TaskStep::Logged(offset(input)?, Box::new(log::task_log(input)?)),
-        SPAWNING => TaskStep::Spawning(
-            SpawnId { producer: input.u64()?, first_sequence: input.u64()? },
-            optional(input, log::spawn)?,
+        SPAWNING => TaskStep::Spawning(spawn_id(input)?, optional(input, log::spawn)?),
+        DEFERRING => TaskStep::deferring(
+            DeferralId { task: offset(input)?, entry: spawn_id(input)? },
+            optional(input, log::deferral)?,
+        ),
+        SPAWNING_DEFERRED => TaskStep::Spawning(
+            spawn_id(input)?,
+            Some(log::deferred_spawn(input).filter(|spawn| spawn.parent_end.is_some())?),
         ),
         CANCELLING => TaskStep::Cancelling(offset(input)?, optional(input, log::cancelled)?),
         REJECTED => TaskStep::Rejected(offset(input)?),
@@ -265,6 +292,10 @@ fn offset(input: &mut ByteReader<'_>) -> Option<Offset> {
     input.u64().map(Offset)
 }
 
+fn spawn_id(input: &mut ByteReader<'_>) -> Option<SpawnId> {
+    Some(SpawnId { producer: input.u64()?, first_sequence: input.u64()? })
+}
+
 fn time(input: &mut ByteReader<'_>) -> Option<WallMs> {
     input.u64().map(WallMs)
 }
@@ -279,6 +310,10 @@ fn optional<T>(
     take: fn(&mut ByteReader<'_>) -> Option<T>,
 ) -> Option<Option<T>> {
     if input.flag()? { take(input).map(Some) } else { Some(None) }
+}
+
+fn hold(input: &mut ByteReader<'_>) -> Option<Arc<Hold>> {
+    Some(Arc::new(Hold { since: time(input)?, reason: input.text()?.into() }))
 }
 
 fn parked(input: &mut ByteReader<'_>) -> Option<ParkState> {
@@ -399,6 +434,7 @@ mod tests {
             answer: Some([0xaa].into()),
             parked: Some(ParkState { since, until: Some(until), reason: "r".into() }),
             is_yes_or_no: false,
+            hold: None,
         };
         let note = |kind| TaskNote {
             kind,
@@ -408,9 +444,11 @@ mod tests {
             worker: "w".into(),
             started: since,
         };
+        let hold = Some(Arc::new(Hold { since, reason: "h".into() }));
         let of_parks = [
             TaskStep::Saved(at, SavedTaskState { is_yes_or_no: true, ..saved.clone() }),
             TaskStep::Noted(at, NoteKind::ALL.map(note).into()),
+            TaskStep::Saved(at, SavedTaskState { hold, ..saved.clone() }),
         ];
         let steps = [
             TaskStep::Leased(at, lease),

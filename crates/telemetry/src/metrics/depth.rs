@@ -71,6 +71,10 @@ impl BrokerWideStats {
         self.depth.samples(|depth| SampleValue::Integer(depth.unattended))
     }
 
+    pub(super) fn depth_held(&self) -> Vec<Sample> {
+        self.depth.samples(|depth| SampleValue::Integer(depth.held))
+    }
+
     pub(super) fn depth_incomplete(&self) -> Vec<Sample> {
         self.depth.samples(|depth| SampleValue::Integer(depth.is_estimate.into()))
     }

@@ -447,6 +447,11 @@ pub(super) static METRICS: &[Metric] = &[
             Broker(BrokerWideStats::depth_unattended)
     ),
     metric!(
+        Gauge "danube_depth_held_messages" ["topic", "subscription"]
+        "Tasks that are held, because their code has left their recorded steps"
+            Broker(BrokerWideStats::depth_held)
+    ),
+    metric!(
         Gauge "danube_depth_oldest_ready_seconds" ["topic", "subscription"]
         "The longest time for which one of the ready messages has been ready; 0 if there is none"
             Broker(BrokerWideStats::depth_oldest_ready)

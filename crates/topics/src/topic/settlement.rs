@@ -128,6 +128,16 @@ pub fn park(request: Park, by: &str) -> ClientDisposition {
         let why = "a task that waits for its step log gets no answer, so it asks no question";
         return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
     }
+    let is_plain_wait = wait.is_some_and(|wait| wait.outcomes == 0) && request.timeout_ms == 0;
+    if request.is_hold && (!is_plain_wait || request.reason.is_empty()) {
+        let why = "a hold needs a `reason` and `seen`, and takes neither a timeout nor `outcomes`";
+        return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
+    }
+    // An acceptance repeats the reason, and the worker would not recognize a shortened one.
+    if request.is_hold && request.reason.len() > REASON_LEN_MAX {
+        let why = format!("the reason of a hold may have at most {REASON_LEN_MAX} bytes");
+        return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
+    }
     let reason = match wait.filter(|_| request.reason.is_empty()) {
         Some(StepWait { outcomes: 0, .. }) => "waiting for a signal",
         Some(_) => "waiting for its children or a signal",
@@ -139,6 +149,7 @@ pub fn park(request: Park, by: &str) -> ClientDisposition {
         default: request.default_answer.into(),
         is_yes_or_no: request.yes_or_no,
         wait,
+        is_hold: request.is_hold,
     };
     ClientDisposition::Park { options: Box::new(options), by: by.into() }
 }

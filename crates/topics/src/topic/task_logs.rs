@@ -14,8 +14,8 @@ use danube_broker_node::storage::wait_until_uploaded;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{
-    EntryRole, LogHead, LogKind, LogRewrite, LogVersion, PendingSpawn, RecordLinks, SpawnId,
-    StepWait,
+    DeferralId, EntryRole, LogHead, LogKind, LogRewrite, LogVersion, PendingSpawn, RecordLinks,
+    SpawnId, StepWait,
 };
 use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
@@ -25,10 +25,21 @@ use danube_wire::task_log::{LogRecord, StoredStep, kind};
 use danube_wire::unary::Message;
 use tokio::sync::oneshot;
 
+/// The tag of the signal that accepts a change.
+const ACCEPTANCE_TAG: &str = "accept";
+/// Its name. A library that ignores the tag must not mistake it for an application's signal.
+const ACCEPTANCE_NAME: &str = "x-danube-accept";
+
 /// Entries that do not come from a task's worker.
 pub(crate) enum OutsideEntries {
     Signal {
         subscription: Option<SubscriptionName>,
+        task: Offset,
+        signal: Box<StoredStep>,
+    },
+    /// Appended only if the task is still held for the reason that is the value of `signal`.
+    Acceptance {
+        subscription: SubscriptionId,
         task: Offset,
         signal: Box<StoredStep>,
     },
@@ -43,6 +54,13 @@ pub(crate) enum OutsideEntries {
         known: LogVersion,
         entries: Vec<StepEntry>,
     },
+}
+
+/// Names an entry that is still needed, and is in the log of no unfinished task.
+#[derive(Clone, Copy)]
+pub(crate) enum OrphanId {
+    Spawn(SpawnId),
+    Deferral(DeferralId),
 }
 
 /// A request to the actor. Its reply says whether the log has changed, once that is journaled.
@@ -62,7 +80,7 @@ pub(crate) enum LogCall {
     },
     MoveSpawn {
         subscription: SubscriptionId,
-        id: SpawnId,
+        id: OrphanId,
         from: Offset,
         to: Offset,
         reply: Reply<bool>,
@@ -161,6 +179,29 @@ impl TopicHandle {
         Err(Fault::precondition(format!("task `{name}@{task}` has ended, and takes no signal")))
     }
 
+    /// Lets the principal `by` accept the change that holds a task. Returns false if the task is
+    /// not held for `reason`.
+    ///
+    /// # Errors
+    /// `Precondition` if the task's log is full.
+    pub async fn accept_change(
+        &self,
+        subscription: SubscriptionId,
+        task: Offset,
+        reason: &str,
+        by: &str,
+    ) -> Result<bool, Fault> {
+        let signal = Box::new(log_entries::signal(StepEntry {
+            name: ACCEPTANCE_NAME.to_owned(),
+            tag: ACCEPTANCE_TAG.to_owned(),
+            value: reason.into(),
+            content_type: "text/plain; charset=utf-8".to_owned(),
+            principal: by.to_owned(),
+            ..StepEntry::default()
+        })?);
+        self.append_outside(OutsideEntries::Acceptance { subscription, task, signal }).await
+    }
+
     /// Ends a pending spawn whose children are published, and appends `spawned` to its task's log
     /// unless the task has ended. A repeat does nothing.
     pub async fn confirm_spawn(
@@ -202,8 +243,9 @@ impl TopicHandle {
         subscription: SubscriptionId,
         task: Offset,
         expected: Option<LogHead>,
-        entries: Vec<StoredStep>,
+        mut entries: Vec<StoredStep>,
     ) -> Result<bool, Fault> {
+        self.renew_deferred(task, &mut entries).await?;
         let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let mut rewrite = Box::new(LogRewrite::new(task, expected));
         target.write_steps(&mut rewrite, entries).await?;
@@ -224,16 +266,24 @@ impl TopicHandle {
             let links = rewrite.links();
             let mut record = LogRecord { task, at: Clock::wall(), links, entries: Vec::new() };
             let mut roles = Vec::new();
+            let mut deferring = Vec::new();
             let mut bytes = 0;
             while let Some(mut step) = entries.next_if(|_| bytes < PAGE_BYTES_MAX as usize / 2) {
                 step.entry.position = 0;
                 let encoded = Bytes::from(step.encode_to_vec());
                 bytes += encoded.len();
+                if let Some(terms) = step.deferral() {
+                    let position = links.first + roles.len() as u32;
+                    deferring.push((step.spawn_id(), terms, step.entry.index, position));
+                }
                 roles.push((step.role(), encoded.len() as u32));
                 record.entries.push(encoded);
             }
             let offset = self.write_step_record(record).await?;
             rewrite.add_record(offset, &roles);
+            for (id, terms, index, position) in deferring {
+                rewrite.add_deferral(id, terms, index, position);
+            }
             last = Some(offset);
         }
         Ok(last)
@@ -244,7 +294,7 @@ impl TopicHandle {
     pub(crate) async fn copy_spawn(
         &self,
         subscription: SubscriptionId,
-        id: SpawnId,
+        id: OrphanId,
         spawn: PendingSpawn,
         entry: &StoredStep,
     ) -> Result<bool, Fault> {

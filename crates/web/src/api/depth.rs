@@ -18,7 +18,7 @@ pub(super) struct Depth {
     delayed: u64,
     /// Tasks that wait for an answer.
     parked: u64,
-    /// The part of `parked` whose replay has left its recorded path.
+    /// Tasks whose replay has left its recorded path. They are `parked` between their rechecks.
     held: u64,
     /// The longest time for which one of the ready tasks has been ready; 0 if there is none.
     oldest_ready_ms: u64,

@@ -22,6 +22,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod url;
+mod workflows;
 
 use crate::backend::{Backend, credentials_of};
 use axum::extract::Request;

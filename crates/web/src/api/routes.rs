@@ -7,7 +7,7 @@ use super::json::{
 use super::url::Target;
 use super::{
     consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, settle,
-    setup, steps, tasks,
+    setup, steps, tasks, workflows,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -267,6 +267,43 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::None,
         response: Content::Json(schema::<step_json::StepsResponse>),
         handler: |call| Box::pin(steps::read(call)),
+    },
+    Route {
+        id: "acceptTask",
+        target: Target::TaskVerb("accept"),
+        rpc: Some(of_method("Tasks", "accept_change")),
+        description: "Lets a held task continue with the changed code. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<workflows::AcceptRequest>),
+        response: Content::Json(schema::<workflows::AcceptResponse>),
+        handler: |call| Box::pin(workflows::accept_task(call)),
+    },
+    Route {
+        id: "acceptQueue",
+        target: Target::Topic("accept"),
+        rpc: Some(of_method("Tasks", "accept_change")),
+        description: "Lets the tasks that are held for one reason continue. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<workflows::AcceptRequest>),
+        response: Content::Json(schema::<workflows::AcceptResponse>),
+        handler: |call| Box::pin(workflows::accept_queue(call)),
+    },
+    Route {
+        id: "unfinished",
+        target: Target::Topic("unfinished"),
+        rpc: Some(of_method("Tasks", "export_tasks")),
+        description: "Returns a page of the unfinished tasks of a topic or a pattern, with their \
+                      step logs. Needs `Consume` or `ReadPayload`.",
+        query: &[
+            text("after", "The `next` of the previous page."),
+            text("subscription", "The subscription to ask; by default the one that runs a task."),
+        ],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<workflows::UnfinishedTasks>),
+        handler: |call| Box::pin(workflows::unfinished(call)),
     },
     Route {
         id: "readOutput",

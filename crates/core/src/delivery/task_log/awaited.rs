@@ -13,6 +13,8 @@ pub enum Awaited {
     Signal,
     Children,
     Time,
+    /// The task is held, and waits for code that follows its recorded path.
+    Code,
 }
 
 impl Awaited {
@@ -21,10 +23,11 @@ impl Awaited {
             Awaited::Signal => "signal",
             Awaited::Children => "children",
             Awaited::Time => "time",
+            Awaited::Code => "code",
         }
     }
 
-    /// Returns whether the task continues without anything from a person or a client.
+    /// Returns whether the task needs no answer and no signal.
     pub fn is_self_resuming(self) -> bool {
         self != Awaited::Signal
     }

@@ -3,6 +3,7 @@
 //! A draft adds at most one record to each log. The broker writes those records, tells the draft
 //! their offsets, and commits it. A draft that is never committed changes nothing.
 
+use super::deferral::{DEFERRAL_BYTES, Deferral, DeferralId, DeferralTerms};
 use super::{
     CHAIN_BYTES, Chain, Emitted, EntryRole, LOG_STATE_BYTES, LogKind, LogVersion, OUTPUT_LEN_MAX,
     PendingSpawn, RecordLinks, SPAWN_BYTES, STEP_LOG_LEN_MAX, SpawnId, StepCounts,
@@ -82,7 +83,9 @@ pub struct LogDraft {
     /// By [`LogKind`].
     added: [Addition; 2],
     spawns: Vec<NewSpawn>,
+    deferrals: Vec<(NewSpawn, DeferralTerms)>,
     confirmed: Option<SpawnId>,
+    is_acceptance: bool,
     /// Who has sent the signal, and which, for the task's events.
     pub(in crate::delivery) principal: Arc<str>,
     pub(in crate::delivery) detail: Arc<str>,
@@ -103,7 +106,9 @@ impl LogDraft {
             emitted: if is_same_delivery { log.emitted.records } else { 0 },
             added: Default::default(),
             spawns: Vec::new(),
+            deferrals: Vec::new(),
             confirmed: None,
+            is_acceptance: false,
             principal: Arc::default(),
             detail: Arc::default(),
         }
@@ -126,12 +131,23 @@ impl LogDraft {
         self.confirmed
     }
 
+    /// Returns whether the draft has children or deferred tasks.
     pub fn has_spawns(&self) -> bool {
-        !self.spawns.is_empty()
+        !self.spawns.is_empty() || !self.deferrals.is_empty()
+    }
+
+    pub fn deferrals(&self) -> impl Iterator<Item = (DeferralId, DeferralTerms)> {
+        let id = |entry: &NewSpawn| DeferralId { task: self.task, entry: entry.id };
+        self.deferrals.iter().map(move |(entry, terms)| (id(entry), *terms))
     }
 
     pub(in crate::delivery) fn has_signal(&self) -> bool {
         self.counts.signals > self.base.map_or(0, |log| log.counts.signals)
+    }
+
+    /// Returns whether the draft has an entry from a worker, or accepts a change.
+    pub(in crate::delivery) fn ends_hold(&self) -> bool {
+        self.is_acceptance || self.counts.recorded > self.base.map_or(0, |log| log.counts.recorded)
     }
 
     /// Returns the links of the record that the draft adds to a log.
@@ -161,7 +177,9 @@ impl LogDraft {
             |kind: &LogKind| self.chain(*kind).is_none() && self.added[*kind as usize].entries > 0;
         let chains = LogKind::ALL.into_iter().filter(begins).count();
         let log = if self.base.is_none() && chains > 0 { LOG_STATE_BYTES } else { 0 };
-        log + CHAIN_BYTES * chains + SPAWN_BYTES * self.spawns.len()
+        log + CHAIN_BYTES * chains
+            + SPAWN_BYTES * self.spawns.len()
+            + DEFERRAL_BYTES * self.deferrals.len()
     }
 
     fn grow(&mut self, kind: LogKind, bytes: u32) {
@@ -215,6 +233,12 @@ impl LogDraft {
         Ok(true)
     }
 
+    /// Notes that the step which was added last defers tasks.
+    pub fn add_deferral(&mut self, id: SpawnId, terms: DeferralTerms) {
+        let index = self.counts.recorded.saturating_sub(1);
+        self.deferrals.push((NewSpawn { id, index, position: self.len(LogKind::Steps) }, terms));
+    }
+
     /// Adds a record of output. Returns false for a repeat, which is not written again.
     ///
     /// # Errors
@@ -254,6 +278,20 @@ impl LogDraft {
         self.push(EntryRole::Signal, bytes);
         self.principal = by.into();
         self.detail = format!("signal {name:?}").into();
+        Ok(())
+    }
+
+    /// Adds the signal with which the principal `by` accepts the change that holds the task. The
+    /// signals of clients cannot use up its room.
+    ///
+    /// # Errors
+    /// `StepLogFull`.
+    pub fn add_acceptance(&mut self, by: &str, bytes: u32) -> Result<(), LogRefusal> {
+        self.check_step_room(1, bytes)?;
+        self.push(EntryRole::Signal, bytes);
+        self.is_acceptance = true;
+        self.principal = by.into();
+        self.detail = "change accepted".into();
         Ok(())
     }
 
@@ -305,9 +343,13 @@ impl LogDraft {
                 log.retry_base = author.number.saturating_sub(1);
             }
             for &NewSpawn { id, index, position } in &self.spawns {
-                let spawn =
-                    PendingSpawn { task: self.task, index, position, record, is_detached: false };
+                let spawn = PendingSpawn::at(self.task, index, position, record);
                 journal.push(TaskStep::Spawning(id, Some(spawn)));
+            }
+            for &(NewSpawn { id, index, position }, terms) in &self.deferrals {
+                let spawn = PendingSpawn::at(self.task, index, position, record);
+                let id = DeferralId { task: self.task, entry: id };
+                journal.push(TaskStep::deferring(id, Some(Deferral { terms, spawn })));
             }
             journal.extend(self.confirmed.map(|id| TaskStep::Spawning(id, None)));
         }

@@ -9,17 +9,20 @@
 
 mod awaited;
 mod chain;
+mod deferral;
 mod draft;
 mod rewrite;
 
 pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
+pub use deferral::{Deferral, DeferralId, DeferralTerms, Deferrals, EndSet, ParentEnd};
 pub use draft::{LogDraft, LogRefusal, RefusalKind};
 pub use rewrite::LogRewrite;
 
-use super::records::{TaskStep, take_range};
+use super::records::{EndReason, TaskStep, take_range};
 use crate::ids::{Offset, TopicId};
 use crate::lazy_box::SharedDefault;
+use crate::task::DiscardReason;
 use std::collections::BTreeMap;
 
 /// Maximum size of the value of a step or a signal, and of the messages of a spawn, in bytes.
@@ -190,7 +193,7 @@ pub struct TaskLog {
     /// The number of attempts before the last one that recorded a step. The failure policy does not
     /// count them.
     pub retry_base: u32,
-    /// Set if the task's last park was a wait. It means nothing once that park has ended.
+    /// Set if the task's last park was a wait, until an attempt fails.
     pub wait: Option<LogWait>,
     /// Whether the step log has been [rewritten](LogRewrite), if only to nothing.
     pub is_rewritten: bool,
@@ -259,9 +262,16 @@ pub struct PendingSpawn {
     pub record: Offset,
     /// Whether a seek or a retry has ended the log that has the entry. The task may have another.
     pub is_detached: bool,
+    /// Set if the children are deferred tasks.
+    pub parent_end: Option<ParentEnd>,
 }
 
 impl PendingSpawn {
+    /// Returns the spawn of an entry in the log of the unfinished `task`.
+    fn at(task: Offset, index: u32, position: u32, record: Offset) -> PendingSpawn {
+        PendingSpawn { task, index, position, record, is_detached: false, parent_end: None }
+    }
+
     /// Returns the head of a log that ends with the spawn's entry.
     pub fn head(&self) -> LogHead {
         LogHead { last: self.record, len: self.position }
@@ -284,6 +294,7 @@ pub struct LogTable {
     log_bytes: usize,
     spawns: BTreeMap<SpawnId, PendingSpawn>,
     cancellations: BTreeMap<Offset, CancelledLog>,
+    pub deferrals: Deferrals,
 }
 
 impl SharedDefault for LogTable {
@@ -293,6 +304,7 @@ impl SharedDefault for LogTable {
             log_bytes: 0,
             spawns: BTreeMap::new(),
             cancellations: BTreeMap::new(),
+            deferrals: Deferrals::EMPTY,
         };
         &EMPTY
     }
@@ -332,9 +344,12 @@ impl LogTable {
         self.cancellations.iter().map(|(task, log)| (*task, *log))
     }
 
-    /// Returns the task of each pending spawn and cancellation. It may have finished.
+    /// Returns the task of each pending spawn, pending cancellation and due deferral. It may have
+    /// finished.
     pub fn owing_tasks(&self) -> impl Iterator<Item = Offset> {
-        self.spawns.values().map(|spawn| spawn.task).chain(self.cancellations.keys().copied())
+        let spawning = self.spawns.values().map(|spawn| spawn.task);
+        let deferring = self.deferrals.due().map(|(id, _)| id.task);
+        spawning.chain(self.cancellations.keys().copied()).chain(deferring)
     }
 
     /// Returns whether a pending spawn's entry is in the log of no unfinished task.
@@ -342,12 +357,14 @@ impl LogTable {
         spawn.is_detached || self.get(spawn.task).is_none()
     }
 
-    /// Returns the lowest record of the steps topic that a task, or a pending spawn or
+    /// Returns the lowest record of the steps topic that a task, a deferral, or a pending spawn or
     /// cancellation, needs.
     pub fn oldest_record(&self) -> Option<Offset> {
         let logs = self.by_task.values().filter_map(|log| Some(log.steps?.oldest));
         let spawns = self.spawns.values().map(|spawn| spawn.record);
-        logs.chain(spawns).chain(self.cancellations.values().map(|log| log.oldest)).min()
+        let deferrals = self.deferrals.iter().map(|(_, deferral)| deferral.spawn.record);
+        let cancellations = self.cancellations.values().map(|log| log.oldest);
+        logs.chain(spawns).chain(deferrals).chain(cancellations).min()
     }
 
     /// Returns an upper bound of the table's size in the journal.
@@ -355,6 +372,7 @@ impl LogTable {
         self.log_bytes
             + SPAWN_BYTES * self.spawns.len()
             + CANCELLED_BYTES * self.cancellations.len()
+            + self.deferrals.bytes()
     }
 
     pub(super) fn set(&mut self, task: Offset, log: TaskLog) {
@@ -378,12 +396,17 @@ impl LogTable {
 
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.by_task, first, end, |log| self.log_bytes -= log.bytes());
+        if !self.deferrals.is_empty() {
+            // Only a gap in the log finishes a task without saying how.
+            let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
+            self.deferrals.end(first, end, lost);
+        }
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
         let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(*log)));
         let spawns = self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn)));
-        logs.chain(spawns).chain(self.cancellation_steps())
+        self.deferrals.snapshot_steps().chain(logs).chain(spawns).chain(self.cancellation_steps())
     }
 
     pub(super) fn cancellation_steps(&self) -> impl Iterator<Item = TaskStep> {

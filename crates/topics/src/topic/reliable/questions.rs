@@ -28,6 +28,14 @@ impl ReliableTopic {
             {
                 ("answer", answer::parse(given))
             }
+            ClientDisposition::Resume { answer: given, .. }
+                if sub.engine.hold(offset).is_some() && !matches!(&**given, b"" | b"null") =>
+            {
+                let task = format!("{}@{offset}", self.topic.name);
+                return Err(Fault::precondition(format!(
+                    "task `{task}` is held, and takes no answer; see danube ctl tasks get {task}"
+                )));
+            }
             // The libraries send JSON's `null` if they are given no answer.
             ClientDisposition::Resume { answer: given, .. }
                 if sub.engine.is_waiting(offset) && !matches!(&**given, b"" | b"null") =>

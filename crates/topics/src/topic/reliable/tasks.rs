@@ -13,7 +13,7 @@ use crate::Few;
 use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
-use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::LOG_STATE_BYTES;
 use danube_core::delivery::{MissingOffsets, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId};
@@ -367,7 +367,10 @@ impl ReliableTopic {
                 (ClientDisposition::Resume { .. }, _) => len.saturating_sub(empty),
                 (ClientDisposition::Park { options, .. }, saved) if options.wait.is_some() => {
                     let has_log = sub.engine.task_log(settlement.first).is_some();
-                    options.reason.len()
+                    let hold_bytes = if options.is_hold { HOLD_BYTES } else { 0 };
+                    let replaced = sub.engine.hold(settlement.first);
+                    let freed = replaced.map_or(0, |hold| HOLD_BYTES + hold.reason.len());
+                    (options.reason.len() + hold_bytes).saturating_sub(freed)
                         + if saved.is_some() { 0 } else { empty }
                         + if has_log { 0 } else { LOG_STATE_BYTES }
                 }

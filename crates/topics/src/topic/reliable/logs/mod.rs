@@ -7,6 +7,7 @@
 
 mod commit;
 mod dead;
+mod deferrals;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,7 @@ pub(super) use dead::DyingLog;
 use super::history::SettleRequest;
 use super::{Completion, ReliableTopic};
 use crate::topic::message::Reply;
-use crate::topic::task_logs::{LogCall, OutsideEntries};
+use crate::topic::task_logs::{LogCall, OrphanId, OutsideEntries};
 use crate::topic::{ClientSettlement, TopicHandle};
 use bytes::Bytes;
 use danube_core::delivery::task_log::{LogKind, SpawnId};
@@ -47,7 +48,8 @@ impl Request {
         let own = match self {
             Request::Settle(request) => request.settlements.iter().map(of_settlement).sum(),
             Request::Append { entries, .. } => match entries {
-                OutsideEntries::Signal { signal, .. } => signal.encoded_len(),
+                OutsideEntries::Signal { signal, .. }
+                | OutsideEntries::Acceptance { signal, .. } => signal.encoded_len(),
                 OutsideEntries::Spawned { entry, .. } => entry.encoded_len(),
                 OutsideEntries::Outcomes { entries, .. } => {
                     entries.iter().map(Message::encoded_len).sum()
@@ -104,6 +106,8 @@ pub(super) struct LogStaging {
     /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
     refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
     dead: dead::DeadCopies,
+    /// The saved state of the topic limits their number.
+    unconfirmed_deferrals: Vec<deferrals::UnconfirmedDeferrals>,
 }
 
 impl LogStaging {
@@ -142,7 +146,10 @@ impl ReliableTopic {
                 self.reply_when_journaled(reply, false);
             }
             LogCall::MoveSpawn { subscription, id, from, to, reply } => {
-                let event = EngineEvent::SpawnCopied { id, from, to };
+                let event = match id {
+                    OrphanId::Spawn(id) => EngineEvent::SpawnCopied { id, from, to },
+                    OrphanId::Deferral(id) => EngineEvent::DeferralCopied { id, from, to },
+                };
                 let outcome = if self.is_fenced(Some(to)) {
                     None
                 } else {

@@ -56,6 +56,9 @@ impl Draft {
         let (encoded, bytes) = encode(step);
         let added = self.log.add_step(step.entry.index, step.role(), bytes);
         if added.map_err(|refusal| of_step(&step.entry.name, refusal))? {
+            if let Some(terms) = step.deferral() {
+                self.log.add_deferral(step.spawn_id(), terms);
+            }
             self.push(LogKind::Steps, encoded);
         }
         Ok(())
@@ -146,9 +149,9 @@ impl ReliableTopic {
                 return entries.any(|settlement| batch.tasks.contains(&settlement.first));
             }
             Request::Append { entries, .. } => match entries {
-                OutsideEntries::Signal { task, .. } | OutsideEntries::Outcomes { task, .. } => {
-                    Some(*task)
-                }
+                OutsideEntries::Signal { task, .. }
+                | OutsideEntries::Acceptance { task, .. }
+                | OutsideEntries::Outcomes { task, .. } => Some(*task),
                 OutsideEntries::Spawned { subscription, id, .. } => self
                     .progress_of(*subscription)
                     .and_then(|progress| Some(progress.tasks().logs.spawn(*id)?.task)),
@@ -235,6 +238,12 @@ impl ReliableTopic {
         let delivery = Delivery::of(settlement);
         match &mut settlement.disposition {
             ClientDisposition::Refuse(refusal) => Err((**refusal).clone().into()),
+            ClientDisposition::Park { options, .. } if options.is_hold => {
+                let known = self.deps.catalog.check_workflows();
+                known.map_err(|fault| {
+                    LogRefusal::new(RefusalKind::Unsupported, fault.message).into()
+                })
+            }
             ClientDisposition::Emit(output) => {
                 Ok(self.draft_of(subscription, delivery, drafts)?.add_output(output)?)
             }
@@ -242,7 +251,7 @@ impl ReliableTopic {
                 let draft = self.draft_of(subscription, delivery, drafts)?;
                 step.entry.at = Clock::wall().0;
                 step.entry.attempt = delivery.attempt.map_or(0, |attempt| attempt.number);
-                if step.entry.kind == kind::SPAWN {
+                if step.entry.kind == kind::SPAWN || step.defers() {
                     let id = self.next_spawn_id(step.entry.count);
                     step.producer = id.producer;
                     step.first_sequence = id.first_sequence;
@@ -280,7 +289,7 @@ impl ReliableTopic {
 
     /// Takes sequence numbers for `children`. Each actor is a producer of its own, so that it need
     /// not know the numbers of the one before it.
-    fn next_spawn_id(&mut self, children: u32) -> SpawnId {
+    pub(super) fn next_spawn_id(&mut self, children: u32) -> SpawnId {
         let epoch = u64::from(self.topic.epoch.0);
         let first = || SpawnId { producer: (epoch << 44) | Clock::wall().0, first_sequence: 1 };
         let next = self.staging().next_spawn.get_or_insert_with(first);
@@ -305,6 +314,9 @@ impl ReliableTopic {
                 let added_bytes = drafts.iter().map(|draft| draft.log.state_bytes()).sum();
                 self.check_state_room(batch, added_bytes)?;
                 Ok(drafts)
+            }
+            OutsideEntries::Acceptance { subscription, task, signal } => {
+                Ok(Vec::from_iter(self.plan_acceptance(subscription, task, *signal)?))
             }
             OutsideEntries::Spawned { subscription, id, entry } => {
                 Ok(Vec::from_iter(self.plan_spawned(now, subscription, id, *entry)))
@@ -357,6 +369,27 @@ impl ReliableTopic {
             draft.push(LogKind::Steps, encoded.clone());
         }
         Ok(drafts)
+    }
+
+    fn plan_acceptance(
+        &self,
+        subscription: SubscriptionId,
+        task: Offset,
+        mut signal: StoredStep,
+    ) -> Result<Option<Draft>, Fault> {
+        let Some(sub) = self.subscriptions.get_by_id(subscription) else { return Ok(None) };
+        if sub.engine.hold(task).is_none_or(|hold| hold.reason.as_bytes() != signal.entry.value) {
+            return Ok(None);
+        }
+        let Ok(log) = sub.engine.draft_log(task, None) else { return Ok(None) };
+        let mut draft = Draft::new(subscription, log);
+        signal.entry.at = Clock::wall().0;
+        let (encoded, bytes) = encode(&signal);
+        draft.log.add_acceptance(&signal.entry.principal, bytes).map_err(|refusal| {
+            Fault::precondition(format!("`{}@{task}`: {}", self.topic.name, refusal.message))
+        })?;
+        draft.push(LogKind::Steps, encoded);
+        Ok(Some(draft))
     }
 
     /// Begins a draft of outcomes. Returns `None` if the task has ended.

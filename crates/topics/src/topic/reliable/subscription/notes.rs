@@ -42,8 +42,12 @@ impl ReliableSubscription {
         let mut notes = self.engine.notes(offset);
         let mut note = self.begin_note(settlement);
         let was_waiting = self.engine.is_waiting(offset);
+        let hold_before = self.engine.hold(offset).cloned();
         let outcome = self.settle(turn, settlement);
-        if !outcome.stale.is_empty() {
+        // Rechecks would displace all other events.
+        let is_still_held =
+            hold_before.is_some() && hold_before.as_ref() == self.engine.hold(offset);
+        if !outcome.stale.is_empty() || is_still_held {
             return outcome;
         }
         if note.kind == NoteKind::Answered && !was_waiting {
@@ -96,6 +100,9 @@ impl ReliableSubscription {
     }
 
     fn timeout_note(&self, offset: Offset) -> Option<TaskNote> {
+        if self.engine.hold(offset).is_some() {
+            return None;
+        }
         Some(TaskNote {
             kind: NoteKind::TimedOut,
             at: self.engine.progress().tasks().parked(offset)?.until?,

@@ -1,0 +1,50 @@
+//! The reasons for which tasks are held, as `overview` and `tasks list` show them.
+
+use crate::channel::call;
+use crate::session::Session;
+use crate::view::one_line;
+use danube_core::text::shell_flag;
+use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::cmp::Reverse;
+
+/// The tasks that are held for one reason.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct HoldReason {
+    reason: String,
+    count: u64,
+}
+
+impl HoldReason {
+    /// Returns the reasons of a listing, the most frequent first.
+    pub(crate) fn all_of(found: &ListTasksResponse) -> Vec<HoldReason> {
+        let reasons = found.hold_reasons.iter();
+        let mut all = Vec::from_iter(
+            reasons.map(|(reason, &count)| HoldReason { reason: reason.clone(), count }),
+        );
+        all.sort_by_cached_key(|held| (Reverse(held.count), held.reason.clone()));
+        all
+    }
+
+    /// Asks for the reasons of a topic. Returns `None` if its tasks cannot be listed.
+    pub(crate) async fn fetch(session: &Session, topic: &str) -> Option<Vec<HoldReason>> {
+        let request = ListTasksRequest {
+            topic: topic.to_owned(),
+            state: "held".to_owned(),
+            limit: 1,
+            ..ListTasksRequest::default()
+        };
+        let found = call(session.tasks().await.ok()?.list_tasks(request)).await.ok()?;
+        Some(HoldReason::all_of(&found))
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        format!("{} held: {}", self.count, one_line(&self.reason))
+    }
+
+    pub(crate) fn accept_command(&self, queue: &str) -> String {
+        let reason = one_line(&shell_flag("reason", &self.reason));
+        format!("danube ctl tasks accept --topic {queue} {reason}")
+    }
+}
