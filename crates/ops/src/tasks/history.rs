@@ -50,6 +50,9 @@ pub(super) struct TaskError {
     pub(super) traceback: Option<String>,
     /// Whether the worker ruled out a retry.
     is_permanent: bool,
+    /// The step that has raised it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) step: Option<String>,
 }
 
 impl From<stream::TaskError> for TaskError {
@@ -59,6 +62,7 @@ impl From<stream::TaskError> for TaskError {
             message: error.message,
             traceback: text(error.traceback),
             is_permanent: error.is_permanent,
+            step: text(error.step),
         }
     }
 }
@@ -69,6 +73,14 @@ impl TaskError {
         match &self.kind {
             Some(kind) => one_line(&format!("{kind}: {}", self.message)),
             None => one_line(&self.message),
+        }
+    }
+
+    /// Returns the summary, after the name of the step if there is one.
+    pub(super) fn summary_with_step(&self) -> String {
+        match &self.step {
+            Some(step) => format!("in step {}: {}", one_line(step), self.summary()),
+            None => self.summary(),
         }
     }
 }
@@ -105,7 +117,10 @@ pub(super) fn attempts_table(attempts: &[Attempt]) -> Table {
             cell(attempt.worker.clone()),
             cell(attempt.started.map(time)),
             cell(attempt.ended.map(time)),
-            attempt.error.as_ref().map_or_else(|| "succeeded".to_owned(), TaskError::summary),
+            attempt
+                .error
+                .as_ref()
+                .map_or_else(|| "succeeded".to_owned(), TaskError::summary_with_step),
         ]);
     }
     table

@@ -1,5 +1,7 @@
 //! Reads the step log of a task for `tasks get`, at a bounded cost.
 
+mod deferred;
+mod failures;
 mod timeline;
 
 pub(super) use timeline::Steps;
@@ -15,6 +17,8 @@ use timeline::Timeline;
 pub(super) const SHOWN_BY_DEFAULT: u32 = 50;
 /// Maximum length of a shown value, in bytes.
 const VALUE_LEN_MAX: u32 = 200;
+/// The length up to which values are read, which covers a failure with its traceback.
+const READ_VALUE_LEN: u32 = 64 << 10;
 /// Maximum number of pages that are read from the start of a log, and again from near its end,
 /// unless the user asks for more steps. A page has about 2 MiB.
 const PAGES_MAX: usize = 4;
@@ -25,7 +29,7 @@ const LOOKUPS_MAX: usize = 10;
 pub(super) async fn read(session: &Session, task: &wire::Task, shown: u32) -> Steps {
     let mut timeline = Timeline::new(task.steps);
     let failure = read_log(session, task, shown, &mut timeline).await.err();
-    let mut steps = timeline.finish(shown as usize, failure.map(|error| error.message));
+    let mut steps = timeline.finish(task, shown as usize, failure.map(|error| error.message));
     for child in steps.unfinished_children().take(LOOKUPS_MAX) {
         let Some(id) = child.task.as_ref().and_then(|id| id.parse().ok()) else { continue };
         // The caller may have no permission on the child's topic.
@@ -51,7 +55,7 @@ async fn read_log(
             task: task.id.clone(),
             subscription: task.subscription.clone(),
             after,
-            value_bytes_max: VALUE_LEN_MAX,
+            value_bytes_max: READ_VALUE_LEN,
         };
         let page = call(client.read_steps(request)).await;
         let page = page.map_err(|status| log_error("the steps cannot be read", &status))?;

@@ -1,11 +1,14 @@
 //! Turns the entries of a step log into a timeline, in which a fan-out is one row. It does no I/O.
 
+use super::deferred::Deferred;
+use super::{VALUE_LEN_MAX, failures};
 use crate::tasks::history::{TaskError, TaskResult, text};
+use crate::tasks::traceback::user_frames;
 use crate::view::{Table, duration, one_line, time};
-use danube_core::text::excerpt;
+use danube_core::text::{excerpt, truncate};
 use danube_wire::proto::stream;
-use danube_wire::proto::task::{ReadStepsResponse, StepEntry};
-use danube_wire::task_log::kind;
+use danube_wire::proto::task::{ReadStepsResponse, StepEntry, Task};
+use danube_wire::task_log::{kind, tag};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -13,10 +16,12 @@ use std::collections::{BTreeMap, HashMap};
 
 /// Maximum number of children that are listed for one spawn.
 const LISTED_CHILDREN_MAX: usize = 5;
-/// Number of bytes of a child's error that are shown.
+/// Number of bytes of an error, and of a step's traceback, that are shown.
 const ERROR_LEN: usize = 200;
+const TRACEBACK_LEN: usize = 2_000;
 /// The tags with which the worker libraries record something other than a plain step or spawn.
-const TAGS: [&str; 5] = ["sleep", "timer", "wait", "join", "submit"];
+const TAGS: [&str; 8] =
+    [tag::SLEEP, tag::TIMER, tag::WAIT, tag::JOIN, tag::SUBMIT, tag::TRY, tag::PATCH, tag::KEY];
 /// The state of a child whose outcome the log does not have.
 const PENDING: &str = "pending";
 /// The state of a child whose outcome may be among the entries that were not read.
@@ -36,17 +41,30 @@ pub(in crate::tasks) struct Steps {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Step {
+pub(super) struct Step {
     /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
-    /// (of a failed child) or submit (children published with the ack).
-    kind: String,
-    name: String,
+    /// (of a failed child), submit (children published with the ack), try (a failed one that is
+    /// repeated), defer, patch, accept (of changed code) or key (a new one, from a retry).
+    pub(super) kind: String,
+    pub(super) name: String,
     /// When it was recorded.
     at: u64,
     /// How long a step has run, or the length of a sleep or a timeout.
     duration_ms: Option<u64>,
     attempt: Option<u32>,
-    is_failure: bool,
+    pub(super) is_failure: bool,
+    /// Whether this failure has ended the task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_cause: bool,
+    /// Whether the task went on after this failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_tolerated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    try_number: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) traceback: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deferred: Option<Deferred>,
     /// The error of a failure, or how a wait has ended.
     detail: Option<String>,
     /// The beginning of a step's result or a signal's value.
@@ -96,6 +114,8 @@ pub(super) struct Timeline {
     entries_read: u32,
     is_expired: bool,
     rows: Vec<Step>,
+    /// The last `failed` entry.
+    end: Option<StepEntry>,
     /// The `spawn` entries by their index, and the rows of fan-outs by their name.
     pieces: HashMap<u32, Piece>,
     fan_outs: HashMap<String, usize>,
@@ -125,6 +145,9 @@ impl Timeline {
                         *child = Child::ended(entry);
                     }
                 }
+                _ if entry.is_workflow && entry.tag == tag::FAILED => self.end = Some(entry),
+                _ if entry.is_workflow && entry.tag == tag::BEGIN => {}
+                _ if entry.name.is_empty() && entry.tag == tag::VOID => {}
                 _ => self.rows.push(Step::from(entry)),
             }
         }
@@ -170,7 +193,11 @@ impl Timeline {
     }
 
     /// Keeps the last `shown` rows. `failure` says why the log was not read to its end.
-    pub(super) fn finish(mut self, shown: usize, failure: Option<String>) -> Steps {
+    pub(super) fn finish(mut self, task: &Task, shown: usize, failure: Option<String>) -> Steps {
+        failures::classify(&mut self.rows, task, self.end.as_ref());
+        for deferred in self.rows.iter_mut().filter_map(|step| step.deferred.as_mut()) {
+            deferred.conclude(task);
+        }
         let unread = self.len.saturating_sub(self.entries_read);
         let omitted = self.rows.len().saturating_sub(shown);
         let mut entries = self.rows.split_off(omitted);
@@ -191,31 +218,54 @@ impl Timeline {
 
 impl From<StepEntry> for Step {
     fn from(mut entry: StepEntry) -> Step {
-        let is_tagged = entry.kind != kind::SIGNAL && TAGS.contains(&entry.tag.as_str());
-        let kind = if is_tagged { entry.tag.clone() } else { entry.kind.clone() };
-        let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
-        let length_ms = json["ms"].as_u64().filter(|_| kind == "sleep" || kind == "timer");
-        let detail = if kind == "wait" && json["timed_out"] == true {
-            Some("timed out".to_owned())
-        } else if entry.is_failure {
-            let error = json["type"].as_str().zip(json["message"].as_str());
-            error.map(|(kind, message)| format!("{kind}: {message}"))
-        } else if let Some(ms) = length_ms {
-            Some(format!("until {}", time(entry.at.saturating_add(ms))))
-        } else if kind == "wait" && json["signal"].is_string() {
-            Some(format!("took signal {}", json["signal"]))
+        let is_signal = entry.kind == kind::SIGNAL;
+        let tags = if is_signal { &[tag::ACCEPT] } else { TAGS.as_slice() };
+        let kind = if !entry.on.is_empty() {
+            tag::DEFER.to_owned()
+        } else if tags.contains(&entry.tag.as_str()) {
+            entry.tag.clone()
         } else {
-            None
+            entry.kind.clone()
         };
+        let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let has_error = entry.is_failure || kind == tag::TRY;
+        let failure = if has_error { &json } else { &Value::Null };
+        let length_ms = json["ms"].as_u64().filter(|_| kind == tag::SLEEP || kind == tag::TIMER);
+        let detail = match kind.as_str() {
+            tag::WAIT if json["timed_out"] == true => Some("timed out".to_owned()),
+            _ if has_error => {
+                let error = json["type"].as_str().zip(json["message"].as_str());
+                error.map(|(kind, message)| format!("{kind}: {}", truncate(message, ERROR_LEN)))
+            }
+            tag::WAIT if json["signal"].is_string() => {
+                Some(format!("took signal {}", json["signal"]))
+            }
+            tag::PATCH if json == true => Some("takes the new code".to_owned()),
+            tag::PATCH => Some("stays with the old code".to_owned()),
+            tag::KEY => Some("has a new idempotency key".to_owned()),
+            tag::ACCEPT => Some(String::from_utf8_lossy(&entry.value).into_owned()),
+            _ => length_ms.map(|ms| format!("until {}", time(entry.at.saturating_add(ms)))),
+        };
+        let traceback = failure["traceback"].as_str().filter(|text| !text.is_empty());
+        let has_run = kind == tag::STEP || kind == tag::TRY;
         Step {
             value: take_value(&mut entry).filter(|_| detail.is_none()),
-            duration_ms: length_ms.or((kind == kind::STEP).then_some(entry.ran_ms)),
-            principal: text(entry.principal).filter(|_| kind == kind::SIGNAL),
+            duration_ms: length_ms.or(has_run.then_some(entry.ran_ms)),
+            principal: text(entry.principal).filter(|_| is_signal),
             attempt: Some(entry.attempt).filter(|attempt| *attempt > 0),
+            try_number: failure["try"].as_u64().or(failure["tries"].as_u64().filter(|n| *n > 1)),
+            traceback: traceback.map(|text| truncate(&user_frames(text), TRACEBACK_LEN).into()),
+            deferred: (kind == tag::DEFER).then_some(Deferred {
+                topic: entry.topic,
+                on: entry.on,
+                is_started: None,
+            }),
             kind,
             name: entry.name,
             at: entry.at,
             is_failure: entry.is_failure,
+            is_cause: false,
+            is_tolerated: false,
             detail,
             children: None,
         }
@@ -223,11 +273,14 @@ impl From<StepEntry> for Step {
 }
 
 fn take_value(entry: &mut StepEntry) -> Option<TaskResult> {
-    let payload = Some(std::mem::take(&mut entry.value)).filter(|value| !value.is_empty())?;
+    let whole = Some(std::mem::take(&mut entry.value)).filter(|value| !value.is_empty())?;
+    let len = whole.len().min(VALUE_LEN_MAX as usize);
+    let len = str::from_utf8(&whole).map_or(len, |text| text.floor_char_boundary(len));
+    let payload = whole[..len].to_vec();
     let content_type = std::mem::take(&mut entry.content_type);
     let mut value = TaskResult::from(stream::TaskResult { payload, content_type });
-    value.is_truncated = entry.cut_from > 0;
-    value.bytes = value.bytes.max(entry.cut_from as usize);
+    value.bytes = whole.len().max(entry.cut_from as usize);
+    value.is_truncated = len < value.bytes;
     Some(value)
 }
 
@@ -239,7 +292,7 @@ impl Child {
             state: outcome.state,
             detail: outcome
                 .error
-                .map(|error| excerpt(&TaskError::from(error).summary(), ERROR_LEN)),
+                .map(|error| excerpt(&TaskError::from(error).summary_with_step(), ERROR_LEN)),
             has_outcome: true,
         }
     }
@@ -297,12 +350,26 @@ impl Steps {
 }
 
 impl Step {
+    fn failure_prefix(&self) -> String {
+        let number = self.try_number.map(|number| format!("try {number} ")).unwrap_or_default();
+        if self.is_cause {
+            format!("{number}failed and ended the task: ")
+        } else if self.is_tolerated {
+            format!("tolerated, {number}failed: ")
+        } else if self.is_failure || self.try_number.is_some() {
+            format!("{number}failed: ")
+        } else {
+            String::new()
+        }
+    }
+
     fn add_rows(&self, table: &mut Table) {
-        let content = match &self.children {
-            Some(children) => children.summary(),
-            None => content(self.detail.as_deref(), self.value.as_ref()),
+        let content = match (&self.children, &self.deferred) {
+            (Some(children), _) => children.summary(),
+            (_, Some(deferred)) => deferred.summary(),
+            _ => content(self.detail.as_deref(), self.value.as_ref()),
         };
-        let failed = if self.is_failure { "failed: " } else { "" };
+        let failed = self.failure_prefix();
         let sender = self.principal.as_ref().map(|name| format!(" (from {name})"));
         table.row([
             time(self.at),

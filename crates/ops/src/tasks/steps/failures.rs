@@ -1,0 +1,42 @@
+//! Tells the failure that has ended a task from those that its handler has tolerated.
+
+use super::timeline::Step;
+use danube_core::task::FAILED_STATES;
+use danube_wire::proto::task::{StepEntry, Task};
+use danube_wire::task_log::{kind, tag};
+use serde_json::Value;
+use std::collections::HashSet;
+
+/// Marks the failures among `rows`. `end` is the entry in which a workflow has named its cause.
+pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) {
+    let has_failed = FAILED_STATES.contains(&task.state.as_str());
+    let cause = find_cause(rows, task, end).filter(|_| has_failed);
+    let is_call = |row: &Step| row.kind != kind::SIGNAL && row.kind != tag::ACCEPT;
+    // A recorded failure is permanent, and a client need not say which one it has passed on.
+    let may_be_any = has_failed
+        && task.error.as_ref().is_none_or(|error| error.is_permanent && error.step.is_empty());
+    let tolerated = match cause {
+        Some(cause) => cause,
+        None if may_be_any && end.is_none() => 0,
+        None if has_failed || task.state == "done" => rows.len(),
+        None => rows.iter().rposition(is_call).unwrap_or(0),
+    };
+    let mut later_names = HashSet::new();
+    for (position, row) in rows.iter_mut().enumerate().rev() {
+        row.is_cause = Some(position) == cause;
+        row.is_tolerated = row.is_failure && position < tolerated;
+        // The tries of a step mostly fail alike, so only its last row keeps a traceback.
+        if !later_names.insert(row.name.as_str()) {
+            row.traceback = None;
+        }
+    }
+}
+
+fn find_cause(rows: &[Step], task: &Task, end: Option<&StepEntry>) -> Option<usize> {
+    let Some(end) = end else {
+        let name = &task.error.as_ref()?.step;
+        return rows.iter().rposition(|row| row.is_failure && row.name == *name);
+    };
+    let value: Value = serde_json::from_slice(&end.value).ok()?;
+    rows.iter().rposition(|row| row.is_failure && row.name == end.name && value["tag"] == *row.kind)
+}
