@@ -145,6 +145,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "awaiting_answer" => {
             (StatusLevel::Warn, "Awaiting an answer", "Answer the parked tasks on the Tasks page.")
         }
+        "held" => (
+            StatusLevel::Warn,
+            "Held",
+            "Roll back or fix the workflow's code, or accept the change on the Tasks page.",
+        ),
         "deferred_full" => (
             StatusLevel::Warn,
             "Too many delayed messages",

@@ -21,7 +21,8 @@ const MULTILINE_ARGUMENTS: &[&str] = &["manifest", "schema", "message", "payload
 pub(crate) const FULL_FORM_FIELD: &str = "whole";
 
 /// Operations that need confirmation but delete no data, so their buttons are not red.
-const NON_DELETING_OPS: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
+const NON_DELETING_OPS: &[OpPath] =
+    &[("topics", "replay-dlq"), ("topics", "seek"), ("tasks", "accept")];
 
 /// Returns the CSS class of an operation's button, which is red if the operation deletes data.
 pub(crate) fn class(op: &Op) -> &'static str {
@@ -70,9 +71,11 @@ pub(crate) fn button(
     label: &str,
 ) -> Markup {
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
-    // A name with a dot already has its prefix, as in `one.filter`.
-    let name_of =
-        |name: &str| if name.contains('.') { name.to_owned() } else { format!("arg.{name}") };
+    let name_of = |name: &str| {
+        // A name with a dot already has its prefix, as in `one.filter`.
+        let is_complete = name.contains('.') || name == FULL_FORM_FIELD;
+        if is_complete { name.to_owned() } else { format!("arg.{name}") }
+    };
     html! {
         form.inline method="post" action=(path(op)) {
             (csrf_field(shared))

@@ -242,6 +242,7 @@ pub(crate) struct DeadLetterEntry {
     pub(crate) subscription: Option<String>,
     pub(crate) reason: Option<String>,
     pub(crate) replay_count: u32,
+    pub(crate) task: Option<String>,
     pub(crate) error: Option<String>,
 }
 
@@ -575,6 +576,8 @@ pub(crate) struct Depth {
     pub(crate) running: u64,
     pub(crate) delayed: u64,
     pub(crate) parked: u64,
+    #[serde(default)]
+    pub(crate) held: u64,
     pub(crate) blocked: u64,
     pub(crate) paused: u64,
     pub(crate) retrying: u64,
@@ -590,6 +593,8 @@ pub(crate) struct QueueDepth {
     pub(crate) running: u64,
     pub(crate) delayed: u64,
     pub(crate) parked: u64,
+    #[serde(default)]
+    pub(crate) held: u64,
     pub(crate) blocked: u64,
     pub(crate) paused: u64,
     pub(crate) retrying: u64,
@@ -603,7 +608,15 @@ pub(crate) struct Tasks {
     pub(crate) tasks: Vec<Task>,
     pub(crate) states: BTreeMap<String, u64>,
     pub(crate) total: Option<u64>,
+    #[serde(default)]
+    pub(crate) hold_reasons: Vec<HoldReason>,
     pub(crate) gaps: Vec<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct HoldReason {
+    pub(crate) reason: String,
+    pub(crate) count: u64,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -638,6 +651,9 @@ pub(crate) struct Task {
     #[serde(default)]
     pub(crate) yes_or_no: bool,
     pub(crate) awaits: Option<String>,
+    pub(crate) held_since: Option<u64>,
+    pub(crate) deferred_by: Option<String>,
+    pub(crate) parent_end: Option<String>,
     #[serde(default)]
     pub(crate) signals: Vec<String>,
     #[serde(default)]
@@ -666,6 +682,16 @@ impl Task {
 
     pub(crate) fn needs_signal(&self) -> bool {
         self.needs_input() && self.awaits.is_some()
+    }
+
+    /// Returns why the task is held, while it is parked for that reason.
+    pub(crate) fn hold_reason(&self) -> Option<&str> {
+        self.detail.as_deref().filter(|_| self.awaits.as_deref() == Some("code"))
+    }
+
+    /// Returns the step whose error has put the task in its state.
+    pub(crate) fn failed_step(&self) -> Option<&str> {
+        self.error.as_ref()?.step.as_deref().filter(|_| danube_ops::tasks::is_failing(&self.state))
     }
 
     /// Returns the topic partition that holds the task.
@@ -704,6 +730,7 @@ pub(crate) struct TaskError {
     pub(crate) message: String,
     pub(crate) traceback: Option<String>,
     pub(crate) is_permanent: bool,
+    pub(crate) step: Option<String>,
 }
 
 impl TaskError {
@@ -742,6 +769,20 @@ pub(crate) struct TaskStep {
     pub(crate) value: Option<TaskResult>,
     pub(crate) principal: Option<String>,
     pub(crate) children: Option<TaskChildren>,
+    #[serde(default)]
+    pub(crate) is_cause: bool,
+    #[serde(default)]
+    pub(crate) is_tolerated: bool,
+    pub(crate) try_number: Option<u64>,
+    pub(crate) traceback: Option<String>,
+    pub(crate) deferred: Option<DeferredTask>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct DeferredTask {
+    pub(crate) topic: String,
+    pub(crate) on: Vec<String>,
+    pub(crate) is_started: Option<bool>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -226,6 +226,9 @@ fn row(
                 }
                 @if let Some(error) = &dead_letter.error {
                     p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) }
+                    @if let Some(task) = &dead_letter.task {
+                        p { a href=(links::task_path(task)) { (task) } }
+                    }
                 }
             }
             td.doing data-label="Actions" {

@@ -2,6 +2,7 @@
 
 use crate::display::{StatusLevel, chip, count, number, span};
 use crate::model::{Depth, TopicRow, TopicStats};
+use crate::request::with_query;
 use maud::{Markup, html};
 
 /// Renders the tiles of a `dl.tiles`.
@@ -22,6 +23,7 @@ pub(super) fn tiles(depth: &Depth) -> Markup {
         div {
             dt { "Parked" }
             dd { (number(depth.parked)) }
+            @if depth.held > 0 { dd.quiet { (number(depth.held)) " of them held" } }
             @if depth.blocked > 0 { dd.quiet { (number(depth.blocked)) " blocked" } }
         }
     }
@@ -41,6 +43,24 @@ pub(super) fn no_worker_notice(figures: &TopicStats) -> Markup {
     }
 }
 
+/// Renders a warning if tasks of the queue `topic` are held.
+pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Markup {
+    let held = figures.depth.as_ref().map_or(0, |depth| depth.held);
+    html! {
+        @if held > 0 {
+            p.notice {
+                (chip(StatusLevel::Warn, "Held")) " The code no longer matches the steps of "
+                a href=(held_path(topic)) { (count(held, "task", "tasks")) } "."
+            }
+        }
+    }
+}
+
+/// Returns the address of the list of a queue's held tasks.
+pub(super) fn held_path(queue: &str) -> String {
+    with_query("/tasks", &[("state", "held"), ("queue", queue)])
+}
+
 /// Renders the state of a topic whose backlog is not being worked on, if it is one.
 pub(super) fn standstill(row: &TopicRow) -> Option<Markup> {
     let figures = &row.figures;
@@ -54,6 +74,9 @@ pub(super) fn standstill(row: &TopicRow) -> Option<Markup> {
     };
     if depth.unattended > 0 && figures.consumers == 0 {
         return Some(unattended);
+    }
+    if depth.held > 0 {
+        return Some(chip(StatusLevel::Warn, &format!("{} held", number(depth.held))));
     }
     if depth.ready + depth.running + depth.retrying > 0 {
         return None;

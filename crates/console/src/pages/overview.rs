@@ -137,6 +137,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     let target = if line.partitions > 1 { line.topic } else { &item.topic };
     let (path, label) = match (&item.subscription, item.code.as_str()) {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
+        (_, "held") => (super::depth::held_path(line.topic), "Review the change"),
         (_, "awaiting_answer") => (
             with_query("/tasks", &[("state", "parked"), ("queue", line.topic)]),
             "Review and answer",

@@ -39,6 +39,7 @@ pub(super) async fn show(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     let live = html! {
         (super::pause::notice(&data))
         @if data.has_task_intent() { (super::depth::no_worker_notice(&figures)) }
+        (super::depth::held_notice(&data.topic, &figures))
         (summary(&data, &charts, &figures, row.map_or(0, |row| row.dead_letters)))
         (subscriptions(&data))
         (failing(&data))

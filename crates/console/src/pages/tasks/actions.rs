@@ -24,10 +24,21 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
         fields.push(("answer", answer));
         button(shared, expect_op(("tasks", "resume")), &fields, here, label)
     };
-    let retry = || button(shared, expect_op(("tasks", "retry")), &selector(task), here, "Retry");
+    let retry = || {
+        // A refusal then comes with the form that has the options which it asks for.
+        let mut fields = selector(task);
+        fields.push((form::FULL_FORM_FIELD, "yes"));
+        button(shared, expect_op(("tasks", "retry")), &fields, here, "Retry")
+    };
+    let accept = |reason| {
+        let mut fields = selector(task);
+        fields.push(("reason", reason));
+        button(shared, expect_op(("tasks", "accept")), &fields, here, "Accept …")
+    };
     let is_unfinished = !has_ended(&task.state);
     html! {
         @if task.needs_answer() { (answer("yes", "Approve")) (answer("no", "Reject")) }
+        @else if let Some(reason) = task.hold_reason() { (accept(reason)) }
         @else if task.is_retried { (chip(StatusLevel::Info, "retried as a new task")) }
         @else if task.state == "dead_lettered" { (retry()) }
         @else if let Some(subscription) = &task.subscription {
@@ -44,6 +55,16 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
             (button(
                 shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"
             ))
+        }
+    }
+}
+
+/// Renders a link to the options of a retry, if `task` has steps and can be retried.
+pub(super) fn retry_link(task: &Task, here: &str) -> Markup {
+    let has_failed = task.state == "blocked" || task.state == "dead_lettered";
+    html! {
+        @if has_failed && !task.is_retried && task.steps.is_some() {
+            (form::link(expect_op(("tasks", "retry")), &selector(task), here, "Retry from …"))
         }
     }
 }

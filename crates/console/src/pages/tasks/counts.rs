@@ -45,7 +45,9 @@ pub(super) fn of_search(found: &Tasks) -> TabCounts {
         let counts = found.states.iter().filter(|(state, _)| is_in_tab(state));
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
-    LISTS.into_iter().map(|(_, state)| (state, count(state))).collect()
+    // A search counts held tasks as parked.
+    let tabs = LISTS.into_iter().filter(|(_, state)| *state != Some("held"));
+    tabs.map(|(_, state)| (state, count(state))).collect()
 }
 
 async fn count_ended(shared: &ConsoleState, topic: Option<&str>, state: &str) -> Option<String> {
@@ -82,6 +84,7 @@ fn of_unfinished(depth: &QueueDepth) -> TabCounts {
         (Some("delayed"), depth.delayed.saturating_sub(depth.retrying)),
         (Some("retrying"), depth.retrying),
         (Some("parked"), depth.parked),
+        (Some("held"), depth.held),
     ];
     let described = counts.map(|(state, count)| match state {
         // The part of the backlog that the broker has not examined yet counts as waiting.

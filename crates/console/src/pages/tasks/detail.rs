@@ -1,8 +1,8 @@
 //! The page of one task: its state, payload, result or error, and timeline.
 
 use super::navigation::{SECTION, Scope, key_path, list_path, tree_path};
-use super::status::{short_detail, task_chip};
-use super::{actions, output, timeline};
+use super::status::{label, short_detail, task_chip};
+use super::{actions, held, output, timeline, traceback};
 use crate::admin::OpResult;
 use crate::display::{bytes, time};
 use crate::layout::ConsolePage;
@@ -136,6 +136,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     let here = task_path(&task.id);
     let until = match task.state.as_str() {
         "running" => "Lease expires",
+        "parked" if task.hold_reason().is_some() => "Next replay",
         "parked" if task.awaits.as_deref() != Some("time") => "Times out",
         _ => "Due",
     };
@@ -156,6 +157,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
                 @if let Some(worker) = &task.worker { div { dt { "Worker" } dd { (worker) } } }
                 @if task.attempts > 0 { div { dt { "Attempts" } dd { (task.attempts) } } }
                 @if let Some(status) = &task.status { div { dt { "Progress" } dd { (status) } } }
+                @if let Some(at) = task.held_since { div { dt { "Held since" } dd { (time(at)) } } }
                 @if let Some(at) = task.until { div { dt { (until) } dd { (time(at)) } } }
                 @for (name, ms) in [("Waited", task.waited_ms), ("Ran", task.ran_ms)] {
                     @if let Some(ms) = ms { div { dt { (name) } dd { (duration(ms)) } } }
@@ -177,17 +179,28 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
                 @if let Some(original) = &task.duplicate_of {
                     div { dt { "Duplicate of" } dd { a href=(task_path(original)) { (original) } } }
                 }
+                @if let Some(parent) = &task.deferred_by {
+                    div { dt { "Deferred by" } dd { a href=(task_path(parent)) { (parent) } } }
+                }
+                @if let Some(end) = &task.parent_end {
+                    div { dt { "Which ended as" } dd { (label(end)) } }
+                }
                 @if let Some(parent) = &task.parent {
                     div { dt { "Parent" } dd { a href=(task_path(parent)) { (parent) } } }
                 }
             }
             div.actions {
+                @if let Some(reason) = task.hold_reason() {
+                    (held::accept_all(shared, base_topic(task.topic()), reason, &here))
+                }
                 (actions::buttons(shared, task, &here))
+                (actions::retry_link(task, &here))
                 @if task.steps.is_some() && !task.needs_signal() && !has_ended(&task.state) {
                     (actions::signal_link(task, &here))
                 }
                 a.action href=(tree_path(task.root.as_ref().unwrap_or(&task.id))) { "Tree" }
             }
+            @if task.hold_reason().is_some() { (held::advice()) }
             @if task.needs_answer() && !task.yes_or_no {
                 (actions::answer_form(shared, task, &here))
             }
@@ -214,12 +227,18 @@ fn outcome(task: &Task) -> Markup {
                 }
             }
         } @else if let Some(error) = &task.error {
-            h2 { @if has_ended(&task.state) { "Error" } @else { "Last error" } }
+            h2 {
+                @if has_ended(&task.state) { "Error" } @else { "Last error" }
+                @if let Some(step) = &error.step { " in step " q { (step) } }
+            }
             p { strong { (error.summary()) } }
-            @if error.is_permanent {
+            // A step may have been tried many times, which the timeline shows.
+            @if error.is_permanent && error.step.is_none() {
                 p.quiet { "The error is permanent, so the task was not retried." }
             }
-            @if let Some(traceback) = &error.traceback { pre.payload tabindex="0" { (traceback) } }
+            @if let Some(text) = &error.traceback {
+                (traceback::render(text, task.subscription.as_deref().unwrap_or_default()))
+            }
         } @else if task.is_expired {
             h2 { "Result" }
             p.quiet { "The result or error of this task is no longer stored." }

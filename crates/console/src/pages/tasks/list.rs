@@ -1,9 +1,9 @@
 //! The table of the tasks in one state, or with one key.
 
-use super::actions;
 use super::counts::{self, TabCounts};
 use super::navigation::{SECTION, Scope, key_path, list_path, tabs, tree_path};
 use super::status::{short_detail, task_chip};
+use super::{actions, held};
 use crate::admin::{OpResult, expect_op};
 use crate::broker_names::BrokerNames;
 use crate::display::{count, number, sentence, table_time};
@@ -62,7 +62,10 @@ pub(super) async fn show(
         (listed, _) => listed?,
     };
     name_brokers(shared, &mut data.gaps).await;
+    let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let rows = html! {
+        // A search by key lists fewer tasks than a button for their reason would accept.
+        @if key.is_none() { (held::groups(shared, &data, single_queue, &with_limit(limit))) }
         (table(shared, &data, &with_limit(limit)))
         @if data.tasks.len() >= ROWS_MAX {
             p.quiet {
@@ -96,7 +99,6 @@ pub(super) async fn show(
         return Ok(ConsolePage { tabs, body, ..page });
     }
     let tabs = tabs(&path, scope, &counts::read(shared, topic.as_deref()).await);
-    let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let fields = single_queue.map(|topic| ("topic", topic));
     let body = html! {
         div.actions {
@@ -195,8 +197,15 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             td.chips data-label="State" {
                 (task_chip(task))
                 @if let Some(detail) = short_detail(task) { span.under { (detail) } }
+                @if let Some(step) = task.failed_step() { span.under { "in step " q { (step) } } }
+                @if let Some(parent) = &task.deferred_by {
+                    span.under { "deferred by " a href=(task_path(parent)) { (parent) } }
+                }
                 @if let (Some(until), None) = (task.until, &task.worker) {
-                    span.under { "until " (table_time(until)) }
+                    span.under {
+                        @if task.hold_reason().is_some() { "next replay " } @else { "until " }
+                        (table_time(until))
+                    }
                 }
                 @if task.reported.is_some() {
                     span.under { "progress: " (task.status.as_deref().unwrap_or("checkpoint")) }
@@ -211,7 +220,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
                 @if task.attempts > 1 { span.under { "attempt " (task.attempts) } }
             }
             td.word.none[task.since.is_none()] data-label="Since" {
-                (task.since.map_or(html! { "—" }, table_time))
+                (task.held_since.or(task.since).map_or(html! { "—" }, table_time))
             }
             (durations(task))
             td.doing data-label="Actions" {

@@ -4,6 +4,7 @@ mod actions;
 mod bars;
 mod counts;
 pub(super) mod detail;
+mod held;
 mod list;
 mod navigation;
 pub(super) mod output;
@@ -11,6 +12,7 @@ pub(super) mod schedules;
 mod status;
 mod steps;
 mod timeline;
+mod traceback;
 mod tree;
 
 use crate::layout::ConsolePage;

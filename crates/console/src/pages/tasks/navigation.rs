@@ -8,13 +8,14 @@ pub(super) const SECTION: &str = "/tasks";
 pub(super) const SCHEDULES: &str = "/tasks/schedules";
 
 /// The label of each list, and the state that it selects.
-pub(super) const LISTS: [(&str, Option<&str>); 10] = [
+pub(super) const LISTS: [(&str, Option<&str>); 11] = [
     ("Unfinished", None),
     ("Running", Some("running")),
     ("Waiting", Some("waiting")),
     ("Delayed", Some("delayed")),
     ("Retrying", Some("retrying")),
     ("Parked", Some("parked")),
+    ("Held", Some("held")),
     ("Failed", Some("failed")),
     ("Done", Some("done")),
     ("Cancelled", Some("cancelled")),

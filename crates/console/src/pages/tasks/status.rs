@@ -1,5 +1,6 @@
 //! The labels and severities of task states.
 
+use super::held;
 use crate::display::{StatusLevel, chip};
 use crate::model::Task;
 use danube_ops::text::excerpt;
@@ -11,6 +12,9 @@ const ERROR_LEN_MAX: usize = 200;
 /// Renders why the task is in its state. A question is not shortened, because it can be approved
 /// where it is shown.
 pub(super) fn short_detail(task: &Task) -> Option<Markup> {
+    if let Some(reason) = task.hold_reason() {
+        return Some(held::reason(reason));
+    }
     let detail = task.detail.as_ref()?;
     Some(html! {
         @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) }
@@ -19,6 +23,9 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
 
 /// Renders the state of `task`. A task that sleeps or waits for its children needs no attention.
 pub(super) fn task_chip(task: &Task) -> Markup {
+    if task.hold_reason().is_some() {
+        return chip(StatusLevel::Warn, "held");
+    }
     if task.state == "parked" && !task.needs_input() {
         return chip(StatusLevel::Info, &label(&task.state));
     }

@@ -2,28 +2,60 @@
 
 use super::navigation::tree_path;
 use super::status::{label, state_chip};
-use crate::display::{bytes, capitalize, count, number};
+use super::{held, traceback};
+use crate::display::{StatusLevel, bytes, capitalize, chip, count, number};
 use crate::links::{self, task_path};
-use crate::model::{Task, TaskChildren, TaskResult, TaskStep};
+use crate::model::{DeferredTask, Task, TaskChildren, TaskResult, TaskStep};
 use danube_ops::view::duration;
 use maud::{Markup, html};
 
 pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
+    if step.kind == "accept" {
+        return html! {
+            strong.step { "Change accepted" }
+            @if let Some(principal) = &step.principal { " by " (principal) }
+            @if let Some(reason) = &step.detail { p { (held::reason(&capitalize(reason))) } }
+        };
+    }
     let is_timer = step.kind == "sleep" || step.kind == "timer";
+    let has_failed = step.is_failure || step.kind == "try";
+    let is_error = step.is_failure && !step.is_tolerated;
+    let kind = if step.kind == "try" || step.kind == "key" { "step" } else { &step.kind };
     html! {
         strong.step {
-            (capitalize(&step.kind)) " " q { (step.name) } @if step.is_failure { " failed" }
+            (capitalize(kind)) " " q { (step.name) }
+            @if let Some(number) = step.try_number { ", try " (number) }
+            @if has_failed { " failed" }
         }
         @if let Some(ms) = step.duration_ms {
-            @if is_timer { " for " } @else if step.is_failure { " after " } @else { " ran for " }
+            @if is_timer { " for " } @else if has_failed { " after " } @else { " ran for " }
             (duration(ms))
         }
+        @if step.is_cause { " " (chip(StatusLevel::Bad, "ended the task")) }
+        @if step.is_tolerated { " " (chip(StatusLevel::Info, "tolerated")) }
         @if let Some(principal) = &step.principal { " from " (principal) }
         @if let Some(detail) = step.detail.as_ref().filter(|_| !is_timer) {
-            p.error[step.is_failure] { (capitalize(detail)) }
+            p.error[is_error] { (capitalize(detail)) }
         }
-        @if let Some(recorded) = &step.value { p.error[step.is_failure] { (value(recorded)) } }
+        @if let Some(text) = &step.traceback {
+            (traceback::collapsed(text, &format!("step-{}-{}", step.at, step.name)))
+        }
+        @if let Some(recorded) = &step.value { p.error[is_error] { (value(recorded)) } }
         @if let Some(spawned) = &step.children { (children(task, spawned)) }
+        @if let Some(later) = &step.deferred { (deferred(later)) }
+    }
+}
+
+fn deferred(task: &DeferredTask) -> Markup {
+    html! {
+        p {
+            "A task on " (links::topic(&task.topic)) ", if this one ends as " (task.on.join(" or "))
+            @match task.is_started {
+                Some(true) => { " " (chip(StatusLevel::Good, "started")) }
+                Some(false) => { " " (chip(StatusLevel::Info, "not needed")) }
+                None => {}
+            }
+        }
     }
 }
 
@@ -59,7 +91,7 @@ fn children(parent: &Task, children: &TaskChildren) -> Markup {
             @for child in &children.listed { li {
                 @if let Some(id) = &child.task { a href=(task_path(id)) { (id) } " " }
                 (state_chip(&child.state))
-                @if let Some(detail) = &child.detail { " " span.error { (detail) } }
+                @if let Some(detail) = &child.detail { " " span.quiet { (detail) } }
                 @if let Some(result) = &child.value { " " (value(result)) }
             } }
             @if unlisted > 0 { li { a href=(tree) { (number(unlisted)) " more in the tree" } } }

@@ -1,7 +1,7 @@
 //! The timeline of a task: its submission, steps, attempts, events, last progress report and state.
 
 use super::status::label;
-use super::steps;
+use super::{steps, traceback};
 use crate::display::{capitalize, sentence, time};
 use crate::links::task_path;
 use crate::model::{Task, TaskAttempt, TaskEvent};
@@ -21,7 +21,7 @@ pub(super) fn render(task: &Task) -> Markup {
     let mut past = recorded_steps(task);
     for event in &task.events {
         past.extend(run_before(event));
-        past.push(happened(event));
+        past.push(happened(task, event));
     }
     past.extend(task.history.iter().map(|ended| attempt(task, ended)));
     past.sort_by_key(|event| event.at);
@@ -76,6 +76,9 @@ fn attempt(task: &Task, attempt: &TaskAttempt) -> Event {
         strong {
             "Attempt " (attempt.number)
             @if attempt.error.is_some() { " failed" } @else { " succeeded" }
+            @if let Some(step) = attempt.error.as_ref().and_then(|error| error.step.as_ref()) {
+                " in step " q { (step) }
+            }
         }
         @if let (Some(started), Some(ended)) = (attempt.started, attempt.ended) {
             " after " (duration(ended.saturating_sub(started)))
@@ -86,10 +89,8 @@ fn attempt(task: &Task, attempt: &TaskAttempt) -> Event {
             @if let Some(traceback) = error.traceback.as_ref().filter(
                 |own| Some(*own) != last_traceback
             ) {
-                details id={ "attempt-" (attempt.number) "-" (attempt.ended.unwrap_or_default()) } {
-                    summary { "Traceback" }
-                    pre.payload tabindex="0" { (traceback) }
-                }
+                @let ended = attempt.ended.unwrap_or_default();
+                (traceback::collapsed(traceback, &format!("attempt-{}-{ended}", attempt.number)))
             }
         }
     };
@@ -106,10 +107,12 @@ fn run_before(park: &TaskEvent) -> Option<Event> {
     Some(Event { at: Some(started), description })
 }
 
-fn happened(event: &TaskEvent) -> Event {
+fn happened(task: &Task, event: &TaskEvent) -> Event {
     // The broker itself ends a wait for children.
     let is_woken = event.kind == "answered" && event.principal.is_none() && event.detail.is_none();
-    let name = if is_woken { "resumed" } else { &event.kind };
+    // The end of a sleep or of a step's backoff is no failure. A wait records its own timeout.
+    let is_due = event.kind == "timed_out" && event.detail.is_none() && task.steps.is_some();
+    let name = if is_woken || is_due { "resumed" } else { &event.kind };
     let description = html! {
         strong { (capitalize(&name.replace('_', " "))) }
         @if let Some(principal) = &event.principal { " by " (principal) }

@@ -1,0 +1,66 @@
+//! The reasons for which tasks are held, and the buttons that accept a change of their code.
+
+use crate::admin::expect_op;
+use crate::display::count;
+use crate::form::button;
+use crate::links::base_topic;
+use crate::model::Tasks;
+use crate::pages::depth::held_path;
+use crate::state::ConsoleState;
+use maud::{Markup, html};
+use std::collections::BTreeSet;
+
+/// Renders a reason, with the names between its backticks as code.
+pub(super) fn reason(text: &str) -> Markup {
+    html! {
+        @for (number, part) in text.split('`').enumerate() {
+            @if number % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+pub(super) fn advice() -> Markup {
+    html! {
+        p.hint {
+            "A held task continues by itself after a rollback or a fix. Accepting the change runs \
+             the new code as it is, so a renamed step has its effect a second time."
+        }
+    }
+}
+
+/// Renders the button that accepts all tasks of a queue that are held for `reason`.
+pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here: &str) -> Markup {
+    let fields = [("topic", queue), ("reason", reason)];
+    let label = "Accept all with this reason …";
+    button(shared, expect_op(("tasks", "accept")), &fields, here, label)
+}
+
+/// Renders one notice for each reason of a listing. A change is accepted in one queue at a time,
+/// so without a selected `queue` a notice leads to those of its listed tasks.
+pub(super) fn groups(
+    shared: &ConsoleState,
+    list: &Tasks,
+    queue: Option<&str>,
+    here: &str,
+) -> Markup {
+    let queues_of = |reason: &str| {
+        let held = list.tasks.iter().filter(|task| task.hold_reason() == Some(reason));
+        BTreeSet::from_iter(held.map(|task| base_topic(task.topic())))
+    };
+    html! {
+        @for held in &list.hold_reasons {
+            div.notice.warn {
+                p { strong { (count(held.count, "task", "tasks")) } ": " (reason(&held.reason)) }
+                div.actions {
+                    @if let Some(queue) = queue { (accept_all(shared, queue, &held.reason, here)) }
+                    @else {
+                        @for queue in queues_of(&held.reason) {
+                            a.action href=(held_path(queue)) { "Review in " (queue) }
+                        }
+                    }
+                }
+            }
+        }
+        @if !list.hold_reasons.is_empty() { (advice()) }
+    }
+}
