@@ -1,0 +1,177 @@
+"""An operator's retry of a workflow on each path, and how its failure reads."""
+
+import json
+from typing import Any
+
+import requests
+from brokers import TIMEOUT_S, wait_until
+from harness import BrokerCase, ok
+from parents import fail, settle
+
+TRACEBACK = '  File "/lib/danube_tasks/_run.py", line 1\n' * 9 + '  File "/app/shop.py", line 7, in ship\nDown: 503'
+ERROR = {"type": "Down", "message": "503", "traceback": TRACEBACK}
+
+
+def entry(tag: str, name: str, value: Any = 1, **fields: Any) -> dict[str, Any]:
+    return {"tag": tag, "name": name, "value": {"text": json.dumps(value)}, **fields}
+
+
+def failure(name: str, tag: str = "step", **value: Any) -> dict[str, Any]:
+    return entry(tag, name, ERROR | value, is_failure=True)
+
+
+def end(name: str, is_continued: bool = False) -> dict[str, Any]:
+    return entry("failed", name, {"tag": "step", "is_continued": is_continued})
+
+
+PLAIN = [entry("step", "pay"), failure("ship"), end("ship")]
+REFUNDED = [entry("step", "pay"), failure("ship"), entry("step", "refund"), end("ship", is_continued=True)]
+
+
+class WorkflowRetries(BrokerCase):
+    def log(self, task: str) -> list[Any]:
+        return ok(self.api.get(f"/tasks{task}:steps"))["entries"]
+
+    def calls(self, task: str) -> list[str]:
+        return [f"{entry['tag']} {entry['name']}" for entry in self.log(task) if entry["kind"] in ("step", "spawn")]
+
+    def record(self, lease: Any, *entries: Any) -> None:
+        common = {"receipt": lease["receipt"], "is_workflow": True}
+        numbered = enumerate(entries, len(self.calls(lease["id"])))
+        settle(self.api, record=[entry | common | {"index": index} for index, entry in numbered])
+
+    def finish(self, lease: Any, *entries: Any) -> str:
+        self.record(lease, *entries)
+        settle(self.api, nack=[{"receipt": lease["receipt"], "error": ERROR | {"permanent": True, "step": "ship"}}])
+        wait_until(lambda: self.api.task(lease["id"])["state"] == self.failed_state)
+        return lease["id"]
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.create_topic()
+        self.subscription = "workers"
+        self.failed_state = "dead_lettered"
+
+    def take(self) -> Any:
+        [lease] = self.api.call(f"/topics{self.topic}:pull", subscription=self.subscription, wait_ms=60_000)["messages"]
+        return lease
+
+    def failed(self, *entries: Any) -> str:
+        self.api.publish(self.topic)
+        return self.finish(self.take(), *entries)
+
+    def retry(self, task: str, *flags: str) -> Any:
+        return self.broker.ctl_json("tasks", "retry", task, *flags)
+
+    def assert_refused(self, why: str, *command: str) -> None:
+        with self.assertRaisesRegex(AssertionError, why):
+            self.broker.ctl(*command)
+
+    def test_a_tolerated_failure_is_not_the_cause_and_does_not_run_again(self) -> None:
+        children = f"{self.topic}-children"
+        task = self.api.publish(self.topic)
+        lease = self.take()
+        self.record(lease, {"tag": "spawn", "name": "ask", "spawn": {"topic": children, "messages": [{"text": "q"}]}})
+        fail(self.api, self.api.pull_all(children, 1)[0])
+        wait_until(lambda: self.log(task)[-1]["kind"] == "outcome")
+        tries = [entry("try", "ship", ERROR | {"try": 1, "ms": 0}), failure("ship", tries=2)]
+        self.finish(lease, failure("ask", "join"), entry("step", "mail"), *tries, end("ship"))
+
+        text = self.broker.ctl("tasks", "get", task)
+        self.assertRegex(text, r"failed step +ship\n(.*\n)+.*… 9 library frames\n.*shop.py")
+        self.assertRegex(text, r"join +ask .* tolerated, failed: Down: 503\n")
+        self.assertRegex(text, r"ship .* try 1 failed: Down: 503\n.*ship .* try 2 failed and ended the task: Down: 503\nhistory")
+        self.assertIn("in step ship", self.broker.ctl("tasks", "list", "--topic", self.topic, "--state", "failed"))
+
+        retried = self.retry(task)
+        self.assertEqual((retried["steps"]["repeated"], retried["steps"]["kept_failures"]), (["ship"], ["join:ask"]))
+        self.assertEqual(self.log(retried["new_task"]), self.log(task)[:5])
+
+    def check_a_refund_needs_options(self) -> None:
+        task = self.failed(*REFUNDED)
+        self.assert_refused("recorded `refund` after `ship` had failed.*--from-step", "tasks", "retry", task)
+        self.assert_refused("no recorded step `pey`", "tasks", "retry", task, "--from-start", "--new-key", "pey")
+        retried = self.retry(task, "--from-step", "pay", "--new-key", "pay")
+        self.assertEqual(retried["steps"]["repeated"], ["pay", "ship", "refund"])
+        [key] = self.log(retried["new_task"])
+        self.assertEqual((key["tag"], key["name"]), ("key", "pay"))
+
+        [kept] = self.log(self.retry(self.finish(self.take(), *PLAIN), "--from-start")["new_task"])
+        self.assertEqual(kept["value"], key["value"])
+        self.assertEqual(self.retry(self.finish(self.take(), *PLAIN))["steps"]["repeated"], ["ship"])
+        [renewed] = self.log(self.retry(self.finish(self.take(), *PLAIN[1:]), "--from-start", "--new-key", "pay")["new_task"])
+        self.assertNotEqual(renewed["value"], key["value"])
+
+    def test_a_dead_task_needs_options_after_a_refund(self) -> None:
+        self.check_a_refund_needs_options()
+
+    def test_a_blocked_task_needs_options_after_a_refund(self) -> None:
+        self.api.pull(self.topic, wait_ms=0)
+        self.broker.ctl("topics", "set-failure-policy", self.topic, "--subscription", "workers", "--poison-policy", "block")
+        self.failed_state = "blocked"
+        self.check_a_refund_needs_options()
+
+    def test_a_deferred_task_that_has_run_needs_options_and_is_deferred_again(self) -> None:
+        undo = f"{self.topic}-undo"
+        deferred = {"tag": "defer", "name": "undo", "spawn": {"topic": undo, "messages": [{"text": "q"}], "on": ["failed"]}}
+        task = self.failed(deferred, *PLAIN)
+        self.assertIn(f"to {undo} on failed: started", self.broker.ctl("tasks", "get", task))
+        self.assert_refused("started the deferred `undo`", "tasks", "retry", task)
+        self.assertEqual(self.retry(task, "--from-step", "pay")["steps"]["deferred_again"], ["undo"])
+        self.finish(self.take(), *PLAIN)
+        self.assertEqual(len({lease["idempotency_key"] for lease in self.api.pull_all(undo, 2)}), 2)
+
+    def test_a_replay_reports_a_refused_dead_letter_until_it_is_retried(self) -> None:
+        refused = self.failed(*REFUNDED)
+        self.failed(*PLAIN)
+        for _ in range(2):
+            self.assert_refused("1 dead letters .* offset 0: it recorded `refund`", "topics", "replay-dlq", self.topic)
+        self.assertEqual(self.calls(self.take()["id"]), ["step pay"])
+        [letter] = self.broker.ctl_json("topics", "replay-dlq", self.topic, "--from-start", "--dry-run")["letters"]
+        self.assertEqual(letter["task"], refused)
+        replay = self.broker.ctl_json("topics", "replay-dlq", self.topic, "--from-step", "ship")
+        self.assertEqual((replay["replayed"], replay["repeated_steps"]), (1, {"ship": 1, "refund": 1}))
+
+    def test_in_another_queue_a_workflow_starts_over_only_on_request(self) -> None:
+        self.failed(*PLAIN)
+        other = f"{self.topic}-other"
+        self.broker.ctl("topics", "create", other, "--intent", "task_queue")
+        replay = ["topics", "replay-dlq", self.topic, "--to", other]
+        self.assert_refused("all steps would run again.*--from-start", *replay)
+        self.assertEqual(self.broker.ctl_json(*replay, "--from-start")["replayed"], 1)
+
+    def test_a_workflow_whose_log_has_expired_is_refused(self) -> None:
+        self.failed(*PLAIN)
+        # The dead letter stays, and the log follows the retention of the new dead-letter topic.
+        brief = f"{self.topic}-brief"
+        self.broker.ctl("topics", "configure", self.topic, "--dead-letter-topic", brief, "--queue", "keep_finished=1s")
+        self.broker.ctl("topics", "set-failure-policy", self.topic, "-s", "workers", "--dead-letter-topic", brief)
+        self.broker.ctl("topics", "configure", brief, "--retention-time", "1s")
+        replay = ["topics", "replay-dlq", f"{self.topic}-dlq"]
+        with self.assertRaisesRegex(AssertionError, "steps have expired"):
+            wait_until(lambda: not self.broker.ctl(*replay, "--dry-run"), "the replay is refused")
+        self.assert_refused("steps have expired", *replay)
+        self.broker.ctl(*replay, "--from-start", "--new-key", "pay")
+        self.assertEqual(self.calls(self.take()["id"]), ["key pay"])
+
+    def sqs(self, action: str, **body: Any) -> Any:
+        headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
+        with requests.Session() as session:
+            session.trust_env = False
+            return ok(session.post(self.broker.http_url, headers=headers, json=body, timeout=TIMEOUT_S))
+
+    def test_an_sqs_move_leaves_a_refused_workflow_and_moves_the_others(self) -> None:
+        source = {"SourceArn": "arn:aws:sqs:us-east-1:000000000000:dead"}
+        url = self.sqs("CreateQueue", QueueName="dead")["QueueUrl"]
+        redrive = {"deadLetterTargetArn": source["SourceArn"], "maxReceiveCount": 1}
+        self.sqs("CreateQueue", QueueName="orders", Attributes={"RedrivePolicy": json.dumps(redrive)})
+        self.topic = "/default/orders"
+        self.subscription = "sqs"
+        self.failed(*REFUNDED)
+        self.failed(*PLAIN)
+        self.sqs("StartMessageMoveTask", **source, MaxNumberOfMessagesPerSecond=10)
+        wait_until(lambda: self.sqs("ListMessageMoveTasks", **source)["Results"][0]["Status"] != "RUNNING")
+        [move] = self.sqs("ListMessageMoveTasks", **source)["Results"]
+        self.assertEqual((move["FailureReason"], move["ApproximateNumberOfMessagesMoved"]), ("RetryNeedsFromStep", 1))
+        self.assertEqual(self.calls(self.take()["id"]), ["step pay"])
+        self.assertEqual(len(self.sqs("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=20)["Messages"]), 1)
