@@ -28,6 +28,12 @@ class Examples(unittest.TestCase):
         between = ["a person is asked: refund 120 EUR for order 7?", "the worker is gone, and the broker crashes"]
         self.assertEqual(self.lines("approval.py"), ["assessing order 7", *between, "paid 120 EUR"])
 
+    def test_order(self):
+        shipped = ["order 1: charged 12 EUR", "order 1: receipt-1, parcel 77"]
+        failed = ["order 2: charged 900 EUR", "order 2: refunded 900 EUR"]
+        cancelled = ["order 3: charged 40 EUR", "order 3: refunded 40 EUR"]
+        self.assertEqual(self.lines("order.py"), [*shipped, *failed, *cancelled, "paid: {1: 12}"])
+
     def test_tool(self):
         failed = "request /default/water_level@1 failed: KeyError: 'Atlantis'"
         self.assertEqual(self.lines("tool.py"), ["the tool is not available", "362", failed])

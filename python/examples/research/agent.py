@@ -1,7 +1,7 @@
 """A research agent. Run it with `danube-tasks worker agent.py`."""
 
 import model
-from danube_tasks import Context, worker
+from danube_tasks import Context, worker, workflow
 
 
 async def generate(ctx: Context[str], instruction: str, material: list[str]) -> str:
@@ -18,7 +18,7 @@ async def search(ctx: Context[str]) -> str:
     return await model.search(ctx.data)
 
 
-@worker("research", concurrency=8, retries=5, backoff=0.1)
+@workflow("research", concurrency=8, retries=5, backoff=0.1)
 async def research(ctx: Context[str]) -> str | None:
     plan = await ctx.step("plan", generate, ctx, "plan", [ctx.data])
     findings = await ctx.join(await ctx.spawn_many("ask", search, plan.splitlines()))
