@@ -219,6 +219,18 @@ class Retention(BrokerCase):
 
     def test_a_sleeper_and_a_pending_spawn_keep_their_entries_while_later_logs_are_deleted(self) -> None:
         self.create_topic()
+        cleanups = f"{self.topic}-cleanups"
+        deferring = Parent(self.api, self.topic)
+
+        def defer(text: str) -> None:
+            spawn = {"topic": cleanups, "messages": [{"text": text}], "on": ["cancelled"]}
+            settle(self.api, record=[{"receipt": deferring.message["receipt"], "index": 0, "name": text, "spawn": spawn}])
+
+        defer("in no log")
+        self.broker.ctl("topics", "seek", self.topic, "--subscription", "workers", "--to", "earliest", "--yes")
+        deferring.receive()
+        defer("in its log")
+        deferring.park(0)
         sleeper = start_sleeper(self.api, self.topic)
         failed = self.api.publish(self.topic)
         self.fail_after(failed, "plan")
@@ -243,6 +255,8 @@ class Retention(BrokerCase):
         self.assertEqual(wake(self.api, self.topic, sleeper, "go")["steps"], 2)
         release(self.api, target)
         self.assertEqual([child["text"] for child in self.api.pull_all(target, 2)], ["a", "b"])
+        self.api.call(f"/tasks{deferring.id}:cancel")
+        self.assertCountEqual([task["text"] for task in self.api.pull_all(cleanups, 2)], ["in no log", "in its log"])
 
         # A dead task keeps only its own log, for as long as its dead letter.
         self.assertEqual(names(self.api, self.retry(failed)), ["plan"])

@@ -21,13 +21,18 @@ impl Deletion {
     /// Stops the new spawns of a topic or of one subscription, and waits for the pending ones.
     ///
     /// # Errors
-    /// `Precondition` if spawns remain.
+    /// `Precondition` if spawns or deferred tasks remain.
     pub(crate) async fn prepare(
         &mut self,
         deps: &AdminDeps,
         topic: &TopicName,
         subscription: Option<&SubscriptionName>,
     ) -> Result<(), Fault> {
+        // The first check spares a queue that stays the refusal of its spawns.
+        check_none_deferred(deps, topic, subscription).await?;
+        deps.partitions.drain_spawns(topic, subscription).await?;
+        check_none_deferred(deps, topic, subscription).await?;
+        // A task may have deferred another before the refusal, and ended just now.
         deps.partitions.drain_spawns(topic, subscription).await?;
         let partitions = Arc::clone(&deps.partitions);
         let topic = topic.clone();
@@ -49,4 +54,22 @@ impl Deletion {
         deps.catalog.wait_for_reconciler().await;
         Ok(outcome)
     }
+}
+
+async fn check_none_deferred(
+    deps: &AdminDeps,
+    topic: &TopicName,
+    subscription: Option<&SubscriptionName>,
+) -> Result<(), Fault> {
+    let count = deps.partitions.count_deferring(topic, subscription).await?;
+    if count == 0 {
+        return Ok(());
+    }
+    let plural = if count == 1 { "" } else { "s" };
+    let remedy =
+        if subscription.is_some() { "seek the subscription to its end" } else { "purge the queue" };
+    Err(Fault::precondition(format!(
+        "the deferred tasks of {count} unfinished task{plural} of `{topic}` would be lost; {remedy} \
+         first, which publishes those that are deferred on `cancelled`"
+    )))
 }

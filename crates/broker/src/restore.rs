@@ -295,8 +295,9 @@ async fn restore_backup(
     skip_used_ids(&mut restored.catalog, chosen.has_unique_ids)?;
     warn_of_undone_revocations(Rfc3339(manifest.begun_at));
     tracing::warn!(
-        "work that was finished after the backup runs again. The children that it spawns again, \
-         the tasks that it submits and repeated firings of schedules get new idempotency keys. \
+        "work that was finished after the backup runs again. The tasks that it submits, the \
+         children of plain workers and repeated firings of schedules get new idempotency keys. \
+         A task that failed or was cancelled since continues, even if its deferred tasks have run. \
          Signals and answers that were sent after the backup are lost; send them again"
     );
     danube_meta::restore(

@@ -77,8 +77,8 @@ pub use session::consumer::{Ack, Extension, Message};
 pub use session::producer::{Receipt, Receipts};
 pub use task_error::TaskError;
 pub use tasks::{
-    Outcome, OutputEvent, Park, Schedule, Step, StepEntry, StepLog, Task, TaskAttempt, TaskEvent,
-    TaskInfo, TaskResult, TaskToken, Worker, WorkerBuilder,
+    Outcome, OutputEvent, ParentEnd, Park, Schedule, Step, StepEntry, StepLog, Task, TaskAttempt,
+    TaskEnd, TaskEvent, TaskInfo, TaskResult, TaskToken, Worker, WorkerBuilder,
 };
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 

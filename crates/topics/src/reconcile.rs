@@ -11,6 +11,7 @@
 use crate::cluster_hooks::TopicMover;
 use crate::lost_tails;
 use crate::queue_ends;
+use crate::spawn_board::SpawnNews;
 use crate::topic::FeatureMark;
 use crate::topics::Topics;
 use danube_broker_node::CALL_TIMEOUT;
@@ -162,9 +163,14 @@ impl ReconcilePass<'_> {
 
     /// Tells this broker's loaded queues in `namespace` that `tasks` were cancelled.
     async fn cancel_descendants(&self, namespace: &NamespaceName, tasks: &[Arc<str>]) {
-        let queues = self.view.queues_of_descendants(namespace);
-        let loaded: Vec<_> =
-            queues.filter_map(|(_, queue)| self.topics.if_loaded(queue.id)).collect();
+        let mut loaded = Vec::new();
+        for (_, queue) in self.view.queues_of_descendants(namespace) {
+            if let Some(handle) = self.topics.if_loaded(queue.id) {
+                loaded.push(handle);
+            } else if self.topics.has_deferrals(queue) {
+                self.topics.spawn_board().post(queue.id, SpawnNews::Cancelled);
+            }
+        }
         for handle in loaded {
             handle.cancel_descendants(tasks).await;
         }

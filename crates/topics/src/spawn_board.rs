@@ -19,6 +19,8 @@ pub enum SpawnNews {
         id: SpawnId,
         spawn: PendingSpawn,
     },
+    /// A cancellation may have reached a parent of deferred tasks, while the queue was unloaded.
+    Cancelled,
     /// A task with open children has another step log.
     Rewritten {
         subscription: SubscriptionId,

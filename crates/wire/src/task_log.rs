@@ -1,11 +1,19 @@
 //! The stored form of the step logs and the output of tasks. See `docs/formats/task-log.md`.
 
+pub mod inheritance;
+
 use crate::proto::danube::StreamMessage;
+use crate::proto::stream;
 use crate::proto::task::{StepEntry, TaskEvent};
+use crate::record::idempotency::hash_fields;
 use crate::record::{self, Record};
 use bytes::Bytes;
-use danube_core::delivery::task_log::{EntryRole, Link, LogHead, LogHeads, RecordLinks, SpawnId};
+use danube_core::delivery::task_log::{
+    DeferralTerms, EndSet, EntryRole, Link, LogHead, LogHeads, RecordLinks, SpawnId,
+};
+use danube_core::task::KeyHash;
 use danube_core::{Offset, ProducerId, WallMs};
+use inheritance::Inherited;
 use prost::Message;
 
 /// The values of [`StepEntry::kind`].
@@ -17,13 +25,31 @@ pub mod kind {
     pub const OUTCOME: &str = "outcome";
 }
 
+/// The values of [`StepEntry::tag`] that retries and timelines know. See `docs/design/steps.md`.
+pub mod tag {
+    pub const STEP: &str = "step";
+    pub const TRY: &str = "try";
+    pub const SLEEP: &str = "sleep";
+    pub const TIMER: &str = "timer";
+    pub const BEGIN: &str = "begin";
+    pub const WAIT: &str = "wait";
+    pub const JOIN: &str = "join";
+    pub const SUBMIT: &str = "submit";
+    pub const DEFER: &str = "defer";
+    pub const PATCH: &str = "patch";
+    pub const FAILED: &str = "failed";
+    pub const KEY: &str = "key";
+    pub const VOID: &str = "void";
+    pub const ACCEPT: &str = "accept";
+}
+
 /// An entry of a step log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredStep {
     /// Its position is not stored.
     #[prost(message, required, tag = "1")]
     pub entry: StepEntry,
-    /// The children of a spawn, each an encoded `danube.stream.v1.Message`.
+    /// The children of a spawn or the deferred tasks, each an encoded `danube.stream.v1.Message`.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub messages: Vec<Bytes>,
     #[prost(uint64, tag = "3")]
@@ -38,6 +64,9 @@ pub struct StoredStep {
     pub retried_at: u64,
     #[prost(uint64, tag = "7")]
     pub waits_until: u64,
+    /// Set if its `messages` [inherit](Self::inherits).
+    #[prost(message, optional, tag = "10")]
+    pub inherited: Option<Inherited>,
 }
 
 /// The time in which the retry of a parent waits for an operator to retry its dead children too.
@@ -57,6 +86,24 @@ impl StoredStep {
         SpawnId { producer: self.producer, first_sequence: self.first_sequence }
     }
 
+    pub fn defers(&self) -> bool {
+        !self.messages.is_empty() && !self.entry.on.is_empty()
+    }
+
+    /// Returns whether it has a workflow's children, or deferred tasks.
+    pub fn inherits(&self) -> bool {
+        self.defers() || (self.entry.is_workflow && !self.messages.is_empty())
+    }
+
+    /// Returns what the entry defers, if anything.
+    pub fn deferral(&self) -> Option<DeferralTerms> {
+        let on = EndSet::parse(&self.entry.on).ok().filter(|_| self.defers())?;
+        let names = [&self.entry.name, &self.entry.topic].map(|name| Bytes::from(name.clone()));
+        let messages = self.messages.iter().cloned().flat_map(stream::Message::decode);
+        let fields = names.into_iter().chain(messages.map(|message| message.payload));
+        Some(DeferralTerms { on, count: self.entry.count, digest: KeyHash(hash_fields(fields)) })
+    }
+
     pub fn retry_wait(&self) -> Option<RetryWait> {
         let wait = RetryWait { from: WallMs(self.retried_at), until: WallMs(self.waits_until) };
         (self.retried_at > 0).then_some(wait)
@@ -65,6 +112,11 @@ impl StoredStep {
     pub fn set_retry_wait(&mut self, wait: RetryWait) {
         self.retried_at = wait.from.0;
         self.waits_until = wait.until.0;
+    }
+
+    pub fn clear_retry_wait(&mut self) {
+        self.retried_at = 0;
+        self.waits_until = 0;
     }
 
     pub fn role(&self) -> EntryRole {

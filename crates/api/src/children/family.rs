@@ -139,6 +139,12 @@ impl Family {
         has_work
     }
 
+    pub(super) fn has_deferrals(&self) -> bool {
+        let mut has_any = false;
+        self.for_each_table(|_, logs| has_any |= !logs.deferrals.is_empty());
+        has_any
+    }
+
     /// Returns all pending spawns, and all tasks with open children.
     pub(super) fn scan(&self) -> (Vec<Spawn>, Vec<ParentId>) {
         let mut spawns = Vec::new();

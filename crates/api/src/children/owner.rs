@@ -3,12 +3,12 @@
 //! They are not authorized again, and use no quota: both happened when the spawn was recorded. They
 //! count against the shares of the parents' namespace.
 
-use crate::queues::{InternalCalls, Message};
+use crate::queues::{InternalCalls, Message, Source};
 use crate::tasks::{self, TaskDeps};
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Holder;
 use danube_broker_cluster::ChildCalls;
-use danube_core::{Fault, FaultKind, TopicName};
+use danube_core::{Fault, FaultKind, ProducerId, TopicName};
 use danube_wire::peer::{PublishChildren, PublishedChild, PublishedChildren, WatchChildren};
 use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
 use danube_wire::unary::Message as _;
@@ -24,6 +24,17 @@ fn holder_of(parents: &str) -> Result<Holder, Fault> {
     Ok(Holder::Namespace(TopicName::parse(parents)?.namespace()))
 }
 
+impl ChildOwner {
+    /// Returns whether the request's producer has reached the sequence number `number`.
+    fn has_stored(&self, partition: &TopicName, request: &PublishChildren, number: u64) -> bool {
+        let view = self.tasks.catalog.view();
+        let Some(topic) = view.topic(partition) else { return false };
+        let Ok(log) = self.tasks.topics.log_of(partition, topic) else { return false };
+        let last = log.sequences().last(ProducerId::of_broker(&request.producer));
+        last.is_some_and(|(last, _)| number <= last)
+    }
+}
+
 impl ChildCalls for ChildOwner {
     fn publish<'a>(
         &'a self,
@@ -37,11 +48,27 @@ impl ChildCalls for ChildOwner {
                 Ok((*sequence, message.map_err(|_| Fault::invalid("a child is malformed"))?))
             });
             let numbered = numbered.collect::<Result<_, Fault>>()?;
-            let published =
-                self.queues.publish_numbered(&holder, partition, &request.producer, numbered);
-            let children = published.await?.into_iter().map(|result| match result {
+            let source = if request.is_deferred {
+                Source::Deferred
+            } else if request.is_trusted {
+                Source::Children
+            } else {
+                Source::Client
+            };
+            let published = self.queues.publish_numbered(
+                &holder,
+                partition,
+                &request.producer,
+                source,
+                numbered,
+            );
+            // A deferred task is given up only if it is a repeat whose offset has been forgotten.
+            let may_refuse =
+                |number| !request.is_deferred || self.has_stored(partition, request, number);
+            let results = published.await?.into_iter().zip(request.children.keys());
+            let children = results.map(|(result, number)| match result {
                 Ok(id) => Ok(PublishedChild { offset: Some(id.offset.0), refusal: String::new() }),
-                Err(fault) if is_permanent(&fault) => {
+                Err(fault) if is_permanent(&fault) && may_refuse(*number) => {
                     Ok(PublishedChild { offset: None, refusal: fault.message })
                 }
                 Err(fault) => Err(fault),

@@ -2,17 +2,18 @@
 
 use super::family::{Family, Lineage};
 use super::lanes::{self, Round, Spawn};
-use super::{cancel, lost_steps, outcome};
+use super::{cancel, deferred, lost_steps, outcome};
 use bytes::Bytes;
 use danube_broker_access::shares::Resource;
 use danube_broker_node::fault_points;
 use danube_broker_topics::owner_down;
-use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
+use danube_core::delivery::task_log::{ParentEnd, PendingSpawn, SpawnId};
 use danube_core::task::TaskId;
 use danube_core::{Delivery, Fault, Offset, TopicName};
 use danube_wire::peer::PublishChildren;
 use danube_wire::proto::stream::Message;
 use danube_wire::proto::task::StepEntry;
+use danube_wire::record::header;
 use danube_wire::task_log::StoredStep;
 use danube_wire::unary::Message as _;
 use futures::future::join_all;
@@ -93,13 +94,26 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     let mut requests = Requests::new();
     let mut prepared: Vec<Prepared> = Vec::new();
     let mut handled = Vec::new();
+    // Deferred tasks have producers of their own, so a round has only them or none.
+    let mut is_deferred = false;
     for spawn in &round.spawns {
         // A retry of its task can bring a spawn a second time.
         let is_repeat = prepared.last().is_some_and(|last| last.spawn.id == spawn.id);
         if !is_repeat && let Some((found, stored)) = read_entry(family, spawn).await? {
+            is_deferred = found.parent_end.is_some();
+            if is_deferred {
+                deferred::ensure_queue(family, &TopicName::parse(&stored.entry.topic)?).await?;
+            }
             let lineage = family.lineage(found.task).await?;
-            let (one, bytes) =
-                prepare(family, *spawn, stored, lineage, prepared.len(), &mut requests)?;
+            let (one, bytes) = prepare(
+                family,
+                *spawn,
+                &stored,
+                lineage,
+                found.parent_end,
+                prepared.len(),
+                &mut requests,
+            )?;
             // Spawns that are dropped end in a round of their own, which needs no target. Otherwise
             // they would stay pending for as long as the next one is held up.
             let is_dropped = |one: &Prepared| one.spawned.error.is_some();
@@ -122,7 +136,10 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     }
     fault_points::reach("spawn.before_publish").await;
     let producer = SpawnId::producer_name(family.id, round.lane.producer);
-    let calls = requests.iter().map(|(name, children)| send(family, name, &producer, children));
+    let calls = requests.iter().map(|(name, children)| {
+        let numbered = children.iter().map(|(number, child)| (*number, child.message.clone()));
+        send(family, name, &producer, numbered.collect(), is_deferred)
+    });
     for ((partition, children), results) in requests.iter().zip(join_all(calls).await) {
         for (child, result) in children.values().zip(results?) {
             let spawned = &mut prepared[child.spawn].spawned;
@@ -139,7 +156,9 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     }
     drop((requests, memory));
     fault_points::reach("spawn.after_publish").await;
-    pass_on_cancellations(family, &prepared).await?;
+    if !is_deferred {
+        pass_on_cancellations(family, &prepared).await?;
+    }
     for one in &prepared {
         if let Some(error) = one.spawned.error.as_ref().filter(|error| error.r#type != CANCELLED) {
             let parent = &one.lineage.parent;
@@ -164,8 +183,9 @@ async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result
 fn prepare(
     family: &Family,
     spawn: Spawn,
-    stored: StoredStep,
+    stored: &StoredStep,
     lineage: Lineage,
+    parent_end: Option<ParentEnd>,
     index: usize,
     requests: &mut Requests,
 ) -> Result<(Prepared, u64), Fault> {
@@ -174,13 +194,19 @@ fn prepare(
     let view = family.deps.catalog.view();
     let mut partitions = view.partitions(&target);
     partitions.retain(|name| view.topic(name).is_some_and(|t| t.delivery == Delivery::Reliable));
-    if recorded > 0 {
+    if *recorded > 0 {
         // A repeat must be split in the same way, even if the topic has grown.
-        partitions.truncate(recorded as usize);
+        partitions.truncate(*recorded as usize);
     }
     let children = vec![String::new(); messages.len()];
-    let mut spawned = StepEntry { name: entry.name, children, ..StepEntry::default() };
-    if partitions.is_empty() {
+    let mut spawned = StepEntry { name: entry.name.clone(), children, ..StepEntry::default() };
+    if parent_end.is_some() {
+        if partitions.is_empty() {
+            return Err(Fault::precondition(format!(
+                "topic `{target}` is no longer a task queue; create it again as one"
+            )));
+        }
+    } else if partitions.is_empty() {
         let why = format!("topic `{target}` was deleted");
         spawned.error = Some(outcome::error("QueueDeleted", &why));
     } else if let Some(tombstone) = cancel::of_parent(family, &lineage) {
@@ -188,11 +214,14 @@ fn prepare(
     }
     let mut bytes = 0;
     if spawned.error.is_none() {
-        let decoded: Result<Vec<_>, _> = messages.into_iter().map(Message::decode).collect();
-        let decoded = decoded.map_err(|_| Fault::internal("a stored child is malformed"))?;
+        let decoded = (0..messages.len()).map(|number| child_of(stored, number));
+        let decoded = decoded.collect::<Result<Vec<_>, _>>()?;
         let placements = lanes::place(spawn.id, &decoded, partitions.len());
         for (number, (mut child, placed)) in decoded.into_iter().zip(placements).enumerate() {
-            lineage.add_to(&mut child);
+            match parent_end {
+                Some(end) => deferred::release(&mut child, &lineage.parent, end),
+                None => lineage.add_to(&mut child),
+            }
             let message = Bytes::from(child.encode_to_vec());
             bytes += message.len() as u64;
             let request = requests.entry(partitions[placed.partition].clone()).or_default();
@@ -203,25 +232,40 @@ fn prepare(
     Ok((Prepared { spawn, lineage, spawned, partition }, bytes))
 }
 
+/// Returns a child with what it inherits, and without the reserved attributes of its worker.
+pub(super) fn child_of(stored: &StoredStep, number: usize) -> Result<Message, Fault> {
+    let decoded = stored.messages.get(number).and_then(|bytes| Message::decode(bytes.clone()).ok());
+    let mut child = decoded.ok_or_else(|| Fault::internal("a stored child is malformed"))?;
+    child.attributes.retain(|name, _| !header::is_reserved(name));
+    if let Some(inherited) = &stored.inherited {
+        inherited.add_to(number, &mut child);
+    }
+    Ok(child)
+}
+
 /// Returns for each child its offset, or why it is refused for good.
-async fn send(
+pub(super) async fn send(
     family: &Family,
     partition: &TopicName,
     producer: &str,
-    children: &BTreeMap<u64, Outgoing>,
+    children: BTreeMap<u64, Bytes>,
+    is_deferred: bool,
 ) -> Result<Vec<Result<Offset, String>>, Fault> {
     if let Some(fault) = owner_down(&family.deps.catalog.view(), partition) {
         return Err(fault);
     }
+    let count = children.len();
     let request = PublishChildren {
         parents: family.name.to_string(),
         producer: producer.to_owned(),
-        children: children.iter().map(|(number, child)| (*number, child.message.clone())).collect(),
+        children,
+        is_trusted: true,
+        is_deferred,
     };
     let call = family.deps.partitions.publish_children(partition, request);
     let timed_out = |_| Fault::retry(format!("topic `{partition}` does not respond"));
     let published = timeout(PUBLISH_TIMEOUT, call).await.map_err(timed_out)??.children;
-    if published.len() != children.len() {
+    if published.len() != count {
         return Err(Fault::internal("a partition has returned too few results"));
     }
     Ok(published.into_iter().map(|one| one.offset.map(Offset).ok_or(one.refusal)).collect())

@@ -3,8 +3,8 @@
 use super::family::Family;
 use super::lanes::{LaneId, Lanes, Round, Spawn};
 use super::watch::{self, Found};
-use super::watches::{Append, Call, Load, Loaded, ParentId, Watches};
-use super::{cancel, publish};
+use super::watches::{Append, Call, Load, Loaded, ParentId, SharedChild, Watches};
+use super::{cancel, publish, shared};
 use danube_broker_access::shares::{Permit, Resource};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::spawn_board::{Obstacle, Obstructed, SpawnNews};
@@ -34,6 +34,10 @@ const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often the restoration of lost spawns is tried. All other parents wait for it.
 const RESTORE_TRIES: usize = 10;
+/// How many parents' shared children are published again at a time.
+const CONCURRENT_COPIES: usize = 16;
+/// A lane that is held up logs a warning after each this many failed rounds, about once a minute.
+const FAILURES_PER_WARNING: u32 = 30;
 
 /// The result of a job.
 enum Done {
@@ -43,6 +47,8 @@ enum Done {
     Call { partition: TopicName, id: u64, result: Result<Found, Fault> },
     Append { parent: ParentId, is_stored: bool },
     Cancellation,
+    Shared { parent: ParentId, children: Vec<SharedChild>, copies: Option<Vec<Option<Offset>>> },
+    QueueLoaded,
 }
 
 struct Supervisor {
@@ -52,6 +58,7 @@ struct Supervisor {
     jobs: JoinSet<Done>,
     calls: HashMap<u64, AbortHandle>,
     is_cancelling: bool,
+    copies_in_progress: usize,
     has_dead_children: bool,
     /// The share of the broker's watchers for the open children.
     watchers: Permit,
@@ -135,6 +142,7 @@ impl Supervisor {
             jobs: JoinSet::new(),
             calls: HashMap::new(),
             is_cancelling: false,
+            copies_in_progress: 0,
             has_dead_children: false,
             idle_sweeps: 0,
             crowded_sweeps: 0,
@@ -148,6 +156,7 @@ impl Supervisor {
                 SpawnNews::Spawn { subscription, id, spawn } => {
                     self.lanes.add(Spawn::new(subscription, id, &spawn));
                 }
+                SpawnNews::Cancelled => self.start_loading_queue(),
                 SpawnNews::Rewritten { subscription, task } => {
                     self.watches.read(ParentId { subscription, task }, 0);
                 }
@@ -186,6 +195,46 @@ impl Supervisor {
         while let Some(call) = self.watches.next_call() {
             self.start_call(call);
         }
+        while self.copies_in_progress < CONCURRENT_COPIES
+            && let Some((parent, children)) = self.watches.next_shared()
+        {
+            self.start_copies(parent, children);
+        }
+    }
+
+    /// A queue that is loaded applies the cancellations that it has missed.
+    fn start_loading_queue(&mut self) {
+        let family = Arc::clone(&self.family);
+        self.jobs.spawn(async move {
+            while after_delay_if_failed(&family, family.barrier().await).await.is_err() {}
+            Done::QueueLoaded
+        });
+    }
+
+    fn start_copies(&mut self, parent: ParentId, children: Vec<SharedChild>) {
+        self.copies_in_progress += 1;
+        let family = Arc::clone(&self.family);
+        self.jobs.spawn(async move {
+            let result = shared::publish_again(&family, parent, &children).await;
+            let copies = after_delay_if_failed(&family, result).await.ok();
+            Done::Shared { parent, children, copies }
+        });
+    }
+
+    fn on_copies(
+        &mut self,
+        parent: ParentId,
+        children: Vec<SharedChild>,
+        copies: Option<Vec<Option<Offset>>>,
+    ) {
+        self.copies_in_progress -= 1;
+        let Some(copies) = copies else {
+            self.watches.abandon(parent);
+            return self.watches.read(parent, 0);
+        };
+        for (child, copy) in children.into_iter().zip(copies) {
+            self.watches.on_shared(parent, child, copy);
+        }
     }
 
     fn start_read(&mut self, spawns: Vec<Spawn>) {
@@ -201,6 +250,14 @@ impl Supervisor {
         self.jobs.spawn(async move {
             pause(retry_delay(round.failures)).await;
             let result = publish::run_round(&family, &round).await;
+            if let Err(fault) = &result
+                && round.failures.saturating_add(1).is_multiple_of(FAILURES_PER_WARNING)
+            {
+                tracing::warn!(
+                    topic = %family.name, to = %round.lane.target, %fault,
+                    "cannot publish children or deferred tasks; retrying"
+                );
+            }
             Done::Round(round.lane, result)
         });
     }
@@ -277,6 +334,8 @@ impl Supervisor {
             Done::Call { partition, id, result } => self.on_call(partition, id, result),
             Done::Append { parent, is_stored } => self.watches.on_appended(parent, is_stored),
             Done::Cancellation => self.is_cancelling = false,
+            Done::Shared { parent, children, copies } => self.on_copies(parent, children, copies),
+            Done::QueueLoaded => {}
         }
     }
 

@@ -16,8 +16,11 @@ use danube_wire::unary::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+mod shared;
 #[cfg(test)]
 mod tests;
+
+pub(super) use shared::SharedChild;
 
 /// The most children that one call watches.
 pub(super) const CALL_CHILDREN: usize = 1_000;
@@ -100,6 +103,10 @@ struct Child {
     /// The task that is watched in the child's partition: itself, or the original of a duplicate.
     watched: Option<Offset>,
     duplicates: u32,
+    /// Whether `watched` is the original of a duplicate.
+    is_duplicate: bool,
+    /// Set while it is a [`SharedChild`].
+    cancelled_original: Option<Offset>,
 }
 
 struct Ending {
@@ -167,6 +174,7 @@ pub(super) struct Watches {
     /// The targets that may have idle tasks.
     callable: BTreeSet<TopicName>,
     next_call: u64,
+    shared: BTreeMap<ParentId, Vec<SharedChild>>,
 }
 
 impl Watches {
@@ -183,6 +191,7 @@ impl Watches {
             targets: BTreeMap::new(),
             callable: BTreeSet::new(),
             next_call: 0,
+            shared: BTreeMap::new(),
         }
     }
 
@@ -231,6 +240,7 @@ impl Watches {
     /// Stops watching the children of a parent.
     pub(super) fn abandon(&mut self, id: ParentId) {
         let Some(parent) = self.parents.remove(&id) else { return };
+        self.shared.remove(&id);
         let mut partitions = BTreeSet::new();
         self.open_children -= parent.children.len();
         for child in parent.children.into_values() {
@@ -310,7 +320,16 @@ impl Watches {
                 continue;
             }
             let task = open.task.clone();
-            parent.children.insert(child, Child { open, watched: None, duplicates: 0 });
+            parent.children.insert(
+                child,
+                Child {
+                    open,
+                    watched: None,
+                    duplicates: 0,
+                    is_duplicate: false,
+                    cancelled_original: None,
+                },
+            );
             self.open_children += 1;
             match task {
                 Ok(task) => self.watch(id, child, task),
@@ -398,8 +417,10 @@ impl Watches {
                 Finding::Outcome(outcome) => {
                     let outcome: Arc<StepEntry> = outcome.into();
                     for (parent, child) in waiters {
-                        let outcome = Arc::clone(&outcome);
-                        self.end(parent, Ending { child, outcome, memory: memory.clone() });
+                        if !self.set_aside_if_shared(parent, child, partition, &outcome) {
+                            let outcome = Arc::clone(&outcome);
+                            self.end(parent, Ending { child, outcome, memory: memory.clone() });
+                        }
                     }
                 }
                 Finding::Dead { outcome, since } => {
@@ -461,6 +482,7 @@ impl Watches {
         let is_parent = original.topic == self.queue && original.offset == parent.task;
         let Some(child) = self.child_mut(parent, id) else { return };
         child.duplicates += 1;
+        child.is_duplicate = true;
         if is_parent || child.duplicates > STEP_LOG_LEN_MAX {
             let outcome = Arc::new(outcome::circular_duplicate());
             self.end(parent, Ending { child: id, outcome, memory: None });

@@ -69,9 +69,10 @@ impl InternalCalls {
         holder: &Holder,
         partition: &TopicName,
         producer: &str,
+        source: publish::Source<'_>,
         messages: BTreeMap<u64, Message>,
     ) -> Result<Published, Fault> {
-        publish::store_numbered(&self.0, holder, partition, producer, messages).await
+        publish::store_numbered(&self.0, holder, partition, producer, source, messages).await
     }
 
     /// Stores scheduled messages in the same log record as the marks of their schedules. Returns

@@ -32,6 +32,7 @@ pub use attached::AttachedConsumers;
 pub use deps::{PullPositions, QueueDeps, RoundRobin};
 pub use internal::InternalCalls;
 pub use malformed::Malformed;
+pub(crate) use publish::Source;
 pub use pull::PULL_OPTIONS_LEVEL;
 pub use types::{
     Ack, Action, Attach, Attached, Count, Extend, Lease, Message, MessageId, MissingTopic, Nack,

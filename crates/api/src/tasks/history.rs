@@ -90,7 +90,7 @@ pub(super) async fn rows(
         let retry = history.retries.first().and_then(|event| event.retry_offset);
         let mut row = with_history(row, history);
         outcome.explain(name, &mut row);
-        if matches!(row.state.as_str(), "parked" | "blocked")
+        if (matches!(row.state.as_str(), "parked" | "blocked") || has_ended(&row.state))
             && let Some(obstacle) = deps.topics.spawn_board().obstacle(topic.id, offset)
         {
             let separator = if row.detail.is_empty() { "" } else { "; " };
@@ -142,6 +142,8 @@ fn with_history(mut task: Task, history: TaskHistory) -> Task {
             task.root = event.root;
             task.parent = event.parent;
             task.retry_of = event.retry_of;
+            task.deferred_by = event.deferred_by;
+            task.parent_end = event.parent_end;
             task.key = event.key;
             task.routing_key = event.routing_key;
             task.dedup_key = event.dedup_key;

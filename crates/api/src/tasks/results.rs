@@ -152,6 +152,8 @@ async fn add_missing_summaries(
         task.root = message.root;
         task.parent = message.parent;
         task.retry_of = message.retry_of;
+        task.deferred_by = message.deferred_by;
+        task.parent_end = message.parent_end;
         task.key = message.key;
         task.routing_key = message.routing_key;
         task.dedup_key = message.dedup_key;

@@ -191,6 +191,7 @@ impl Restore {
 
     async fn run(&self) -> Result<RestoreTopicResponse, Fault> {
         let restorer = &*self.restorer;
+        let deferring = restorer.partitions.count_deferring(&self.request.target, None).await?;
         let number = self.begin().await?;
         let before = restorer.catalog.view();
         let running = before.topic_restores().running_on(restorer.catalog.node(), number);
@@ -219,6 +220,15 @@ impl Restore {
         let backup = self.manifest.number;
         tracing::info!(topic = %self.request.target, backup, "restored a topic from a backup");
         notes.extend(self.notes(&before, &after));
+        // Publishing them would undo the steps of tasks that continue from the backup.
+        if deferring > 0 {
+            let note = format!(
+                "replaced tasks with deferred tasks: {deferring}. What they have deferred after \
+                 the backup is lost; clean up after them"
+            );
+            tracing::warn!(topic = %self.request.target, "{note}");
+            notes.push(note);
+        }
         Ok(RestoreTopicResponse { backup, begun_at_ms: self.manifest.begun_at.0, topics, notes })
     }
 

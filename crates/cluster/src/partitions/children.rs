@@ -2,7 +2,7 @@
 
 use super::{CONCURRENT_PARTITIONS_MAX, Partitions};
 use danube_broker_topics::owner_down;
-use danube_catalog::Companion;
+use danube_catalog::{Companion, WORKFLOWS_LEVEL};
 use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::{KeepOutcomes, PublishChildren, PublishedChildren, WatchChildren};
@@ -65,12 +65,7 @@ impl Partitions {
         topic: &TopicName,
         subscription: Option<&SubscriptionName>,
     ) -> Result<(), Fault> {
-        let view = self.catalog.view();
-        let mut partitions = view.partitions(topic);
-        partitions.retain(|name| {
-            let steps = view.topic(name).and_then(|one| view.companion(one.id, Companion::Steps));
-            steps.is_some() && owner_down(&view, name).is_none()
-        });
+        let partitions = self.reachable_with_steps(topic);
         let drain = |partition: TopicName| async move {
             let name = subscription.map(ToString::to_string).unwrap_or_default();
             let remaining: String = self.call(&partition, Operation::DrainSpawns(name)).await?;
@@ -83,6 +78,36 @@ impl Partitions {
         };
         let calls = stream::iter(partitions).map(drain).buffered(CONCURRENT_PARTITIONS_MAX);
         calls.boxed().try_collect().await
+    }
+
+    /// Counts the unfinished tasks that have deferred tasks, in a topic or in one of its
+    /// subscriptions. A partition whose broker is down is left out.
+    pub async fn count_deferring(
+        &self,
+        topic: &TopicName,
+        subscription: Option<&SubscriptionName>,
+    ) -> Result<u64, Fault> {
+        if !self.catalog.view().accepts_level(WORKFLOWS_LEVEL) {
+            return Ok(0);
+        }
+        let count = |partition: TopicName| async move {
+            let name = subscription.map(ToString::to_string).unwrap_or_default();
+            self.call::<u64>(&partition, Operation::CountDeferring(name)).await
+        };
+        let calls = stream::iter(self.reachable_with_steps(topic)).map(count);
+        let counts: Vec<_> =
+            calls.buffered(CONCURRENT_PARTITIONS_MAX).boxed().try_collect().await?;
+        Ok(counts.into_iter().sum())
+    }
+
+    fn reachable_with_steps(&self, topic: &TopicName) -> Vec<TopicName> {
+        let view = self.catalog.view();
+        let mut partitions = view.partitions(topic);
+        partitions.retain(|name| {
+            let steps = view.topic(name).and_then(|one| view.companion(one.id, Companion::Steps));
+            steps.is_some() && owner_down(&view, name).is_none()
+        });
+        partitions
     }
 
     pub(super) fn child_calls(&self) -> Result<Arc<dyn ChildCalls>, Fault> {

@@ -11,6 +11,7 @@ use danube_wire::peer::read_partition::Start;
 use danube_wire::peer::{
     BranchSize, PartitionOffsets, PartitionRecords, PartitionResult, ReadPartition,
 };
+use danube_wire::proto::task::Changed;
 use danube_wire::unary::Message;
 
 impl Partitions {
@@ -72,10 +73,19 @@ impl Partitions {
                 topics.keep_outcomes(name, &request.offsets).await?;
                 Vec::new()
             }
+            Operation::PlanRetry(message) => {
+                let plan = topics.plan_retry(&topics.get(name).await?, message.clone()).await?;
+                Changed { plan, ..Changed::default() }.encode_to_vec()
+            }
             Operation::DrainSpawns(subscription) => {
                 let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
                 let only = named.map(SubscriptionName::parse).transpose()?;
                 topics.drain_spawns(name, only.as_ref()).await.unwrap_or_default().encode_to_vec()
+            }
+            Operation::CountDeferring(subscription) => {
+                let named = Some(subscription.as_str()).filter(|name| !name.is_empty());
+                let only = named.map(SubscriptionName::parse).transpose()?;
+                topics.count_deferring(name, only.as_ref()).encode_to_vec()
             }
             Operation::ApplyCancellation(root) => {
                 topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()

@@ -143,7 +143,9 @@ impl OpenBackup {
                     self.check_children(queue, task, head, None, found)?;
                 }
             }
-            for (_, spawn) in progress.tasks().logs.spawns() {
+            let logs = &progress.tasks().logs;
+            let deferred = logs.deferrals.iter().map(|(_, deferral)| deferral.spawn);
+            for spawn in logs.spawns().map(|(_, spawn)| *spawn).chain(deferred) {
                 let heads = LogHeads { steps: Some(spawn.head()), output: None };
                 self.check_heads(queue, spawn.task, heads, found);
             }

@@ -6,6 +6,7 @@
 
 use super::records::{END_REASONS_MAX, ENDED_RANGES_MAX};
 use super::records::{EndReason, EndedRange, OutcomeScope, TaskStep};
+use super::task_log::ParentEnd;
 use super::{DeliveryEngine, EngineEffect, ProgressStep};
 use crate::ids::Offset;
 use crate::task::DiscardReason;
@@ -80,6 +81,7 @@ impl DeliveryEngine {
         reason: DiscardReason,
         out: &mut Vec<EngineEffect>,
     ) {
+        self.end_deferrals(first, end, ParentEnd::Unacked(reason.into()), out);
         let needed = match reason {
             DiscardReason::Unmatched => OutcomeRecords::All,
             _ => OutcomeRecords::Rare,
@@ -116,6 +118,7 @@ impl DeliveryEngine {
         end: Offset,
         out: &mut Vec<EngineEffect>,
     ) {
+        self.end_deferrals(first, end, ParentEnd::Unacked(DiscardReason::Deleted.into()), out);
         let known_from = self.rewound_end.clamp(first, end);
         if first < known_from {
             self.on_forgotten(known_from, out);
@@ -152,6 +155,7 @@ impl DeliveryEngine {
         });
         let mut kept = self.progress.tasks().outcome_steps_below(to);
         kept.extend(self.spawn_steps_after_seek(to));
+        kept.extend(self.deferral_steps_after_seek());
         self.record(ProgressStep::Moved { cursor: to }, out);
         for step in kept {
             self.record(step.into(), out);

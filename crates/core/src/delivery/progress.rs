@@ -254,6 +254,8 @@ impl Progress {
                 | TaskStep::Logged(offset, _)
                 | TaskStep::Rejected(offset)
                     if self.is_finished(offset) => {}
+                TaskStep::Deferring(id, Some(ref deferral))
+                    if deferral.is_armed() && self.is_finished(id.task) => {}
                 _ => self.tasks.apply(step),
             },
         }

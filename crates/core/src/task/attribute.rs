@@ -36,6 +36,10 @@ pub const SCHEDULE: &str = "x-danube-schedule";
 pub const SCHEDULED_FOR: &str = "x-danube-scheduled-for-ms";
 /// Attribute with the ids of the task's ancestors, nearest first, separated by spaces.
 pub const ANCESTORS: &str = "x-danube-ancestors";
+/// Attribute of a deferred task with the id of its parent. Set by the broker.
+pub const DEFERRED_BY: &str = "x-danube-deferred-by";
+/// Attribute of a deferred task with the state in which its parent has ended. Set by the broker.
+pub const PARENT_END: &str = "x-danube-parent-end";
 /// Attribute with the error text in the reply to a failed request.
 pub const ERROR: &str = "x-danube-error";
 
@@ -64,7 +68,7 @@ pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";
 
 /// Every task attribute.
-pub const ALL: [&str; 22] = [
+pub const ALL: [&str; 24] = [
     CORRELATION_ID,
     REPLY_TO,
     PARENT,
@@ -87,4 +91,6 @@ pub const ALL: [&str; 22] = [
     DEDUP_KEY,
     DEDUP_KEEP,
     DEDUP_WINDOW,
+    DEFERRED_BY,
+    PARENT_END,
 ];

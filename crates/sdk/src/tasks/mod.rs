@@ -18,7 +18,7 @@ mod worker;
 pub use lookup::{TaskAttempt, TaskEvent, TaskInfo};
 pub use output::{OutputEvent, TaskToken};
 pub use result::TaskResult;
-pub use steps::{Step, StepEntry, StepLog};
+pub use steps::{ParentEnd, Step, StepEntry, StepLog, TaskEnd};
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;

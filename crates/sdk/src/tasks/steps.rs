@@ -14,6 +14,47 @@ use std::time::Duration;
 /// An upper bound of what the encoding adds to a step or a message, in bytes.
 const OVERHEAD: usize = 48;
 
+/// How a task can end. Each end is exactly one of the first three. See [`Step::defer`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TaskEnd {
+    /// It was acknowledged.
+    Done,
+    /// It was dead-lettered, dropped or lost, or has expired.
+    Failed,
+    /// It was cancelled, purged, skipped by a seek, or replaced by a duplicate.
+    Cancelled,
+    /// The part of `Failed` in which it has expired.
+    Expired,
+    /// The part of `Cancelled` in which its queue was purged.
+    Purged,
+}
+
+impl TaskEnd {
+    /// Covers every end.
+    pub const ANY: [TaskEnd; 3] = [TaskEnd::Done, TaskEnd::Failed, TaskEnd::Cancelled];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            TaskEnd::Done => "done",
+            TaskEnd::Failed => "failed",
+            TaskEnd::Cancelled => "cancelled",
+            TaskEnd::Expired => "expired",
+            TaskEnd::Purged => "purged",
+        }
+    }
+}
+
+/// The end for which a deferred task was published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ParentEnd<'a> {
+    /// The id of the task that has deferred it.
+    pub task: &'a str,
+    /// That task's state, such as `done`, `dead_lettered` or `cancelled`.
+    pub state: &'a str,
+}
+
 /// An entry for a task's step log. See [`Task::record`](crate::Task::record).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step(stream::Step);
@@ -36,6 +77,20 @@ impl Step {
         let spawn =
             stream::Spawn { topic: qualified(topic).into_owned(), messages, on: Vec::new() };
         Step(stream::Step { name: name.into(), spawn: Some(spawn), ..Default::default() })
+    }
+
+    /// Creates a step that defers `task`: the broker publishes it to `topic` once, when the
+    /// recording task ends in one of the ways in `on`. With an empty `on`, that is never.
+    ///
+    /// Record it before the effect that it undoes. It is outside the recording task's tree, and
+    /// has a [`parent_end`](crate::Task::parent_end).
+    pub fn defer(name: impl Into<String>, topic: &str, task: NewMessage, on: &[TaskEnd]) -> Step {
+        let spawn = (!on.is_empty()).then(|| stream::Spawn {
+            topic: qualified(topic).into_owned(),
+            messages: vec![child(task)],
+            on: on.iter().map(|end| end.as_str().to_owned()).collect(),
+        });
+        Step(stream::Step { name: name.into(), spawn, ..Default::default() }).tag("defer")
     }
 
     /// Marks the step as a failure. A retry of the task keeps only the steps before the first one.
@@ -65,7 +120,9 @@ impl Step {
             let key = message.routing_key.as_ref().map_or(0, String::len);
             OVERHEAD + message.payload.len() + key + attributes.sum::<usize>()
         });
-        let topic = step.spawn.as_ref().map_or(0, |spawn| spawn.topic.len());
+        let topic = step.spawn.as_ref().map_or(0, |spawn| {
+            spawn.topic.len() + spawn.on.iter().map(|end| end.len() + 2).sum::<usize>()
+        });
         let names = step.name.len() + step.tag.len() + step.content_type.len() + topic;
         OVERHEAD + names + step.value.len() + children.sum::<usize>()
     }
@@ -142,6 +199,8 @@ pub struct StepEntry {
     pub principal: String,
     /// The number of children of a spawn.
     pub count: u32,
+    /// For a step that [defers](Step::defer) a task, the ends at which that is published.
+    pub on: Vec<String>,
     /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
     pub children: Vec<String>,
     /// The number of an outcome's child in its spawn, from 0.
@@ -169,6 +228,7 @@ impl StepEntry {
             id: entry.id,
             principal: entry.principal,
             count: entry.count,
+            on: entry.on,
             children: entry.children,
             child: entry.child,
             task: entry.task,

@@ -6,7 +6,7 @@
 use super::log_writer::LogWriter;
 use super::passed_on;
 use super::result::TaskResult;
-use super::steps::{Step, StepLog};
+use super::steps::{ParentEnd, Step, StepLog};
 use crate::message::millis;
 use crate::names::qualified;
 use crate::session::consumer::{Admission, Intake, TaskCommand, TaskLease, WorkerLeases};
@@ -238,6 +238,12 @@ impl Task {
             ));
         };
         Ok(seed.key_of_record(Offset(message.offset), &message.record))
+    }
+
+    /// Returns how the parent of a [deferred](Step::defer) task has ended, or `None` for any other.
+    pub fn parent_end(&self) -> Option<ParentEnd<'_>> {
+        let task = self.attribute(attribute::DEFERRED_BY)?;
+        Some(ParentEnd { task, state: self.attribute(attribute::PARENT_END)? })
     }
 
     /// Submits a child task in the same task tree. Cancelling the tree, this task or one of its

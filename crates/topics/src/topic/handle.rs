@@ -10,6 +10,7 @@ use super::admission::PublishAdmission;
 use super::deps::TopicDeps;
 use super::describe::TopicDescription;
 use super::gauges::TopicGauges;
+use super::inheritance::any_inherits;
 use super::mailbox::Mailbox;
 use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe, TopicMessage};
 use super::settlement::{self, ClientSettlement, SettleCallback, SettlementOutcome};
@@ -466,6 +467,12 @@ impl TopicHandle {
         if waits_for_outcomes(&mut settlements)
             && let Err(fault) =
                 Box::pin(self.count_seen_outcomes(&subscription, &mut settlements)).await
+        {
+            done(Err(fault));
+            return Ok(());
+        }
+        if any_inherits(&settlements)
+            && let Err(fault) = Box::pin(self.add_inherited(&subscription, &mut settlements)).await
         {
             done(Err(fault));
             return Ok(());

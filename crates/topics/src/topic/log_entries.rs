@@ -3,14 +3,16 @@
 use super::settlement::ClientDisposition;
 use danube_core::Fault;
 use danube_core::delivery::task_log::{
-    ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, FINGERPRINT_LEN_MAX, LogRefusal,
-    OUTPUT_RECORD_BYTES_MAX, RefusalKind, SPAWN_CHILDREN_MAX,
+    ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, EndSet, FINGERPRINT_LEN_MAX,
+    LogRefusal, OUTPUT_RECORD_BYTES_MAX, RefusalKind, SPAWN_CHILDREN_MAX,
 };
+use danube_core::task::attribute::DEDUP_KEY;
 use danube_core::text::truncate;
-use danube_wire::proto::stream::{Output, Step};
+use danube_wire::proto::stream::{Output, Spawn, Step};
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, kind};
 use danube_wire::unary::Message;
+use std::collections::BTreeMap;
 
 /// Builds the disposition with which the principal `by` records a step. The caller must have
 /// authorized its spawn and checked the messages.
@@ -44,7 +46,18 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         ..StepEntry::default()
     });
     if let Some(spawn) = spawn {
-        kind::SPAWN.clone_into(&mut stored.entry.kind);
+        if let Err(fault) = check_spawn(&spawn, is_workflow) {
+            let refusal = LogRefusal::new(RefusalKind::Invalid, fault.message);
+            return ClientDisposition::Refuse(Box::new(of_step(&stored.entry.name, refusal)));
+        }
+        if spawn.on.is_empty() {
+            kind::SPAWN.clone_into(&mut stored.entry.kind);
+        }
+        for end in spawn.on {
+            if !stored.entry.on.contains(&end) {
+                stored.entry.on.push(end);
+            }
+        }
         stored.entry.topic = spawn.topic;
         stored.entry.count = spawn.messages.len() as u32;
         stored.entry.principal = by.to_owned();
@@ -96,6 +109,26 @@ pub(super) fn signal(entry: StepEntry) -> Result<StoredStep, Fault> {
     Ok(stored)
 }
 
+fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
+    EndSet::parse(&spawn.on)?;
+    // A plain worker's duplicates have the outcome of their original.
+    if !is_workflow && spawn.on.is_empty() {
+        return Ok(());
+    }
+    let mut numbers = BTreeMap::new();
+    for (number, child) in spawn.messages.iter().enumerate() {
+        if let Some(key) = child.attributes.get(DEDUP_KEY)
+            && let Some(first) = numbers.insert(key, number)
+        {
+            return Err(Fault::invalid(format!(
+                "children {first} and {number} have the same dedup key, so only one of them would \
+                 run; give each its own key, or none"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn check(step: &StoredStep) -> Result<(), LogRefusal> {
     let StoredStep { entry, messages, .. } = step;
     let invalid = |message: String| Err(LogRefusal::new(RefusalKind::Invalid, message));
@@ -107,7 +140,7 @@ fn check(step: &StoredStep) -> Result<(), LogRefusal> {
     check_len("its content type", &entry.content_type, ENTRY_NAME_LEN_MAX)?;
     check_len("its tag", &entry.tag, ENTRY_TAG_LEN_MAX)?;
     check_len("its fingerprint", &entry.fingerprint, FINGERPRINT_LEN_MAX)?;
-    if entry.kind == kind::SPAWN {
+    if entry.kind == kind::SPAWN || !entry.on.is_empty() {
         if !entry.value.is_empty() {
             return invalid("it has both a value and children".to_owned());
         }

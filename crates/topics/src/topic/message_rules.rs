@@ -26,6 +26,8 @@ pub enum Candidate<'a> {
     /// A replayed dead letter with a new payload. Only that payload is checked, because the broker
     /// has added to the attributes since they were admitted.
     EditedCopy(&'a Record),
+    /// A deferred task. Its size and its schema were checked when its parent could still react.
+    Deferred(&'a StreamMessage),
 }
 
 /// The rules of one topic at one moment, which are looked up once for a batch.
@@ -83,6 +85,10 @@ impl MessageRules<'_> {
                     self.topic.admit_task(record.entries())?;
                 }
                 Ok(())
+            }
+            Candidate::Deferred(message) => {
+                let attributes = message.attributes.iter();
+                self.topic.admit_task(attributes.map(|(name, value)| (&**name, &**value)))
             }
             Candidate::EditedCopy(record) => {
                 let payload = record.payload();

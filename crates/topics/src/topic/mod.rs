@@ -19,6 +19,7 @@ mod feature_marks;
 mod follow;
 mod gauges;
 mod handle;
+mod inheritance;
 mod kept_memory;
 mod log_entries;
 mod mailbox;
@@ -72,6 +73,7 @@ pub use stream::{
     ConsumerProtocol, DeliveryTerms, FANOUT_LEN_MAX, QueueNotice, QueueReader, StreamEndReason,
 };
 pub(crate) use survey::SharedSurvey;
+pub(crate) use task_logs::OrphanId;
 pub use tasks::{InspectedTask, TaskInspection, TaskSelector, parse_task};
 pub use workers::RunningTasks;
 

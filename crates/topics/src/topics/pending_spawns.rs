@@ -4,9 +4,9 @@
 use super::Topics;
 use crate::step_hold::LogExtent;
 use crate::task_logs::LogReader;
-use crate::topic::TopicHandle;
+use crate::topic::{OrphanId, TopicHandle};
 use danube_catalog::{Companion, Topic};
-use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
+use danube_core::delivery::task_log::PendingSpawn;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicName};
 use danube_store::TopicLog;
 use danube_wire::task_log::StoredStep;
@@ -21,10 +21,10 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a queue refuses new spawns for a deletion. One that takes longer renews it.
 const REFUSAL_MS: u64 = 15_000;
 
-/// A pending spawn whose entry is in the log of no unfinished task.
+/// A pending spawn or a deferral whose entry is in the log of no unfinished task.
 pub(super) struct OrphanedSpawn {
     subscription: SubscriptionId,
-    id: SpawnId,
+    id: OrphanId,
     spawn: PendingSpawn,
 }
 
@@ -34,7 +34,15 @@ pub(super) fn orphans_before(queue: &TopicLog, end: Offset) -> Vec<OrphanedSpawn
     queue.visit_subscriptions(|subscription, progress| {
         let logs = &progress.tasks().logs;
         let old = logs.spawns().filter(|(_, spawn)| spawn.record < end && logs.is_orphaned(spawn));
-        found.extend(old.map(|(id, &spawn)| OrphanedSpawn { subscription, id, spawn }));
+        for (id, &spawn) in old {
+            found.push(OrphanedSpawn { subscription, id: OrphanId::Spawn(id), spawn });
+        }
+        for (id, deferral) in logs.deferrals.iter() {
+            let spawn = deferral.spawn;
+            if spawn.record < end && spawn.is_detached {
+                found.push(OrphanedSpawn { subscription, id: OrphanId::Deferral(id), spawn });
+            }
+        }
     });
     found.sort_by_key(|orphan| orphan.spawn.record);
     found
@@ -84,6 +92,44 @@ impl Topics {
         tasks
     }
 
+    /// Returns whether this broker has the queue `topic`, and a task of it has deferred tasks.
+    pub fn has_deferrals(&self, topic: &Topic) -> bool {
+        let has_steps = self.deps.catalog.view().companion(topic.id, Companion::Steps).is_some();
+        if !has_steps || topic.owner != self.deps.catalog.node() {
+            return false;
+        }
+        let mut has_any = false;
+        self.deps.store.topic(topic.id, topic.epoch).visit_subscriptions(|_, progress| {
+            has_any |= !progress.tasks().logs.deferrals.is_empty();
+        });
+        has_any
+    }
+
+    /// Counts the unfinished tasks of a partition that have deferred tasks, in one subscription or
+    /// in all. Those of a damaged log do not count, because they can never be published.
+    pub fn count_deferring(&self, name: &TopicName, only: Option<&SubscriptionName>) -> u64 {
+        let view = self.deps.catalog.view();
+        let Some(topic) = view.topic(name).filter(|topic| self.can_spawn(topic)) else { return 0 };
+        let log = self.deps.store.topic(topic.id, topic.epoch);
+        let mut tasks = BTreeSet::new();
+        for (subscription, record) in &topic.subscriptions {
+            if only.is_none_or(|only| only == subscription) {
+                log.read_subscription(record.id, record.start, |progress| {
+                    let all = progress.tasks().logs.deferrals.iter();
+                    tasks.extend(all.filter(|(_, one)| one.is_armed()).map(|(id, _)| id.task));
+                });
+            }
+        }
+        tasks.len() as u64
+    }
+
+    /// Returns whether a queue has a steps topic, and neither log is damaged.
+    fn can_spawn(&self, topic: &Topic) -> bool {
+        let is_whole = |t: &Topic| self.deps.store.topic(t.id, t.epoch).damage().is_none();
+        let view = self.deps.catalog.view();
+        is_whole(topic) && view.companion(topic.id, Companion::Steps).is_some_and(is_whole)
+    }
+
     /// Prepares the deletion of a partition, or of one of its subscriptions: stops new spawns, and
     /// waits for the pending ones. Returns a description of those that remain, if any do.
     pub async fn drain_spawns(
@@ -98,8 +144,7 @@ impl Topics {
             None => None,
         };
         // The spawns of a damaged log are never published, and deleting it must stay possible.
-        let is_damaged = |t: &Topic| self.deps.store.topic(t.id, t.epoch).damage().is_some();
-        if is_damaged(topic) || is_damaged(view.companion(topic.id, Companion::Steps)?) {
+        if !self.can_spawn(topic) {
             return None;
         }
         let began = Instant::now();

@@ -125,6 +125,7 @@ impl Topics {
                 if let Some(steps) = self.settled_companion(&view, id, Companion::Steps) {
                     let DueQueue { topic, log: queue, kept_ms, .. } = due;
                     let swept = SweptQueue { topic, queue, steps, kept_ms };
+                    self.expire_parents(&swept).await?;
                     self.advance_hold(&swept).await?;
                     self.copy_old_logs(&swept).await?;
                 }
@@ -168,6 +169,26 @@ impl Topics {
         Some(DueQueue { name, topic, log, kept_ms })
     }
 
+    /// Gives the queue's actor a turn if a parent of deferred tasks has reached `expire_after`. An
+    /// idle queue has no timer for that.
+    async fn expire_parents(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
+        let policy = QueuePolicy::parse(&swept.topic.overrides.queue).unwrap_or_default();
+        for (name, record) in &swept.topic.subscriptions {
+            let Some(age_ms) = policy.expire_after_ms.get(name.as_str()) else { continue };
+            let oldest = swept.queue.read_subscription(record.id, record.start, |progress| {
+                progress.tasks().logs.deferrals.iter().next()
+            });
+            let Some((oldest, _)) = oldest else { continue };
+            let kept_from = WallMs(Clock::wall().0.saturating_sub(*age_ms));
+            if oldest.task < scan::locate(&swept.queue, Position::Time(kept_from)).await?
+                && let Some(queue) = self.get_by_id(swept.topic.id).await?
+            {
+                return queue.barrier().await;
+            }
+        }
+        Ok(())
+    }
+
     async fn advance_hold(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
         let before = swept.hold();
         let advance = || {
@@ -206,7 +227,7 @@ impl Topics {
         }
         for log in old.into_iter().take_while(|_| Instant::now() < deadline) {
             let head = log.chain.head();
-            self.rewrite_steps(&queue, log.subscription, log.task, head, |_| true).await?;
+            self.rewrite_steps(&queue, log.subscription, log.task, head).await?;
         }
         Ok(())
     }

@@ -3,7 +3,9 @@
 //!
 //! Invariant: these attributes are stripped from client publishes, so clients cannot forge them.
 
-use danube_core::task::attribute::{ANSWER, CHECKPOINT, SCHEDULE, SCHEDULED_FOR};
+use danube_core::task::attribute::{
+    ANSWER, CHECKPOINT, DEFERRED_BY, PARENT_END, SCHEDULE, SCHEDULED_FOR,
+};
 
 /// Attribute with the topic in which a dead letter first failed.
 pub const ORIGINAL_TOPIC: &str = "x-original-topic";
@@ -16,6 +18,7 @@ pub const ORIGINAL_PRODUCER_ID: &str = "x-original-producer-id";
 /// Attribute with the address of the broker that served a dead letter's original topic.
 pub const ORIGINAL_BROKER_ADDR: &str = "x-original-broker-addr";
 /// Attribute of a copy, such as a dead letter, with the idempotency key of the original.
+/// A workflow's child and a deferred task have their derived key in it.
 pub const ORIGINAL_IDEMPOTENCY_KEY: &str = "x-original-idempotency-key";
 /// Attribute of a dead letter and of its retry with the failed task's checkpoint, in Base64.
 pub const ORIGINAL_CHECKPOINT: &str = "x-original-checkpoint-b64";
@@ -23,6 +26,13 @@ pub const ORIGINAL_CHECKPOINT: &str = "x-original-checkpoint-b64";
 pub const ORIGINAL_ANSWER: &str = "x-original-answer-b64";
 /// Attribute of a dead letter and of its retry that says where the failed task's step log is.
 pub const ORIGINAL_STEPS: &str = "x-original-steps";
+/// Attribute of a workflow's dead letter and of its retry, which must not start over by default.
+/// It outlasts the step log. Its value is ignored.
+pub const NEEDS_STEPS: &str = "x-replay-needs-steps";
+/// Attribute of a retry with its [options](crate::retry_options), unless they are the default.
+pub const RETRY_OPTIONS: &str = "x-replay-options";
+/// Attribute of a dead letter with the number of deferred tasks that its failure has released.
+pub const ORIGINAL_DEFERRED: &str = "x-original-deferred";
 /// Attribute with the poison policy that dead-lettered the message.
 pub const POISON_POLICY: &str = "x-poison-policy";
 /// Attribute with the number of delivery attempts made before the message was dead-lettered.
@@ -55,7 +65,8 @@ const RESERVED_PREFIXES: [&str; 7] = [
     "x-danube-replayed-",
     RECOVERED_FROM,
 ];
-const RESERVED_NAMES: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
+const RESERVED_NAMES: [&str; 7] =
+    ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR, DEFERRED_BY, PARENT_END];
 
 /// Checks whether the attribute `key` is reserved for the broker and is stripped from client
 /// publishes.

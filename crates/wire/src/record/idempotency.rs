@@ -85,6 +85,16 @@ impl KeySeed {
     }
 }
 
+/// Returns the first 16 bytes of the SHA-256 of `fields`, each of which follows its length.
+pub(crate) fn hash_fields(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> [u8; 16] {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    for field in fields {
+        hash.update(&(field.as_ref().len() as u64).to_be_bytes());
+        hash.update(field.as_ref());
+    }
+    *hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
 /// Returns the key that a copy has from its original. A dead letter only keeps it for the retry:
 /// to handle the dead letter is other work, with a key of its own.
 fn inherited<'a>(attribute: impl Fn(&'static str) -> Option<&'a str>) -> Option<String> {

@@ -112,8 +112,13 @@ impl Restore {
         let mut notes = Vec::new();
         if after.partitions(target).iter().any(|partition| after.runs_tasks(partition)) {
             notes.push(
-                "children that are spawned again, tasks that handlers submit again and repeated \
-                 firings of schedules get new idempotency keys"
+                "tasks that handlers submit again, children of plain workers and repeated firings \
+                 of schedules get new idempotency keys; the children of workflows keep theirs"
+                    .to_owned(),
+            );
+            notes.push(
+                "a task that failed or was cancelled after the backup continues, although its \
+                 deferred tasks may have undone its steps; cancel it before workers start"
                     .to_owned(),
             );
             notes.push(

@@ -1,6 +1,7 @@
 //! Builds a whole step log that replaces a task's current one: a copy of it, or what a retry takes
 //! over from its failed task.
 
+use super::deferral::{Deferral, DeferralId, DeferralTerms};
 use super::{Chain, EntryRole, LogHead, PendingSpawn, RecordLinks, SpawnId, StepCounts, TaskLog};
 use crate::delivery::records::TaskStep;
 use crate::ids::Offset;
@@ -16,6 +17,7 @@ pub struct LogRewrite {
     counts: StepCounts,
     /// The spawns without a `spawned` entry, by their index.
     unconfirmed: BTreeMap<u32, (SpawnId, PendingSpawn)>,
+    deferrals: BTreeMap<DeferralId, Deferral>,
 }
 
 impl LogRewrite {
@@ -26,6 +28,7 @@ impl LogRewrite {
             chain: None,
             counts: StepCounts::default(),
             unconfirmed: BTreeMap::new(),
+            deferrals: BTreeMap::new(),
         }
     }
 
@@ -49,8 +52,7 @@ impl LogRewrite {
             match role {
                 EntryRole::Spawn { id, .. } => {
                     let index = self.counts.recorded;
-                    let task = self.task;
-                    let spawn = PendingSpawn { task, index, position, record, is_detached: false };
+                    let spawn = PendingSpawn::at(self.task, index, position, record);
                     self.unconfirmed.insert(index, (id, spawn));
                 }
                 EntryRole::Spawned { index } => _ = self.unconfirmed.remove(&index),
@@ -61,6 +63,21 @@ impl LogRewrite {
         }
         let len = entries.len() as u32;
         self.chain = Some(Chain::extended(self.chain.as_ref(), record, len, total_bytes));
+    }
+
+    /// Notes that an entry of the record which was added last defers tasks.
+    pub fn add_deferral(&mut self, id: SpawnId, terms: DeferralTerms, index: u32, position: u32) {
+        let Some(chain) = self.chain else { return };
+        let spawn = PendingSpawn::at(self.task, index, position, chain.last.record);
+        self.deferrals.insert(DeferralId { task: self.task, entry: id }, Deferral { terms, spawn });
+    }
+
+    pub fn deferral_ids(&self) -> impl Iterator<Item = DeferralId> {
+        self.deferrals.keys().copied()
+    }
+
+    pub(in crate::delivery) fn has_deferral(&self, id: DeferralId) -> bool {
+        self.deferrals.contains_key(&id)
     }
 
     /// Returns whether the new log is no mere copy of the one that it replaces.
@@ -89,6 +106,8 @@ impl LogRewrite {
         let log = TaskLog { steps: self.chain, counts: self.counts, is_rewritten: true, ..before };
         let spawns =
             self.unconfirmed.values().map(|(id, spawn)| TaskStep::Spawning(*id, Some(*spawn)));
-        Some(spawns.chain([TaskStep::Logged(self.task, Box::new(log))]).collect())
+        let deferrals =
+            self.deferrals.iter().map(|(id, deferral)| TaskStep::deferring(*id, Some(*deferral)));
+        Some(spawns.chain(deferrals).chain([TaskStep::Logged(self.task, Box::new(log))]).collect())
     }
 }

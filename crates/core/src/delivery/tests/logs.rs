@@ -1,5 +1,7 @@
 //! Tests of the step logs and the output of tasks, and of the waits for them.
 
+mod deferrals;
+
 use super::script::config;
 use crate::delivery::history::HistoryEntry;
 use crate::delivery::task_log::{

@@ -2,7 +2,9 @@
 
 use super::{JOBS, LONG_TIME, start};
 use crate::wire::within;
-use danube_sdk::{Client, Error, NewMessage, Outcome, Park, Step, Task, TaskResult, Worker};
+use danube_sdk::{
+    Client, Error, NewMessage, Outcome, Park, Step, Task, TaskEnd, TaskResult, Worker,
+};
 use std::time::Duration;
 
 type Handled = Result<Outcome, Box<dyn std::error::Error + Send + Sync>>;
@@ -100,4 +102,34 @@ async fn a_task_records_spawns_waits_emits_and_acks_with_a_child() {
             other => panic!("{payload}: {other:?}"),
         }
     }
+}
+
+async fn defer_or_clean_up(task: Task) -> Handled {
+    if let Some(end) = task.parent_end() {
+        let text =
+            format!("{} after {} is {}", str::from_utf8(&task.payload())?, end.task, end.state);
+        return Ok(Outcome::Reply(text.into()));
+    }
+    let defer = |name: &'static str, on| Step::defer(name, JOBS, NewMessage::new(name), on);
+    task.record(0, defer("never", &[])).await?;
+    task.record(1, defer("refund", &[TaskEnd::Failed])).await?;
+    task.record_with_ack(2, defer("release", &TaskEnd::ANY)).await?;
+    Ok(Outcome::Done)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deferred_task_learns_how_its_parent_has_ended() {
+    let (_node, client) = start().await;
+    let _worker = client.worker(JOBS, "workers").start(defer_or_clean_up).await.expect("starts");
+    let parent = client.submit(JOBS, NewMessage::new("order")).await.expect("stored");
+    let deferred = format!("{JOBS}@1");
+    within("the deferred task", async {
+        while client.task(&deferred).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    let result = client.result(&deferred, LONG_TIME).await.expect("done").expect("has a result");
+    assert_eq!(result.payload(), format!("release after {parent} is done").as_str());
+    assert_eq!(client.steps(&parent).await.expect("kept").entries[1].on, ["failed"]);
 }

@@ -80,6 +80,10 @@ pub(crate) struct Entries {
     pub(crate) result: Option<TaskResult>,
 }
 
+fn defers(steps: &[Step]) -> bool {
+    steps.iter().filter_map(|step| step.spawn.as_ref()).any(|spawn| !spawn.on.is_empty())
+}
+
 impl TaskCommand {
     fn uses_logs(&self) -> bool {
         match self {
@@ -293,6 +297,11 @@ impl TaskLease {
             _ if command.uses_logs() && !queue.knows_steps => {
                 let why = "the broker has no steps; upgrade it, and in a cluster run \
                            `danube ctl cluster finalize-upgrade`";
+                return Err(self.refused("Unsupported", why));
+            }
+            TaskCommand::Record(entries) if !queue.knows_workflows && defers(&entries.steps) => {
+                let why = "the broker has no deferred tasks; upgrade it, in a cluster run \
+                           `danube ctl cluster finalize-upgrade`, and restart this worker";
                 return Err(self.refused("Unsupported", why));
             }
             TaskCommand::Emit(output) => {

@@ -125,6 +125,8 @@ pub(crate) struct DeliveryQueue {
     pub(super) knows_yes_or_no: bool,
     /// False if the broker would ignore steps, output and a wait for the step log.
     pub(super) knows_steps: bool,
+    /// False if the broker might publish a deferred task at once.
+    pub(super) knows_workflows: bool,
 }
 
 impl ConsumerOutput {
@@ -411,6 +413,7 @@ impl SessionConsumer {
                 consumer,
                 knows_yes_or_no,
                 knows_steps,
+                knows_workflows: joined.knows_workflows,
             });
             self.supervisor.leases().inspect(|leases| leases.joined(&queue));
             queue

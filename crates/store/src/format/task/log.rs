@@ -1,10 +1,12 @@
 //! Encodes the state of a task's step log and output, its pending spawns and its cancellation.
 
-use super::{offset, optional, put_numbers, put_optional};
+use super::{ending_code, endings, offset, optional, put_numbers, put_optional};
 use crate::format::input::ByteReader;
 use danube_core::delivery::task_log::{
-    CancelledLog, Chain, Emitted, Link, LogHead, LogWait, PendingSpawn, StepCounts, TaskLog,
+    CancelledLog, Chain, Deferral, DeferralTerms, Emitted, EndSet, Link, LogHead, LogWait,
+    ParentEnd, PendingSpawn, StepCounts, TaskLog,
 };
+use danube_core::task::KeyHash;
 
 fn put_counts<const N: usize>(out: &mut Vec<u8>, counts: [u32; N]) {
     out.extend(counts.map(u32::to_le_bytes).as_flattened());
@@ -80,7 +82,7 @@ pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
 }
 
 pub(super) fn put_spawn(out: &mut Vec<u8>, spawn: PendingSpawn) {
-    let PendingSpawn { task, index, position, record, is_detached } = spawn;
+    let PendingSpawn { task, index, position, record, is_detached, parent_end: _ } = spawn;
     put_numbers(out, [task.0, record.0]);
     put_counts(out, [index, position]);
     out.push(is_detached.into());
@@ -93,7 +95,44 @@ pub(super) fn spawn(input: &mut ByteReader<'_>) -> Option<PendingSpawn> {
         index: input.u32()?,
         position: input.u32()?,
         is_detached: input.flag()?,
+        parent_end: None,
     })
+}
+
+pub(super) fn put_deferred_spawn(out: &mut Vec<u8>, spawn: PendingSpawn) {
+    put_spawn(out, spawn);
+    out.push(match spawn.parent_end {
+        None => 0,
+        Some(ParentEnd::Done) => 1,
+        Some(ParentEnd::Unacked(reason)) => 2 + ending_code(reason),
+    });
+}
+
+pub(super) fn deferred_spawn(input: &mut ByteReader<'_>) -> Option<PendingSpawn> {
+    let spawn = spawn(input)?;
+    let parent_end = match input.u8()? {
+        0 => None,
+        1 => Some(ParentEnd::Done),
+        code => Some(ParentEnd::Unacked(endings().nth(usize::from(code - 2))?)),
+    };
+    Some(PendingSpawn { parent_end, ..spawn })
+}
+
+pub(super) fn put_deferral(out: &mut Vec<u8>, deferral: &Deferral) {
+    let DeferralTerms { on, count, digest } = deferral.terms;
+    out.push(on.0);
+    put_counts(out, [count]);
+    out.extend(digest.0);
+    put_deferred_spawn(out, deferral.spawn);
+}
+
+pub(super) fn deferral(input: &mut ByteReader<'_>) -> Option<Deferral> {
+    let terms = DeferralTerms {
+        on: EndSet(input.u8()?),
+        count: input.u32()?,
+        digest: KeyHash(input.take()?),
+    };
+    Some(Deferral { terms, spawn: deferred_spawn(input)? })
 }
 
 pub(super) fn put_cancelled(out: &mut Vec<u8>, CancelledLog { oldest, head }: CancelledLog) {
@@ -114,8 +153,8 @@ mod tests {
     use super::*;
     use danube_core::Offset;
     use danube_core::delivery::Progress;
-    use danube_core::delivery::records::TaskStep;
-    use danube_core::delivery::task_log::SpawnId;
+    use danube_core::delivery::records::{EndReason, TaskStep};
+    use danube_core::delivery::task_log::{DeferralId, SpawnId};
 
     #[test]
     fn logs_and_spawns_match_the_golden_file_and_are_no_larger_than_they_count() {
@@ -141,8 +180,17 @@ mod tests {
         };
         let id = SpawnId { producer: 1, first_sequence: 2 };
         let task = Offset(3);
-        let spawn =
-            PendingSpawn { task, record: Offset(4), index: 5, position: 6, is_detached: true };
+        let spawn = PendingSpawn {
+            task,
+            record: Offset(4),
+            index: 5,
+            position: 6,
+            is_detached: true,
+            parent_end: None,
+        };
+        let deferral_id = DeferralId { task, entry: id };
+        let terms = DeferralTerms { on: EndSet(7), count: 8, digest: KeyHash([9; 16]) };
+        let ended = |end| PendingSpawn { parent_end: Some(end), ..spawn };
         let steps = [
             TaskStep::Logged(task, Box::new(log)),
             TaskStep::Logged(task, Box::default()),
@@ -153,6 +201,13 @@ mod tests {
                 Some(CancelledLog { oldest: Offset(1), head: chain.head() }),
             ),
             TaskStep::Cancelling(task, None),
+            TaskStep::deferring(deferral_id, Some(Deferral { terms, spawn })),
+            TaskStep::deferring(
+                deferral_id,
+                Some(Deferral { terms, spawn: ended(ParentEnd::Done) }),
+            ),
+            TaskStep::deferring(deferral_id, None),
+            TaskStep::Spawning(id, Some(ended(ParentEnd::Unacked(EndReason::Dropped)))),
         ];
         let mut golden = String::new();
         for step in steps {
@@ -161,8 +216,12 @@ mod tests {
             let mut progress = Progress::default();
             progress.apply(&step.clone().into());
             let counted = progress.tasks().limited_bytes();
-            let forgets =
-                matches!(step, TaskStep::Spawning(_, None) | TaskStep::Cancelling(_, None));
+            let forgets = matches!(
+                step,
+                TaskStep::Spawning(_, None)
+                    | TaskStep::Cancelling(_, None)
+                    | TaskStep::Deferring(_, None)
+            );
             // The subscription's id comes before each step.
             assert!(4 + bytes.len() <= counted || forgets);
             let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));

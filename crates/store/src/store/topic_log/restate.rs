@@ -126,6 +126,10 @@ fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     for (id, _) in old.logs.spawns().filter(|(id, _)| new.logs.spawn(*id).is_none()) {
         steps.push(TaskStep::Spawning(id, None).into());
     }
+    for (id, _) in old.logs.deferrals.iter().filter(|(id, _)| new.logs.deferrals.get(*id).is_none())
+    {
+        steps.push(TaskStep::deferring(id, None).into());
+    }
     let pending: HashSet<_> = new.logs.cancellations().map(|(offset, _)| offset).collect();
     for (offset, _) in old.logs.cancellations().filter(|(offset, _)| !pending.contains(offset)) {
         steps.push(TaskStep::Cancelling(offset, None).into());

@@ -10,7 +10,7 @@
 
 use super::outbox::{DeadLetterOutbox, RemoteCopy};
 use super::{Completion, Completions};
-use crate::step_retry::DeadLog;
+use crate::step_retry::{DeadCopy, DeadLog};
 use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
@@ -50,8 +50,10 @@ pub(super) struct PendingDeadLetter {
     pub(super) body: Record,
     pub(super) saved: Option<SavedTaskState>,
     pub(super) log: Option<Box<TaskLog>>,
-    /// The last record of the copy of its step log, once that is made.
-    pub(super) steps_copy: Option<Offset>,
+    /// The copy of its step log, once that is made.
+    pub(super) steps_copy: Option<DeadCopy>,
+    /// The number of deferred tasks that its failure releases.
+    pub(super) deferred: u32,
 }
 
 impl PendingDeadLetter {
@@ -200,13 +202,24 @@ impl PendingDeadLetter {
         let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
         retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref(), MESSAGE_LEN_MAX);
         if self.log.as_ref().is_some_and(|log| !log.may_inherit()) {
-            let log = self.steps().map(|head| DeadLog { head, copy: self.steps_copy });
+            let copy = self.steps_copy.map(|copy| copy.last);
+            let log = self.steps().map(|head| DeadLog { head, copy });
             retry::keep_steps(&mut message, log.map(|log| log.location(topic.original_id)));
+            if self.steps_copy.is_some_and(|copy| copy.is_workflow) {
+                message.attributes.insert(header::NEEDS_STEPS.to_owned(), "1".to_owned());
+            }
         }
         let attributes = &mut message.attributes;
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
             let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);
+        }
+        // What a consumer of dead letters has deferred does not undo the task.
+        if !attributes.contains_key(header::POISON_POLICY) {
+            attributes.remove(header::ORIGINAL_DEFERRED);
+            if self.deferred > 0 {
+                attributes.insert(header::ORIGINAL_DEFERRED.to_owned(), self.deferred.to_string());
+            }
         }
         // A replayed message already has the headers of its first failure; keep them.
         for (name, value) in [

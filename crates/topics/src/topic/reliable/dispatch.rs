@@ -317,6 +317,7 @@ impl Dispatch for ReliableTopic {
         if self.signals.stopping().is_some() {
             self.with_each(now, ReliableSubscription::withdraw_at_stop);
         }
+        self.number_deferrals(now);
         self.with_each(now, |sub, turn| sub.check_stall(turn));
         Vec::new()
     }
@@ -326,6 +327,7 @@ impl Dispatch for ReliableTopic {
         if self.progress.is_idle() && !self.history.is_kept() && self.dead_letters.is_empty() {
             return;
         }
+        self.repeat_unconfirmed_deferrals();
         let topic = &self.topic;
         let log = &self.log;
         let mark = self.history.unwritten_mark(log);

@@ -85,6 +85,10 @@ pub(crate) struct Spawn {
     pub topic: String,
     /// 1 to 1,000 messages, of at most 1 MiB together.
     pub messages: Vec<NewMessage>,
+    /// Makes the messages deferred tasks, which are published only when their parent ends in one of
+    /// these ways: `done`, `failed`, `cancelled`, `expired` or `purged`.
+    #[schemars(length(min = 1))]
+    pub on: Option<Vec<String>>,
 }
 
 /// An acknowledgement, which finishes a leased message: either the delivery's receipt, or an object

@@ -88,12 +88,15 @@ pub(crate) struct StepEntry {
     /// Who has sent a `signal`.
     #[serde(skip_serializing_if = "Option::is_none")]
     principal: Option<String>,
-    /// The topic of a `spawn`.
+    /// The topic of a `spawn`, or of a `step` that defers tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
-    /// The number of children of a `spawn`.
+    /// The number of children of a `spawn`, or of deferred tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<u32>,
+    /// The ends of the task at which the tasks that this `step` defers are published.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on: Option<Vec<String>>,
     /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     children: Option<Vec<String>>,
@@ -118,6 +121,7 @@ impl From<proto::StepEntry> for StepEntry {
         let is_signal = entry.kind == "signal";
         let is_outcome = entry.kind == "outcome";
         let is_recorded = is_spawn || entry.kind == "step";
+        let defers = !entry.on.is_empty();
         let has_value = !is_spawn && !is_spawned;
         StepEntry {
             position: entry.position,
@@ -136,8 +140,9 @@ impl From<proto::StepEntry> for StepEntry {
             attempt: is_recorded.then_some(entry.attempt),
             id: is_signal.then_some(entry.id),
             principal: is_signal.then_some(entry.principal),
-            topic: is_spawn.then_some(entry.topic),
-            count: is_spawn.then_some(entry.count),
+            topic: (is_spawn || defers).then_some(entry.topic),
+            count: (is_spawn || defers).then_some(entry.count),
+            on: defers.then_some(entry.on),
             children: is_spawned.then_some(entry.children),
             child: is_outcome.then_some(entry.child),
             task: is_outcome.then_some(entry.task),

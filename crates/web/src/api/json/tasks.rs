@@ -56,6 +56,12 @@ pub(crate) struct Task {
     retried_as: String,
     /// The id of the failed task that this one continues.
     retry_of: String,
+    /// For a deferred task, the id of its parent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deferred_by: Option<String>,
+    /// For a deferred task, the state in which its parent has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent_end: Option<String>,
     /// The id of the task that runs instead of this `duplicate`.
     #[serde(skip_serializing_if = "Option::is_none")]
     duplicate_of: Option<String>,
@@ -112,6 +118,8 @@ impl From<proto::Task> for Task {
             is_retried: task.is_retried,
             retried_as: task.retried_as,
             retry_of: task.retry_of,
+            deferred_by: Some(task.deferred_by).filter(|id| !id.is_empty()),
+            parent_end: Some(task.parent_end).filter(|state| !state.is_empty()),
             duplicate_of: Some(task.duplicate_of).filter(|id| !id.is_empty()),
             error: task.error.map(TaskError::from),
             result: task.result.map(|result| TaskResult::new(result.payload, result.content_type)),

@@ -191,6 +191,7 @@ impl ReliableTopic {
         }
         let task = log.task();
         let confirmed = log.confirmed_spawn();
+        self.track_deferrals(subscription, log.deferrals().map(|(id, _)| id).collect());
         let first_step = self.progress.steps.len();
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
@@ -232,6 +233,7 @@ impl ReliableTopic {
             Some(self.commit_unclaimed(rewrite.task(), |current| rewrite.commit(current)))
         } else {
             let task = rewrite.task();
+            self.track_deferrals(subscription, rewrite.deferral_ids().collect());
             let first_step = self.progress.steps.len();
             let event = EngineEvent::LogRewritten(rewrite);
             let outcome = self.with_id(now, subscription, |sub, turn| sub.step(turn, event));

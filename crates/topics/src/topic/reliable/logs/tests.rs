@@ -438,7 +438,7 @@ async fn spawns_are_posted_in_order_and_end_even_if_an_ack_overtakes_their_confi
     let news = timeout(TIMEOUT, broker.topics.spawn_board().take_news()).await.unwrap();
     let id_of = |news| match news {
         SpawnNews::Spawn { id, .. } => id,
-        SpawnNews::Rewritten { .. } => panic!("no log was rewritten"),
+        SpawnNews::Rewritten { .. } | SpawnNews::Cancelled => panic!("no log was rewritten"),
     };
     let posted = Vec::from_iter(news.into_values().flatten().map(id_of));
     assert!(posted.len() == 2 && posted.is_sorted(), "{posted:?}");

@@ -7,8 +7,8 @@ use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
 use crate::topic::stream::PendingGrant;
 use danube_broker_telemetry::Clock;
-use danube_core::delivery::records::TaskStep;
-use danube_core::delivery::task_log::TaskLog;
+use danube_core::delivery::records::{EndReason, TaskStep};
+use danube_core::delivery::task_log::{ParentEnd, TaskLog};
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
 use danube_core::{ConsumerId, Fault, Offset, WallMs};
 use danube_wire::record::Record;
@@ -190,6 +190,10 @@ impl ReliableSubscription {
             saved: self.engine.progress().tasks().saved.get(&offset).cloned(),
             log: self.engine.task_log(offset).copied().map(Box::new),
             steps_copy: None,
+            deferred: self
+                .engine
+                .deferrals()
+                .count_at(offset, ParentEnd::Unacked(EndReason::DeadLettered)),
         });
     }
 

@@ -24,6 +24,8 @@ fn summarize(body: &Record) -> TaskEvent {
     TaskEvent {
         root: short(body.attribute(attribute::ROOT)),
         parent: short(body.attribute(attribute::PARENT)),
+        deferred_by: short(body.attribute(attribute::DEFERRED_BY)),
+        parent_end: short(body.attribute(attribute::PARENT_END)),
         priority: short(body.attribute(attribute::PRIORITY)),
         key: short(Some(body.fairness_key())),
         retry_of: body.retry_of().map(|task| task.id.to_string()).unwrap_or_default(),

@@ -1,0 +1,75 @@
+//! Publishes a workflow's child again if it was a duplicate, and its original has been cancelled
+//! with the tree of another parent.
+//!
+//! Invariant: each copy has a producer that names the child and the cancelled task. A later
+//! supervisor follows the same duplicates, and gets the same copy.
+
+use super::family::Family;
+use super::watches::{ParentId, SharedChild};
+use super::{cancel, publish};
+use danube_core::delivery::task_log::SpawnId;
+use danube_core::{Fault, Offset};
+use danube_wire::task_log::{StoredStep, kind};
+use danube_wire::unary::Message as _;
+
+/// Returns for each child the offset of its copy, or `None` if the cancellation is its outcome.
+pub(super) async fn publish_again(
+    family: &Family,
+    parent: ParentId,
+    children: &[SharedChild],
+) -> Result<Vec<Option<Offset>>, Fault> {
+    // The children's owner may know a cancellation that this broker has not applied.
+    family.deps.catalog.meta().catch_up().await?;
+    let mut copies = vec![None; children.len()];
+    let head = family.find(parent.subscription, |logs| logs.get(parent.task)?.heads().steps);
+    let Some(head) = head else { return Ok(copies) };
+    let budget = family.read_budget();
+    let mut after = 0;
+    while after < head.len {
+        let page = family.deps.topics.read_steps(family.id, head, after, &budget).await?;
+        let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
+            return Err(Fault::retry("the step log of a parent has just changed"));
+        };
+        after = last.position;
+        for spawn in page.entries.iter().map(|paged| &paged.entry) {
+            if spawn.entry.kind != kind::SPAWN || !spawn.entry.is_workflow {
+                continue;
+            }
+            for (child, copy) in children.iter().zip(&mut copies) {
+                if child.id.index == spawn.entry.index {
+                    *copy = publish_copy(family, parent.task, spawn, child).await?;
+                }
+            }
+        }
+    }
+    Ok(copies)
+}
+
+async fn publish_copy(
+    family: &Family,
+    parent: Offset,
+    spawn: &StoredStep,
+    SharedChild { id, original, .. }: &SharedChild,
+) -> Result<Option<Offset>, Fault> {
+    let lineage = family.lineage(parent).await?;
+    let name = original.to_string();
+    // A cancellation of the job itself applies to all that wait for it.
+    let is_named = family.deps.catalog.view().cancellation(&original.topic, [&*name]).is_some();
+    if is_named || cancel::of_parent(family, &lineage).is_some() {
+        return Ok(None);
+    }
+    let mut child = publish::child_of(spawn, id.number as usize)?;
+    lineage.add_to(&mut child);
+    child.publish_time = 0;
+    let producer = format!(
+        "{}/{}/{}/{}",
+        SpawnId::producer_name(family.id, spawn.producer),
+        spawn.first_sequence,
+        id.number,
+        original.offset
+    );
+    let numbered = [(1, child.encode_to_vec().into())].into();
+    let mut results = publish::send(family, &original.topic, &producer, numbered, false).await?;
+    cancel::pass_on(family, &lineage, &original.topic).await?;
+    Ok(results.pop().and_then(Result::ok))
+}

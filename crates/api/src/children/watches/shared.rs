@@ -1,0 +1,60 @@
+//! Sets the children aside whose originals were cancelled, until it is known whether they are
+//! [published again](crate::children::shared).
+
+use super::{ChildId, Ending, ParentId, Watches};
+use danube_core::task::TaskId;
+use danube_core::{Offset, TopicName};
+use danube_wire::proto::task::StepEntry;
+use std::sync::Arc;
+
+/// A child that is a duplicate of a cancelled task.
+#[derive(Clone)]
+pub(in crate::children) struct SharedChild {
+    pub id: ChildId,
+    pub original: TaskId,
+    outcome: Arc<StepEntry>,
+}
+
+impl Watches {
+    /// Returns whether `outcome` is the cancellation of another task than the child's own.
+    pub(super) fn set_aside_if_shared(
+        &mut self,
+        parent: ParentId,
+        id: ChildId,
+        partition: &TopicName,
+        outcome: &Arc<StepEntry>,
+    ) -> bool {
+        let child = self.child_mut(parent, id);
+        let child = child.filter(|child| child.is_duplicate && outcome.state == "cancelled");
+        let Some(child) = child else { return false };
+        let Some(offset) = child.watched.take() else { return false };
+        child.cancelled_original = Some(offset);
+        let original = TaskId { topic: partition.clone(), offset };
+        let shared = SharedChild { id, original, outcome: Arc::clone(outcome) };
+        self.shared.entry(parent).or_default().push(shared);
+        true
+    }
+
+    pub(in crate::children) fn next_shared(&mut self) -> Option<(ParentId, Vec<SharedChild>)> {
+        self.shared.pop_first()
+    }
+
+    /// Watches the `copy` of a child that was set aside. Without one, the child ends as cancelled.
+    pub(in crate::children) fn on_shared(
+        &mut self,
+        parent: ParentId,
+        SharedChild { id, original, outcome }: SharedChild,
+        copy: Option<Offset>,
+    ) {
+        let Some(child) = self.child_mut(parent, id) else { return };
+        // The parent may have been read again meanwhile.
+        if child.cancelled_original.take_if(|offset| *offset == original.offset).is_none() {
+            return;
+        }
+        child.is_duplicate = false;
+        match copy {
+            Some(offset) => self.watch(parent, id, TaskId { offset, ..original }),
+            None => self.end(parent, Ending { child: id, outcome, memory: None }),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Follows the [deferred tasks](super::task_log::Deferral) of a parent to its end, and makes them
+//! pending spawns.
+//!
+//! A parent that starts again keeps them armed, because its steps have had their effects, and may
+//! not get as far a second time.
+
+use super::event::EventOutcome;
+use super::records::TaskStep;
+use super::task_log::{Deferral, DeferralId, Deferrals, LogDraft, LogRewrite, ParentEnd, SpawnId};
+use super::{DeliveryEngine, EngineEffect};
+use crate::ids::Offset;
+
+impl DeliveryEngine {
+    #[inline]
+    pub fn deferrals(&self) -> &Deferrals {
+        &self.progress.tasks().logs.deferrals
+    }
+
+    fn record_deferral(
+        &mut self,
+        id: DeferralId,
+        deferral: Option<Deferral>,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        self.record(TaskStep::deferring(id, deferral).into(), out);
+    }
+
+    /// Makes the armed deferrals of the tasks in `first..end` due, or drops them.
+    #[inline]
+    pub(super) fn end_deferrals(
+        &mut self,
+        first: Offset,
+        end: Offset,
+        how: ParentEnd,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        if self.deferrals().is_empty() {
+            return;
+        }
+        for (id, deferral) in Vec::from_iter(self.deferrals().armed_in(first, end)) {
+            self.record_deferral(id, deferral.after(how), out);
+        }
+    }
+
+    /// Drops the detached deferrals that a committed draft has recorded again.
+    pub(super) fn drop_replaced_deferrals(
+        &mut self,
+        draft: &LogDraft,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let task = draft.task();
+        for (_, terms) in draft.deferrals() {
+            let replaced = self
+                .deferrals()
+                .armed_in(task, task.next())
+                .find(|(_, old)| old.spawn.is_detached && old.terms.digest == terms.digest);
+            if let Some((id, _)) = replaced {
+                self.record_deferral(id, None, out);
+            }
+        }
+    }
+
+    /// Detaches the deferrals whose entries a committed rewrite has left out.
+    pub(super) fn detach_cut_deferrals(
+        &mut self,
+        rewrite: &LogRewrite,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let task = rewrite.task();
+        for (id, deferral) in Vec::from_iter(self.deferrals().armed_in(task, task.next())) {
+            if !deferral.spawn.is_detached && !rewrite.has_deferral(id) {
+                self.record_deferral(id, Some(deferral.detached()), out);
+            }
+        }
+    }
+
+    /// Returns the steps that restore the deferrals after a seek, which ends all logs.
+    pub(super) fn deferral_steps_after_seek(&self) -> impl Iterator<Item = TaskStep> {
+        let all = self.deferrals().iter();
+        all.map(|(id, deferral)| TaskStep::deferring(id, Some(deferral.detached())))
+    }
+
+    pub(super) fn on_deferral_copied(
+        &mut self,
+        id: DeferralId,
+        from: Offset,
+        to: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let is_source = |found: &Deferral| found.spawn.is_detached && found.spawn.record == from;
+        let Some(mut deferral) = self.deferrals().get(id).filter(is_source) else {
+            return EventOutcome::Unchanged;
+        };
+        deferral.spawn.record = to;
+        self.record_deferral(id, Some(deferral), out);
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_deferral_numbered(
+        &mut self,
+        id: DeferralId,
+        spawn: SpawnId,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        if let Some(due) = self.deferrals().get(id).filter(|found| !found.is_armed()) {
+            self.record(TaskStep::Spawning(spawn, Some(due.spawn)).into(), out);
+            self.record_deferral(id, None, out);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Reads what children [inherit](danube_wire::task_log::inheritance) from their parent, before their entry
+//! reaches the actor. That may not have the parent's message in memory.
+
+use super::TopicHandle;
+use super::settlement::{ClientDisposition, ClientSettlement};
+use crate::scan;
+use crate::task_logs::LogReader;
+use danube_broker_access::shares::{Holder, ReadBudget};
+use danube_core::delivery::task_log::{LogHead, LogKind};
+use danube_core::{Fault, Offset, SubscriptionName};
+use danube_store::ReadLimit;
+use danube_wire::record::Record;
+use danube_wire::record::idempotency::KeySeed;
+use danube_wire::task_log::StoredStep;
+use danube_wire::task_log::inheritance::Parent;
+use std::collections::BTreeMap;
+
+pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
+    settlements
+        .iter()
+        .any(|one| matches!(&one.disposition, ClientDisposition::Record(step) if step.inherits()))
+}
+
+impl TopicHandle {
+    /// Completes the entries whose messages inherit.
+    pub(super) async fn add_inherited(
+        &self,
+        subscription: &SubscriptionName,
+        settlements: &mut [ClientSettlement],
+    ) -> Result<(), Fault> {
+        let mut by_task: BTreeMap<Offset, Vec<&mut StoredStep>> = BTreeMap::new();
+        for settlement in settlements {
+            if let ClientDisposition::Record(step) = &mut settlement.disposition
+                && step.inherits()
+            {
+                by_task.entry(settlement.first).or_default().push(step);
+            }
+        }
+        for (task, steps) in by_task {
+            // Without its message the task has ended, and the actor refuses its entries.
+            let Some(mut parent) = self.read_parent(task).await? else { continue };
+            if let Some(head) = self.rewritten_head(subscription, task) {
+                self.read_salts(head, &mut parent).await?;
+            }
+            for step in steps {
+                step.inherited = Some(parent.pass_on(&step.entry));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the deferred tasks in a new log those of `task`, which may be a retry.
+    pub(super) async fn renew_deferred(
+        &self,
+        task: Offset,
+        log: &mut [StoredStep],
+    ) -> Result<(), Fault> {
+        if !log.iter().any(StoredStep::defers) {
+            return Ok(());
+        }
+        let Some(mut parent) = self.read_parent(task).await? else { return Ok(()) };
+        log.iter().for_each(|step| parent.note(&step.entry));
+        for step in log.iter_mut().filter(|step| step.defers()) {
+            step.inherited = Some(parent.pass_on(&step.entry));
+        }
+        Ok(())
+    }
+
+    fn namespace_budget(&self) -> ReadBudget {
+        self.0.deps.access.shares().read_budget(Holder::Namespace(self.0.topic.name.namespace()))
+    }
+
+    async fn read_parent(&self, task: Offset) -> Result<Option<Parent>, Fault> {
+        let view = self.0.deps.catalog.view();
+        let Some((_, topic)) = view.topic_by_id(self.0.topic.id) else { return Ok(None) };
+        let Some(log) = self.0.log.as_ref().filter(|log| task < log.end()) else { return Ok(None) };
+        let seed = KeySeed::new(topic.original_id(), topic.created_at);
+        let limit = ReadLimit { records_max: 1, bytes_max: 1 };
+        let batch = scan::read_within(log, task, limit, &self.namespace_budget()).await?;
+        let found = batch.records.into_iter().find(|(offset, _)| *offset == task);
+        let message = found.and_then(|(_, stored)| Record::parse(stored).ok());
+        Ok(message.map(|message| Parent::new(seed.key_of_record(task, &message), &message)))
+    }
+
+    /// Returns the head of a log to which a retry may have added salts.
+    fn rewritten_head(&self, subscription: &SubscriptionName, task: Offset) -> Option<LogHead> {
+        let view = self.0.deps.catalog.view();
+        let record = view.topic(&self.0.topic.name)?.subscriptions.get(subscription)?;
+        self.0.log.as_ref()?.read_subscription(record.id, record.start, |progress| {
+            progress.tasks().logs.get(task).filter(|log| log.is_rewritten)?.heads().steps
+        })
+    }
+
+    async fn read_salts(&self, head: LogHead, parent: &mut Parent) -> Result<(), Fault> {
+        let topic = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
+        let Some(log) = &topic.0.log else { return Ok(()) };
+        let budget = self.namespace_budget();
+        let mut reader = LogReader::new(log, Some(&budget));
+        let mut after = 0;
+        while after < head.len {
+            let page = reader.page::<StoredStep>(head, after).await?;
+            let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
+                return Err(Fault::retry("the task's step log cannot be read; try again"));
+            };
+            after = last.position;
+            page.entries.iter().for_each(|paged| parent.note(&paged.entry.entry));
+        }
+        Ok(())
+    }
+}
