@@ -46,7 +46,7 @@ IDENTIFIERS = {
 TIMES = {
     *("published", "publish_time", "since", "until", "reported", "at", "started", "ended", "created_at", "changed_at"),
     *("x-danube-scheduled-for-ms", "SentTimestamp", "ApproximateFirstReceiveTimestamp", "StartedTimestamp"),
-    *("CreatedTimestamp", "LastModifiedTimestamp"),
+    *("CreatedTimestamp", "LastModifiedTimestamp", "held_since"),
 }
 #: A broker converts some times from its monotonic clock for each response.
 TIME_JITTER_MS = 1000

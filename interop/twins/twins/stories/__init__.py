@@ -7,6 +7,22 @@ from .sqs import Sqs
 from .streams import Streams
 from .tasks import Tasks
 from .webhooks import Webhooks
+from .workflows import Deploys, Workflows
 
 #: A wave takes its stories from this list in turn.
-KINDS = [Tasks, Families, Streams, Sqs, Exports, Tasks, Families, Limits, Webhooks, Schemas, Tasks, Definitions, Schedules]
+KINDS = [
+    Tasks,
+    Families,
+    Streams,
+    Sqs,
+    Exports,
+    Tasks,
+    Workflows,
+    Limits,
+    Webhooks,
+    Schemas,
+    Tasks,
+    Definitions,
+    Schedules,
+    Deploys,
+]
