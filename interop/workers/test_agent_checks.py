@@ -6,8 +6,11 @@ from dataclasses import replace
 
 from agents.checks import Event, Record, Round, violations
 
+AFTER_AGENT = Record("task", "children@7", "", "deferred: agent done", "agents@0 done")
+AFTER_SANDBOX = Record("task", "children@8", "", "deferred: sandbox failed", "agents@1 dead_lettered")
 
-def by_agent(what: str, delivery: str, name: str, value: str | None = None) -> Record:
+
+def by_agent(what: str, delivery: str, name: str, value: str | bool | None = None) -> Record:
     return Record(what, "agents@0", delivery, name, value)
 
 
@@ -21,6 +24,14 @@ def healthy_round() -> Round:
         Record("task", "children@0", "", "child 0", "lost"),
         Record("task", "children@0", "", "child 0", "answer"),
         by_agent("got", "last", "draft", "a"),
+        by_agent("got", "last", "patched: review 1", True),
+        by_agent("ran", "last", "answer"),
+        by_agent("got", "last", "answer", "b"),
+        by_agent("got", "last", "patched: review 1", True),
+        by_agent("got", "last", "patched: review 2", False),
+        AFTER_AGENT,
+        AFTER_SANDBOX,
+        AFTER_SANDBOX,
         Record("task", "children@1", "", "successor", "last"),
     ]
     events = []
@@ -28,7 +39,12 @@ def healthy_round() -> Round:
         events += [Event("begin", part), Event("chunks", part, text)]
     events.append(Event("end", text="done"))
     result = {"values": {"draft": "a", "answer": "b", "child 0": "answer", "hint": "go"}, "main": "c", "delivery": "last"}
-    return Round(0, 1, "agents@0", records, {"hint": "go"}, result, {"one": events, "other": list(events)})
+    played = Round(0, 1, "agents@0", records, {"hint": "go"}, result, {"one": events, "other": list(events)})
+    return replace(played, sandbox="agents@1", sandbox_end="failed", records_before_end=3, is_renamed=True, was_held=True)
+
+
+def without(lost: Record) -> Callable[[Round], Round]:
+    return lambda played: replace(played, records=[record for record in played.records if record != lost])
 
 
 def with_records(*records: Record) -> Callable[[Round], Round]:
@@ -44,6 +60,17 @@ FAULTS: list[tuple[str, Callable[[Round], Round]]] = [
     ("value changed", with_records(by_agent("got", "next", "draft", "z"))),
     ("doubled", with_records(Record("task", "children@2", "", "child 0", "twin"))),
     ("doubled", with_records(Record("task", "children@2", "", "successor", "last"))),
+    ("doubled", with_records(replace(AFTER_SANDBOX, task="children@9"))),
+    ("lost deferred task", without(AFTER_AGENT)),
+    ("lost deferred task", without(AFTER_SANDBOX)),
+    ("wrong deferred task", with_records(replace(AFTER_AGENT, name="deferred: agent failed"))),
+    ("wrong deferred task", with_records(replace(AFTER_SANDBOX, value="agents@1 cancelled"))),
+    ("early deferred task", lambda played: replace(played, records=[AFTER_AGENT, *played.records])),
+    ("early deferred task", lambda played: replace(played, records=[AFTER_SANDBOX, *played.records])),
+    ("needless hold", lambda played: replace(played, is_renamed=False)),
+    ("wrong patch", with_records(by_agent("got", "next", "patched: review 3", True))),
+    ("wrong patch", with_records(by_agent("got", "next", "patched: prepare 1", False))),
+    ("value changed", with_records(by_agent("got", "next", "patched: review 1", False))),
     ("stranded", lambda played: replace(played, result=None)),
     ("wrong outcome", lambda played: replace(played, children=2)),
     ("wrong signal", lambda played: replace(played, signals={"hint": "stop"})),

@@ -19,16 +19,18 @@ from pathlib import Path
 from typing import BinaryIO
 
 from danube_tasks import Client, Refused
-from lab import PATIENCE_S, ROUNDS, until
+from lab import PATIENCE_S, POLL_S, ROUNDS
 
-from .checks import Record, Round, violations
+from .checks import STATES, Record, Round, violations
 from .readers import read_as_browser, read_with_client
-from .site import AGENTS, PARTITIONS, Site
+from .site import AGENTS, PARTITIONS, WORKFLOWS, Site
 
 SEED = os.environ.get("DANUBE_TEST_SEED") or str(random.randrange(1 << 32))
 DEFAULT_ROUNDS = 100
 ROUNDS_PER_FAULT = 3
 ROUNDS_PER_WAVE = 60
+# A multiple of the rounds per fault.
+ROUNDS_PER_DEPLOY = 12
 # After a death the worker's tasks run alone, so a wave can take long to finish.
 WAVE_LIMIT_S = 2 * PATIENCE_S
 # The longest pause before a round begins, and before its hint.
@@ -58,7 +60,10 @@ class Soak:
                     group.create_task(self._follow(played, self._awaiting_fault[-1], dice))
                     if count % ROUNDS_PER_FAULT == 0 or count == size:
                         await asyncio.sleep(dice.uniform(0, STAGGER_S))
-                        await self.site.strike()
+                        if count % ROUNDS_PER_DEPLOY == 0:
+                            await self._strike_during_faulty_release()
+                        else:
+                            await self.site.strike()
                         while self._awaiting_fault:
                             self._awaiting_fault.pop().set()
                 await self.site.recover()
@@ -88,35 +93,87 @@ class Soak:
             self.counts["steps"] += len(runs)
             self.counts["runs of steps that were not recorded"] += runs.total() - len(runs)
             self.counts["deliveries of agents"] += len(played.recorded("task", "agent"))
+            self.counts["deferred tasks"] += len(played.deferred)
+            self.counts["held agents"] += played.was_held
+            patches = {record.name: record.value for record in played.records if record.name.startswith("patched: ")}
+            self.counts.update(f"patches that were {answer}".lower() for answer in patches.values())
             self.counts["children"] += played.children
             self.counts["readers"] += len(played.readers)
             begun = [event.part for event in played.readers["late"] if event.kind == "begin"]
             self.counts["parts that began again"] += len(begun) - len(set(begun))
 
+    async def _strike_during_faulty_release(self) -> None:
+        """The last round is a workflow that has not been approved, so the fault meets at least one held task."""
+        last = self.rounds[-1]
+        await self._until_recorded(last, "got", "plan")
+        unfinished = [played for played in self.rounds if played.is_workflow and played.result is None]
+        renamed = [played for played in unfinished if played.recorded("got", "plan")]
+        for played in renamed:
+            played.is_renamed = True
+        await self.site.deploy([played.number for played in renamed])
+        await self.client.signal(last.task, "wake")
+        deadline = time.monotonic() + WAVE_LIMIT_S
+        while not last.was_held:
+            assert time.monotonic() < deadline, f"round {last.number} is not held: {await self._describe(last.task)}"
+            await asyncio.sleep(0.2)
+            await self._note_holds()
+        await self.site.strike()
+        await self.site.deploy([])
+
+    async def _note_holds(self) -> None:
+        held = {info.id for info in await self.client.tasks(WORKFLOWS, state="held")}
+        for played in self.rounds:
+            played.was_held = played.was_held or played.task in held
+
+    async def _until_recorded(self, played: Round, what: str, name: str) -> None:
+        async with asyncio.timeout(WAVE_LIMIT_S):
+            while not played.recorded(what, name):
+                await asyncio.sleep(POLL_S)
+                self._read_records()
+
+    async def _signal(self, task: str, name: str, value: str) -> None:
+        try:
+            await self.client.signal(task, name, value)
+        except Refused:
+            # The response can be lost, and the repeat find that the signal has let the task end.
+            if (await self.client.get(task)).state not in ("done", "blocked", "dead_lettered"):
+                raise
+
     async def _submit(self, dice: random.Random) -> Round:
         played = Round(len(self.rounds), children=dice.choice([1, 3, 3, 8, 20]))
+        played.is_workflow = played.number % ROUNDS_PER_FAULT != 0
+        played.sandbox_end = dice.choice(list(STATES))
         self.rounds.append(played)
         plan = {
             "round": played.number,
+            "release": self.site.release,
             "children": played.children,
             "steps": dice.randrange(6),
             "words": dice.randrange(1, 12),
             "pause_ms": dice.choice([0, 5, 30, 100]),
             "sleep_ms": dice.choice([1, 100, 1000]),
         }
-        played.task = await self.client.submit(AGENTS, plan)
+        queue = WORKFLOWS if played.is_workflow else AGENTS
+        played.task = await self.client.submit(queue, plan)
+        played.sandbox = await self.client.submit(queue, {**plan, "is_sandbox": True})
         return played
 
     async def _follow(self, played: Round, has_struck: asyncio.Event, dice: random.Random) -> None:
         async def send(name: str, delay_s: float) -> None:
             await asyncio.sleep(delay_s)
             played.signals[name] = f"{name} {played.number}"
-            try:
-                await self.client.signal(played.task, name, played.signals[name])
-            except Refused:
-                # The response can be lost, and the repeat find that the signal has let the task finish.
-                if (await self.client.get(played.task)).state != "done":
-                    raise
+            await self._signal(played.task, name, played.signals[name])
+
+        async def end_sandbox(delay_s: float) -> None:
+            await has_struck.wait()
+            await asyncio.sleep(delay_s)
+            await self._until_recorded(played, "task", "sandbox")
+            self._read_records()
+            played.records_before_end = len(played.records)
+            if played.sandbox_end == "cancelled":
+                await self.client.cancel(played.sandbox)
+            else:
+                await self._signal(played.sandbox, "end", played.sandbox_end)
 
         async def approve(delay_s: float) -> None:
             await has_struck.wait()
@@ -130,13 +187,15 @@ class Soak:
         await asyncio.gather(
             send("hint", dice.uniform(0, HINT_DELAY_S)),
             approve(dice.uniform(0, APPROVAL_DELAY_S)),
+            end_sandbox(dice.uniform(0, APPROVAL_DELAY_S)),
             read_with_client(self.client, played.task, played.readers["client"], dice),
             read_as_browser(addresses, played.task, played.readers["browser"], dice),
             finish(),
         )
         await read_with_client(self.client, played.task, played.readers.setdefault("late", []), dice)
         with suppress(TimeoutError):
-            await until(lambda: self._read_records() or played.recorded("task", "successor"))
+            for name in ("successor", *played.deferred):
+                await self._until_recorded(played, "task", name)
 
     def _read_records(self) -> None:
         *lines, self._unread = (self._unread + self._records.read()).split(b"\n")

@@ -5,6 +5,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+#: The state of a task after each end that `defer` can name.
+STATES = {"done": "done", "failed": "dead_lettered", "cancelled": "cancelled"}
+#: A release adds a step at each of these places, in front of that step.
+PATCHED_PLACES = {"prepare": "plan", "review": "answer"}
+
 
 @dataclass(frozen=True)
 class Record:
@@ -34,6 +39,22 @@ class Round:
     signals: dict[str, str] = field(default_factory=dict)
     result: dict[str, Any] | None = None
     readers: dict[str, list[Event]] = field(default_factory=dict)
+    is_workflow: bool = False
+    sandbox: str = ""
+    """A second task, which only defers tasks and waits for its end."""
+    sandbox_end: str = "done"
+    records_before_end: int = 0
+    """How many records there were before the sandbox was ended."""
+    is_renamed: bool = False
+    was_held: bool = False
+
+    @property
+    def deferred(self) -> dict[str, str]:
+        """The deferred tasks that must run, and what each must be told."""
+        return {
+            "deferred: agent done": f"{self.task} done",
+            f"deferred: sandbox {self.sandbox_end}": f"{self.sandbox} {STATES[self.sandbox_end]}",
+        }
 
     def recorded(self, what: str, name: str) -> list[Record]:
         return [record for record in self.records if (record.what, record.name) == (what, name)]
@@ -42,9 +63,11 @@ class Round:
 def violations(played: Round) -> Iterator[str]:
     yield from _repeated_steps(played)
     yield from _doubled_tasks(played)
+    yield from _wrong_deploys(played)
     if played.result is None:
         yield "stranded: the agent has no result"
         return
+    yield from _wrong_deferred_tasks(played)
     yield from _wrong_values(played, played.result)
     yield from _wrong_output(played, played.result)
 
@@ -70,6 +93,37 @@ def _doubled_tasks(played: Round) -> Iterator[str]:
     for name, tasks in ids.items():
         if len(tasks) > 1:
             yield f"doubled: {name} ran as {sorted(tasks)}"
+
+
+def _wrong_deploys(played: Round) -> Iterator[str]:
+    if played.was_held and not played.is_renamed:
+        yield "needless hold: no release has renamed a step of this round"
+    # A step that has run and not returned may or may not be recorded, so `patched` may then give either answer.
+    seen: set[tuple[str, str]] = set()
+    for record in played.records:
+        if record.name.startswith("patched: ") and (record.what, record.name) not in seen:
+            following = PATCHED_PLACES[record.name.split()[1]]
+            if record.value and ("got", following) in seen:
+                yield f"wrong patch: {record} came after the step {following}"
+            if not record.value and ("ran", following) not in seen:
+                yield f"wrong patch: {record} came before the step {following}"
+        seen.add((record.what, record.name))
+
+
+def _wrong_deferred_tasks(played: Round) -> Iterator[str]:
+    has_answered = False
+    for number, record in enumerate(played.records):
+        has_answered = has_answered or (record.what, record.name) == ("got", "answer")
+        if not record.name.startswith("deferred: "):
+            continue
+        may_have_ended = has_answered if record.name == "deferred: agent done" else number >= played.records_before_end
+        if record.value != played.deferred.get(record.name):
+            yield f"wrong deferred task: {record}, instead of {played.deferred}"
+        elif not may_have_ended:
+            yield f"early deferred task: {record}"
+    for name in played.deferred:
+        if not played.recorded("task", name):
+            yield f"lost deferred task: {name} has not run"
 
 
 def _wrong_values(played: Round, result: dict[str, Any]) -> Iterator[str]:

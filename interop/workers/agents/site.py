@@ -1,6 +1,7 @@
 """Three brokers and the workers of both packages, and the faults that strike them."""
 
 import asyncio
+import json
 import os
 import random
 import shutil
@@ -17,8 +18,9 @@ from stalls import SHORT_LEASE_S
 
 QUEUE = "/default/soak"
 AGENTS = f"{QUEUE}-agents"
+WORKFLOWS = f"{QUEUE}-workflows"
 CHILDREN = f"{QUEUE}-children"
-PARTITIONS = {AGENTS: 2, CHILDREN: 3}
+PARTITIONS = {AGENTS: 2, WORKFLOWS: 2, CHILDREN: 3}
 WORKERS_PER_PACKAGE = 2
 # No number of faults may make a dead letter of a task.
 RETRIES = 1_000
@@ -35,6 +37,8 @@ class Site:
         self.directory, self.dice, self.counts = directory, dice, counts
         self.brokers: list[Broker] = stack.enter_context(Broker.cluster())
         self.workers: dict[Process, Package] = {}
+        self.release = 0
+        self._renamed: list[int] = []
         self._down: set[Process] = set()
         self._recoveries: list[asyncio.Task[None]] = []
         admin = self.brokers[0]
@@ -64,6 +68,20 @@ class Site:
         [fault] = self.dice.choices(list(weights), list(weights.values()))
         await fault()
 
+    async def deploy(self, renamed: list[int]) -> None:
+        """Replaces all workers with the next release, which adds steps under `patched`, and renames a step for these rounds."""
+        await self._until(lambda: self._down.isdisjoint(self.workers))
+        for worker in self.workers:
+            _check_running(worker)
+            worker.process.terminate()
+        for worker in self.workers:
+            await asyncio.to_thread(worker.process.wait, PATIENCE_S)
+        self.release += 1
+        self._renamed = renamed
+        for worker in self.workers:
+            self._replace(worker)
+        self.counts["deploys"] += 1
+
     async def recover(self) -> None:
         """Waits until every process runs again. Fails if one has ended by itself."""
         await asyncio.gather(*self._recoveries)
@@ -74,6 +92,9 @@ class Site:
     async def _kill_worker(self) -> None:
         worker = await self._worker()
         self._kill(worker, f"{self.workers[worker].name} workers killed")
+        self._replace(worker)
+
+    def _replace(self, worker: Process) -> None:
         self._start(worker)
         self._recover([worker], lambda: asyncio.to_thread(worker.wait_until, lambda: "started on" in worker.output()))
 
@@ -152,6 +173,7 @@ class Site:
         broker = self.dice.choice(self.brokers)
         variables = {"DANUBE_SERVICE_ADDR": broker.url, "DANUBE_HTTP_ADDR": broker.http_url}
         variables |= {"QUEUE": QUEUE, "RUN_DIRECTORY": str(self.directory)}
+        variables |= {"RELEASE": str(self.release), "RENAMED": json.dumps(self._renamed)}
         handlers = package.home / f"agents{package.extension}"
         worker.spawn([package.interpreter, *package.command, "worker", handlers], {**os.environ, **variables})
 

@@ -2,12 +2,27 @@
 
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { worker } from "danube-tasks";
+import { PermanentError, worker, workflow } from "danube-tasks";
 import { QUEUE, record } from "./observed.js";
+
+const RELEASE = Number(process.env.RELEASE);
+// A faulty release renames a step for these rounds, which have recorded it. Its fix would hold a task that had used the new name.
+const RENAMED = JSON.parse(process.env.RENAMED);
 
 const unique = () => randomBytes(6).toString("hex");
 
-export const agent = worker(`${QUEUE}-agents`, { concurrency: 16 }, async (ctx) => {
+async function deferForEachEnd(ctx, parent) {
+  for (const end of ["done", "failed", "cancelled"])
+    await ctx.defer(end, `${QUEUE}-children`, { ...ctx.data, name: `deferred: ${parent} ${end}` }, { on: [end] });
+}
+
+async function sandbox(ctx) {
+  await deferForEachEnd(ctx, "sandbox");
+  record("task", ctx, { round: ctx.data.round, delivery: "", name: "sandbox", value: null });
+  if ((await ctx.wait("end")) === "failed") throw new PermanentError("the sandbox has failed");
+}
+
+async function agent(ctx) {
   const plan = ctx.data;
   const delivery = unique();
   const values = {};
@@ -23,7 +38,16 @@ export const agent = worker(`${QUEUE}-agents`, { concurrency: 16 }, async (ctx) 
       note("ran", name, null);
       return make();
     };
-    keep(name, await ctx.step(name, run));
+    const isRenamed = name === "plan" && RENAMED.includes(plan.round);
+    keep(name, await ctx.step(isRenamed ? "make plan" : name, run));
+  }
+
+  async function addedSteps(place) {
+    for (let release = plan.release + 1; release <= RELEASE; release++) {
+      const name = `${place} ${release}`;
+      keep(`patched: ${name}`, await ctx.patched(name));
+      if (values[`patched: ${name}`]) await step(name, think);
+    }
   }
 
   async function think() {
@@ -42,7 +66,9 @@ export const agent = worker(`${QUEUE}-agents`, { concurrency: 16 }, async (ctx) 
   }
 
   note("task", "agent", delivery);
+  await addedSteps("prepare");
   await step("plan", think);
+  await deferForEachEnd(ctx, "agent");
   await step("draft", write);
   const items = Array.from({ length: plan.children }, (_, number) => ({ ...plan, name: `child ${number}` }));
   const children = await ctx.spawnMany("ask", `${QUEUE}-children`, items);
@@ -52,14 +78,20 @@ export const agent = worker(`${QUEUE}-agents`, { concurrency: 16 }, async (ctx) 
   await ctx.sleep("nap", `${plan.sleep_ms}ms`);
   for (let number = 0; number < plan.steps; number++) await step(`tool ${number}`, think);
   keep("approval", await ctx.wait("approval", { timeout: "1d" }));
+  await addedSteps("review");
   await step("answer", write);
   await ctx.submitWithAck(`${QUEUE}-children`, { ...plan, name: "successor", sender: delivery });
   return { values, main: await write(), delivery };
-});
+}
+
+const dispatch = (ctx) => (ctx.data.is_sandbox ? sandbox(ctx) : agent(ctx));
+
+export const agents = worker(`${QUEUE}-agents`, { concurrency: 16 }, dispatch);
+export const workflows = workflow(`${QUEUE}-workflows`, { concurrency: 16 }, dispatch);
 
 export const child = worker(`${QUEUE}-children`, { concurrency: 32 }, async (ctx) => {
   const plan = ctx.data;
-  const value = plan.sender ?? unique();
+  const value = ctx.parentEnd ? `${ctx.parentEnd.task} ${ctx.parentEnd.state}` : (plan.sender ?? unique());
   record("task", ctx, { round: plan.round, delivery: "", name: plan.name, value });
   await sleep(5 * plan.pause_ms);
   return value;
