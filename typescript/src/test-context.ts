@@ -39,7 +39,7 @@ export type TestContextOptions = Optional<{
   /** Becomes `ctx.client`. */
   client: Partial<Client> | Partial<CallsByName>;
   /**
-   * A file with a response of the HTTP route `:unfinished` or `:steps`, whose task the test then continues.
+   * A file from `danube ctl tasks export ID --output json`, whose task the test then continues.
    * `id` selects one of several tasks.
    */
   log: string | URL;

@@ -56,7 +56,7 @@ class TestContext(Context[Any]):
     `replies` maps a topic, worker or `Queue` to the result of `ctx.request` or of a child, or to an exception. `workers` run the
     other children. `signals` are there from the start. `client` becomes `ctx.client`.
 
-    `log` is a file with a response of the HTTP route `:unfinished` or `:steps`, whose task the test then continues.
+    `log` is a file from `danube ctl tasks export ID --output json`, whose task the test then continues.
     `id` selects one of several tasks.
     """
 

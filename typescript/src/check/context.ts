@@ -48,6 +48,8 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
   };
   const join = ctx.join.bind(ctx);
   return Object.assign(ctx, {
+    // The context would wait for its own call to end.
+    request: (topic: string) => ctx.client.request(topic),
     join: (children: Child[], options: JoinOptions = {}) => {
       if (Array.isArray(children)) decodeResults(children, options);
       return join(children, options);

@@ -1,6 +1,7 @@
 // Reads a task's step log from a file, for a test context.
 //
-// The file has a response of the HTTP route `:unfinished` or `:steps`, or an array of them for a log of several pages.
+// The file has the JSON of `danube ctl tasks export`, or of the HTTP route `:unfinished` or `:steps`.
+// A log of several pages is an array of their responses.
 
 import { readFileSync } from "node:fs";
 import { asError } from "../errors.js";
@@ -9,6 +10,7 @@ import { parseTaskId } from "../values/names.js";
 import type { ExportedTask, ExportPage } from "./unfinished.js";
 
 const TASKS_NAMED = 3;
+const KINDS = ["step", "spawn", "signal", "spawned", "outcome"];
 
 export interface SavedLog {
   entries: LogEntry[];
@@ -36,14 +38,16 @@ function encodingOf([first]: Uint8Array): string {
 
 function logOf(responses: unknown[], id: string | undefined): SavedLog {
   if (!responses.length || !responses.every(isResponse))
-    throw new Error("it is not a successful response of the HTTP route `:unfinished` or `:steps`");
+    throw new Error("it is not an export; save one with `danube ctl tasks export ID --output json`");
   for (const response of responses) checkFields(response, { now: "number" });
   const now = Math.max(...responses.map((response) => response.now));
   const pages = responses.filter((response) => "entries" in response);
   const listings = responses.filter((response) => "tasks" in response);
   if (!listings.length) return { entries: entriesOf(pages), now, task: undefined };
   const tasks = listings.flatMap((listing) => listing.tasks);
-  const task = select(tasks, id);
+  const selected = select(tasks, id);
+  // The command leaves out this time.
+  const task = Object.assign({ publish_time: now }, selected);
   checkFields(task, { attributes: "object", idempotency_key: "string" });
   checkBody(task);
   return { entries: entriesOf([task, ...pages]), now, task };
@@ -75,6 +79,7 @@ function entriesOf(pages: { entries: LogEntry[]; len: number; is_expired?: boole
 
 function checkEntry(entry: LogEntry & { cut_from?: number }, position: number): void {
   checkFields(entry, { position: "number", kind: "string", at: "number", name: "string", is_failure: "boolean" });
+  if (!KINDS.includes(entry.kind)) throw new Error(`entry ${position} has the unknown kind \`${entry.kind}\``);
   if (entry.kind === "step" || entry.kind === "spawn") checkFields(entry, { index: "number", tag: "string" });
   if (entry.position !== position) throw new Error(`entry ${position} has the position ${entry.position}`);
   if (entry.cut_from) throw new Error(`the value of entry ${position} is cut; save the log with whole values`);
@@ -90,7 +95,7 @@ function checkBody(body: object): void {
 function checkFields(value: unknown, types: Record<string, string>): void {
   for (const [name, type] of Object.entries(types)) {
     const field = (Object(value) as Record<string, unknown>)[name];
-    if (field === null || typeof field !== type)
+    if (field === null || typeof field !== type || (type === "number" && !Number.isInteger(field)))
       throw new Error(`a field \`${name}\` is missing, or has the wrong type`);
   }
 }

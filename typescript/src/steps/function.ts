@@ -76,7 +76,8 @@ export class StepFunctions {
     const { run } = this.calls;
     for (;;) {
       const previous = run.log.find("try", call.name);
-      if (previous) await run.until(() => run.log.decideBackoff(call.name), call);
+      // A check finds out now whether the next try would be held.
+      if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name), call);
       await this.calls.admit(call);
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);

@@ -85,7 +85,7 @@ export class Simulation {
     for (const { index = 0, name, topic = "", count = 0 } of entries.filter(({ tag }) => tag === "spawn")) {
       const related = entries.filter((entry) => entry.index === index);
       const ids = related.find(({ kind }) => kind === "spawned")?.children ?? [];
-      const ended = new Set(related.map(({ child }) => child));
+      const ended = new Set(related.filter(({ kind }) => kind === "outcome").map(({ child }) => child));
       for (let child = 0; child < count; child++) {
         if (ended.has(child)) continue;
         const open = this.newTask({ id: ids[child] ?? "", attempt: 1, attributes: {}, publish_time: now });

@@ -33,6 +33,7 @@ const FORMS: Record<string, (answer: Fields) => boolean> = {
   steps: ({ entries, len }) => isListOf(entries) && typeof len === "number",
   tasks: ({ tasks, gaps }) => isListOf(tasks) && Array.isArray(gaps),
   token: ({ token }) => typeof token === "string",
+  unfinished: ({ tasks, next }) => isListOf(tasks) && typeof next === "string",
 };
 
 /** A proxy has refused a request for its size, so no broker has seen it. */

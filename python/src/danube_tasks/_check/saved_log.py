@@ -1,6 +1,7 @@
 """Reads a task's step log from a file, for a `TestContext`.
 
-The file has a response of the HTTP route `:unfinished` or `:steps`, or an array of them for a log of several pages.
+The file has the JSON of `danube ctl tasks export`, or of the HTTP route `:unfinished` or `:steps`.
+A log of several pages is an array of their responses.
 """
 
 import base64
@@ -16,6 +17,7 @@ from .._message import PREFIX, task_id
 from .._wire import StepEntry
 
 _TASKS_NAMED = 3
+_KINDS = ("step", "spawn", "signal", "spawned", "outcome")
 
 
 @dataclass(frozen=True)
@@ -48,7 +50,7 @@ def read_log(file: str | os.PathLike[str], task: str | None) -> SavedLog:
 
 def _log_of(responses: list[Any], task: str | None) -> SavedLog:
     if not responses or not all(isinstance(each, dict) and ("tasks" in each or "entries" in each) for each in responses):
-        raise ValueError("it is not a successful response of the HTTP route `:unfinished` or `:steps`")
+        raise ValueError("it is not an export; save one with `danube ctl tasks export ID --output json`")
     now = max(_field(response, "now", int) for response in responses)
     pages = [response for response in responses if "tasks" not in response]
     listings = [_field(response, "tasks", list) for response in responses if "tasks" in response]
@@ -95,6 +97,8 @@ def _entries_of(pages: list[Any]) -> list[Any]:
 def _entry_of(fields: Any) -> Any:
     for name, kind in (("position", int), ("kind", str), ("at", int), ("name", str), ("is_failure", bool)):
         _field(fields, name, kind)
+    if fields["kind"] not in _KINDS:
+        raise ValueError(f"entry {fields['position']} has the unknown kind `{fields['kind']}`")
     if fields["kind"] in ("step", "spawn"):
         _field(fields, "index", int)
         _field(fields, "tag", str)

@@ -400,7 +400,9 @@ class Steps:
     ) -> Exception | None:
         if self._replay.tries(call.name):
             call.is_new = False
-            await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
+            # A check finds out now whether the next try would be held.
+            if not self._store.dry_run:
+                await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
         await self._gate.admit(call, may_insert)
         if self._store.dry_run:
             await self._branches.until(lambda: Need(call.name))

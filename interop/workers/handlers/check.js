@@ -1,0 +1,110 @@
+// A task's data names its flow. With `DEPLOY=new`, each flow has the change that it is named after.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { Retry, run, worker, workflow } from "danube-tasks";
+import { QUEUE, record } from "./observed.js";
+
+const { DEPLOY, FAULT, PARTS, PLAIN } = process.env;
+const IS_NEW = DEPLOY === "new";
+
+function effect(who = "") {
+  record("step");
+  return who;
+}
+
+function resultType(value) {
+  if (IS_NEW && typeof value !== "number") throw new TypeError("expected a number");
+  return value;
+}
+
+const flows = {
+  async renamed(ctx) {
+    await ctx.step(IS_NEW ? "charge_card" : "charge", effect);
+  },
+
+  async patched(ctx) {
+    if (IS_NEW && (await ctx.patched("invoice"))) await ctx.step("invoice", effect);
+    await ctx.step("charge", effect);
+  },
+
+  async removed(ctx) {
+    if (!IS_NEW) await ctx.step("notify", effect);
+  },
+
+  async reordered(ctx) {
+    for (const who of IS_NEW ? "ba" : "ab") await ctx.step("pay", effect, { args: [who] });
+    await ctx.sleep("nap", "1d");
+  },
+
+  async removed_before_join(ctx) {
+    const child = await ctx.spawn("ask", PARTS, "never");
+    await flows.removed(ctx);
+    await ctx.join(child);
+  },
+
+  async removed_beside_sleep(ctx) {
+    await Promise.all([ctx.sleep("nap", "1d"), flows.removed(ctx)]);
+  },
+
+  async removed_beside_backoff(ctx) {
+    const busy = () => {
+      record("step");
+      throw new Retry({ delay: "1d" });
+    };
+    const afterTheTry = async () => {
+      while (!(await ctx.client.steps(ctx.id)).length) await sleep(50);
+    };
+    await Promise.all([ctx.step("ship", busy), IS_NEW || ctx.step("notify", afterTheTry)]);
+  },
+
+  async retyped(ctx) {
+    await ctx.step("quote", effect, { resultType }).catch(() => undefined);
+  },
+
+  async retyped_child(ctx) {
+    await ctx.join(await ctx.spawnMany("ask", PARTS, ["text", "never"]), { resultType });
+  },
+
+  async long(ctx) {
+    for (let page = 0; page < 6; page++) await ctx.step("page", () => "x".repeat(900_000));
+    await flows.renamed(ctx);
+  },
+
+  async raises(ctx) {
+    await ctx.step("charge", effect);
+    if (IS_NEW) throw new TypeError("no such field");
+  },
+
+  async requests(ctx) {
+    if (IS_NEW) await ctx.request(PARTS);
+    await ctx.step("charge", effect);
+  },
+
+  async sends(ctx) {
+    await ctx.wait("start");
+    await ctx.progress("checked", { checkpoint: 1 });
+    await ctx.emit("checked");
+    await ctx.submit(PARTS);
+    await ctx.spawn("ask", PARTS);
+    await ctx.defer("undo", PARTS);
+    await ctx.client.publish(PARTS);
+    await ctx.client.signal(ctx.id, "go");
+    await ctx.client.cancel(ctx.id);
+    record("sent");
+    await ctx.step("ship", effect);
+  },
+
+  async misbehaves() {
+    if (FAULT === "hangs") await new Promise(() => undefined);
+    if (FAULT === "exits") process.exit(0);
+    while (FAULT === "blocks") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20);
+  },
+};
+
+export const flow = (PLAIN ? worker : workflow)(QUEUE, { concurrency: 8 }, async (ctx) => {
+  if (ctx.data === "emptied" && IS_NEW) return;
+  await (flows[ctx.data] ?? flows.renamed)(ctx);
+  await ctx.wait("go");
+});
+
+if (FAULT === "runs") await run(flow);

@@ -1,0 +1,193 @@
+"""`danube-tasks check` prints the same report in both packages, and both test contexts continue a saved log."""
+
+import asyncio
+import json
+import signal
+from urllib.request import urlopen
+
+from danube_tasks import Refused, worker, workflow
+from danube_tasks.testing import local_broker
+from lab import PATIENCE_S, POLL_S
+
+NOTICE = "No step runs, and ctx sends nothing. All other code of the modules, middleware and handlers does run."
+RENAMED = "would run `charge_card`, but has not reached its recorded `charge`"
+
+
+async def _waiting(lab, flows, **variables):
+    """Returns a task for each flow, which the old code has run up to its wait."""
+    tasks = [await lab.client.submit(lab.queue, flow) for flow in flows]
+    process = await lab.worker("check", PARTS=f"{lab.queue}-parts", **variables)
+    for task in tasks:
+        await lab.reaches(task, "parked")
+    process.send(signal.SIGTERM)
+    await process.ended()
+    return tasks
+
+
+async def _check(lab, code, *flags, **variables):
+    """Returns the lines of the report."""
+    steps_before = len(lab.records("step"))
+    process = await lab.command("check", f"check{lab.package.extension}", *flags, PARTS=f"{lab.queue}-parts", **variables)
+    lab.test.assertEqual(await process.ended(), code)
+    lab.test.assertEqual(len(lab.records("step")), steps_before)
+    notice, *lines = process.output.splitlines()
+    lab.test.assertEqual(notice, NOTICE)
+    return lines
+
+
+async def a_check_groups_what_would_be_held_now_or_after_a_wait(lab):
+    flows = ["renamed"] * 4 + ["emptied", "raises", "reordered", "removed_before_join", "removed_beside_sleep"]
+    tasks = await _waiting(lab, [*flows, "requests", "removed", "patched", "removed_beside_backoff"])
+    title = f"{lab.queue} (flow): 13 unfinished tasks with a step log"
+    lab.test.assertEqual(await _check(lab, 0), [title, "passed: 13 tasks"])
+    expected = [
+        title,
+        f"  4 would be held: {RENAMED}",
+        f"    {tasks[0]}, {tasks[1]}, {tasks[2]}, ...",
+        "  1 would be held: would return, but has not reached its recorded `charge`",
+        f"    {tasks[4]}",
+        "  1 would be held: would fail, but has not reached its recorded `go`",
+        "    TypeError: no such field",
+        f"    {tasks[5]}",
+        "  1 would be held: would run `ship`, but has not reached its recorded `notify`",
+        f"    {tasks[12]}",
+        "  2 may be held after a wait: would continue, but has not reached its recorded `notify`",
+        f"    {tasks[7]}, {tasks[8]}",
+        "  1 may be held after a wait: would confuse the calls of `pay`, whose arguments were recorded in another order",
+        f"    {tasks[6]}",
+        "  1 not checked: the handler needs a response from the broker outside a step",
+        f"    {tasks[9]}",
+        "  1 with a warning: does not reach its recorded `notify`",
+        f"    {tasks[10]}",
+        "failed: 11 of 13 tasks",
+    ]
+    lab.test.assertEqual(await _check(lab, 1, "--concurrency=5", DEPLOY="new"), expected)
+
+
+async def a_check_says_what_a_plain_worker_would_repeat(lab):
+    tasks = await _waiting(lab, ["renamed", "emptied", "raises"], PLAIN="1")
+    expected = [
+        f"{lab.queue} (flow): 3 unfinished tasks with a step log",
+        f"  1 may repeat or skip an effect: {RENAMED}",
+        f"    {tasks[0]}",
+        "  1 may repeat or skip an effect: would return, but has not reached its recorded `charge`",
+        f"    {tasks[1]}",
+        "  1 would fail: TypeError",
+        "    no such field",
+        f"    {tasks[2]}",
+        "failed: 3 of 3 tasks",
+    ]
+    lab.test.assertEqual(await _check(lab, 1, DEPLOY="new", PLAIN="1"), expected)
+
+
+async def a_check_finds_values_that_do_not_fit_even_if_the_handler_catches_that_or_still_waits(lab):
+    @worker(f"{lab.queue}-parts")
+    async def part(ctx):
+        return await ctx.wait("go") if ctx.data == "never" else ctx.data
+
+    _, parent = await _waiting(lab, ["retyped", "retyped_child"])
+    async with lab.client.working(part), asyncio.timeout(PATIENCE_S):
+        while not any(entry.kind == "outcome" for entry in await lab.client.steps(parent)):
+            await asyncio.sleep(POLL_S)
+    lines = await _check(lab, 1, DEPLOY="new")
+    lab.test.assertIn("  1 cannot read a recorded value: the value of step `quote` does not fit its type", lines)
+    lab.test.assertIn("  1 cannot read a recorded value: a result of `ask` does not fit its type", lines)
+
+
+async def a_check_has_no_effect_through_the_context_or_its_client(lab):
+    (task,) = await _waiting(lab, ["sends"])
+    await lab.client.signal(task, "start")
+    before = await lab.client.steps(task)
+    await _check(lab, 0)
+    lab.test.assertEqual(len(lab.records("sent")), 1)
+    lab.test.assertEqual(await lab.client.steps(task), before)
+    info = await lab.client.get(task)
+    lab.test.assertNotEqual(info.state, "cancelled")
+    lab.test.assertNotEqual(info.status, "checked")
+    with lab.test.assertRaises(Refused):
+        await lab.client.tasks(f"{lab.queue}-parts")
+
+
+async def a_check_reads_every_partition_of_a_pattern_and_the_whole_of_a_long_log(lab):
+    await lab.broker.ctl("topics", "create", lab.queue, "--intent", "task_queue", "--partitions", "3")
+    await _waiting(lab, ["long", *["renamed"] * 5])
+    lines = await _check(lab, 1, DEPLOY="new", QUEUE=lab.queue.replace("default", "*"))
+    lab.test.assertEqual((lines[1], lines[-1]), (f"  6 would be held: {RENAMED}", "failed: 6 of 6 tasks"))
+
+
+async def a_check_fails_if_it_cannot_replay_a_task(lab):
+    missing = await _check(lab, 1)
+    lab.test.assertRegex(missing[1], f"^  incomplete: .*{lab.queue}")
+    lab.test.assertEqual(missing[2], "failed: 0 of 0 tasks; the check of 1 worker is incomplete")
+    await _waiting(lab, ["misbehaves"], FAULT="none")
+    complaints = {
+        "hangs": "1 not checked: the replay has not ended within --timeout",
+        "blocks": "failed: a handler has blocked the event loop",
+        "exits": "failed: ",
+        "runs": "error: a module starts workers during the check",
+    }
+    reports = await asyncio.gather(*(_check(lab, 1, "--timeout=3s", FAULT=fault) for fault in complaints))
+    for complaint, lines in zip(complaints.values(), reports, strict=True):
+        lab.test.assertIn(complaint, "\n".join(lines))
+
+
+async def a_check_fails_without_the_permission_to_read_its_queue(lab):
+    broker = await lab.stack.enter_async_context(local_broker("--auth-mode", "auto-tls"))
+    ca = f"--ca={broker.data_dir / 'tls/ca.pem'}"
+    as_admin = (ca, f"--token-file={broker.data_dir / 'tls/bootstrap_admin.token'}")
+    await broker.ctl("topics", "create", lab.queue, "--intent", "task_queue", *as_admin)
+    token = await broker.ctl("security", "tokens", "issue", "--subject", "ann", *as_admin)
+    url = f"--url={broker.url if lab.package.is_python else broker.console_url}"
+    await _check(lab, 0, url, *as_admin)
+    lines = await _check(lab, 1, url, ca, DANUBE_TOKEN=token.strip())
+    lab.test.assertRegex(lines[1], "^  incomplete: .*ann")
+
+
+async def a_test_context_continues_a_saved_log_and_refuses_a_part_of_one(lab):
+    @workflow(lab.queue)
+    async def order(ctx):
+        await ctx.step(ctx.data, lambda: "r\u00e9ceipt")
+        await ctx.join(await ctx.spawn("pack", f"{lab.queue}-packing"))
+
+    def get(path):
+        with urlopen(f"{lab.broker.console_url}/v1/{path}", timeout=PATIENCE_S) as response:
+            return json.load(response)
+
+    async with lab.client.working(order):
+        task, renamed = [await lab.client.submit(lab.queue, name) for name in ("charge", "bill")]
+        await lab.reaches(task, "parked")
+        await lab.reaches(renamed, "parked")
+    export = json.loads(await lab.broker.ctl("tasks", "export", task, "--output", "json"))
+    listing = await asyncio.to_thread(get, f"topics{lab.queue}:unfinished")
+    steps = await asyncio.to_thread(get, f"tasks{task}:steps")
+    first_page = {**steps, "entries": steps["entries"][:1]}
+    second_page = {**steps, "entries": steps["entries"][1:]}
+    rest = ["r\u00e9ceipt", "packed", 1]
+    cases = [
+        (export, {}, [task, "charge", *rest]),
+        (listing, {"id": task}, [task, "charge", *rest]),
+        (listing, {"id": task, "data": 7}, [task, 7, *rest]),
+        ([first_page, second_page], {"data": 7}, ["/default/test@0", 7, *rest]),
+        (listing, {"id": renamed}, "would run `charge`, but has not reached its recorded `bill`"),
+        (listing, {}, f"set `id` to one of its tasks, such as {task}, {renamed}"),
+        (steps, {"replies": {}}, "`replies`"),
+        (first_page, {}, f"it has 1 of {steps['len']} entries"),
+        (second_page, {}, "entry 1 has the position 2"),
+        ({**steps, "is_expired": True}, {}, "the log had expired"),
+        ({**steps, "entries": [{**steps["entries"][0], "cut_from": 900}]}, {}, "the value of entry 1 is cut"),
+        ({**steps, "entries": [{**steps["entries"][0], "kind": "Step"}]}, {}, "entry 1 has the unknown kind `Step`"),
+        ({**steps, "now": 1.5}, {}, "a field `now` is missing"),
+        ({"error": {"kind": "denied"}}, {}, "it is not an export"),
+    ]
+    arguments = []
+    for number, (document, options, _) in enumerate(cases):
+        file = lab.directory / f"log-{number}.json"
+        file.write_text(json.dumps(document, ensure_ascii=False), encoding=("utf-8", "utf-8-sig", "utf-16")[number % 3])
+        arguments.append(json.dumps({"log": str(file), "replies": {f"{lab.queue}-packing": "packed"}, **options}))
+    process = await lab.program("check_saved", *arguments)
+    lab.test.assertEqual(await process.ended(), 0)
+    for (_, _, expected), record in zip(cases, lab.records("end"), strict=True):
+        if isinstance(expected, str):
+            lab.test.assertIn(expected, record["value"])
+        else:
+            lab.test.assertEqual(record["value"], expected)
