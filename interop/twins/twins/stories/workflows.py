@@ -119,6 +119,13 @@ class Deploys(TopicStory):
         #: The reason of each held task.
         self.held: dict[str, str] = {}
 
+    def comparable(self, tasks: list[Any]) -> list[Any]:
+        for task in tasks:
+            if task.get("held_since"):
+                # Allowed.TIMERS: it has the time of its recheck only until that is due.
+                task.pop("until", None)
+        return tasks
+
     @operation(6)
     def deploy(self) -> None:
         """Finishes the tasks whose change was accepted, and holds the others."""
