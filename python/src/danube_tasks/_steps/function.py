@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import lru_cache, partial
+from queue import SimpleQueue
 from typing import Any, NamedTuple, Self, get_args, get_origin
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, finalize
 
 from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.hints import resolve
@@ -73,6 +74,34 @@ async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any
         raise _timed_out(limit_s) from error.__context__
 
 
+class _StepThread:
+    """Runs the steps with a time limit for one thread of `def` handlers. It ends when this object is dropped."""
+
+    idle = threading.local()
+
+    def __init__(self) -> None:
+        self.calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self.thread = threading.Thread(target=self._serve, args=(self.calls,), name="step", daemon=True)
+        self.thread.start()
+        finalize(self, self.calls.put, None)
+
+    @classmethod
+    def take(cls) -> "_StepThread":
+        found: _StepThread | None = vars(cls.idle).pop("thread", None)
+        # A forked process does not have its parent's threads.
+        return found if found and found.thread.is_alive() else cls()
+
+    def put_back(self) -> None:
+        self.idle.thread = self
+
+    @staticmethod
+    def _serve(calls: SimpleQueue[Callable[[], None] | None]) -> None:
+        while call := calls.get():
+            call()
+            # Frees the step's arguments and value.
+            del call
+
+
 async def _on_own_thread(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:
     ended = Promise()
 
@@ -83,11 +112,13 @@ async def _on_own_thread(call: Callable[[], Awaitable[Any]], limit_s: float) -> 
         except BaseException as error:
             ended.set_result((None, error))
 
-    threading.Thread(target=copy_context().run, args=(run,), name="step", daemon=True).start()
+    thread = _StepThread.take()
+    thread.calls.put(partial(copy_context().run, run))
     try:
         value, failure = await ended.wait(limit_s)
     except TimeoutError:
         raise _timed_out(limit_s) from None
+    thread.put_back()
     if failure is not None:
         raise failure
     return value
