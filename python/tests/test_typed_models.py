@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from danube_tasks import InvalidPayload, Queue, TaskId
 from danube_tasks._queue import resolve
-from danube_tasks._steps.calls import _value_step
+from danube_tasks._steps.entries import value_step
 from danube_tasks._task_id import expected_of
 from danube_tasks._values.codec import encode
 from fastapi import FastAPI
@@ -73,9 +73,9 @@ class Models(unittest.TestCase):
         sample = Sample(value={"a": [math.nan, None]}, parts=[Sample(value=-math.inf)])
         sample.parts[0].parent = sample
         expected = b'{"value": {"a": [NaN, null]}, "parts": [{"value": -Infinity, "parts": []}]}'
-        self.assertEqual(_value_step("a", sample).value, expected)
+        self.assertEqual(value_step("a", sample).value, expected)
         for kind in (Standard, Blanked):
-            self.assertIsNone(json.loads(_value_step("a", kind(value=math.nan)).value)["value"])
+            self.assertIsNone(json.loads(value_step("a", kind(value=math.nan)).value)["value"])
 
     def test_a_typed_id_is_a_parameter_of_a_fastapi_route(self) -> None:
         app = FastAPI()
