@@ -134,6 +134,8 @@ class SecuredCluster(unittest.TestCase):
                 outcomes[token, route] = outcome
                 with self.subTest(route=route, granted=granted):
                     admitted = {"resume": 409, "signal": 409, "receive": 404, "subscribe": 400}.get(route.partition(":")[2], 200)
+                    if route == f"/tasks{task}:accept":
+                        admitted = 409
                     may = all(granted & set(choice.split("|")) for choice in needed.split())
                     self.assertEqual(outcome[0], admitted if may else 403 if token else 401, outcome)
                 time.sleep(DENIAL_INTERVAL_S)

@@ -12,7 +12,7 @@ async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
     let (node, client) = start().await;
     let _worker = worker(&client).await;
     let mut mcp = Mcp::start(&node, &["--toolset", "tasks"]);
-    assert_eq!(mcp.names("tools/list", "tools").len(), 16);
+    assert_eq!(mcp.names("tools/list", "tools").len(), 17);
     let len = mcp.request("tools/list", json!({})).to_string().len();
     assert!(len < 15_000, "{len}");
     assert_eq!(mcp.call("create_topic", &json!({"name": "t"}))["code"], -32602);
