@@ -76,11 +76,14 @@ fn rechecks_come_at_growing_intervals_across_restarts_and_cost_no_attempt() {
     let mut queue = with_held_task();
     let first = queue.engine.hold(TASK).cloned().expect("held");
     for seconds in [1, 1, 2, 4, 8, 16, 32, 64, 120, 120] {
+        let mut left_ms = seconds * 1_000;
         if seconds == 8 {
             queue.restart(0);
+            // A simulated restart takes 1 ms.
+            left_ms -= 1;
             queue.join(1, 1);
         }
-        queue.wait(seconds * 1_000 - 1);
+        queue.wait(left_ms - 1);
         assert!(queue.env.received.is_empty(), "{seconds}");
         queue.wait(1);
         assert_eq!(queue.engine.hold(TASK), Some(&first));
