@@ -10,6 +10,7 @@ mod describe;
 mod local;
 
 use crate::gateway::{Gateway, owners};
+use bytes::Bytes;
 use danube_broker_access::budget::{PeerAccount, PeerBudget};
 use danube_broker_access::push::PushPolicy;
 use danube_broker_access::shares::Holder;
@@ -22,6 +23,7 @@ use danube_wire::peer::{
     ReadPartition, SeekPartition,
 };
 use danube_wire::proto::control::DescribeTopicResponse;
+use danube_wire::proto::task::{Changed, RetryPlan};
 use danube_wire::status::{from_status, to_status};
 use danube_wire::unary::{Message, decode};
 use futures::stream::BoxStream;
@@ -112,6 +114,16 @@ impl Partitions {
     /// Removes the messages below `to` from one partition.
     pub async fn purge(&self, partition: &TopicName, to: Offset) -> Result<(), Fault> {
         self.call(partition, Operation::Purge(to.0)).await
+    }
+
+    /// Calls [`Topics::plan_retry`] at the owner of one partition.
+    pub async fn plan_retry(
+        &self,
+        partition: &TopicName,
+        message: Bytes,
+    ) -> Result<Option<RetryPlan>, Fault> {
+        let response: Changed = self.call(partition, Operation::PlanRetry(message)).await?;
+        Ok(response.plan)
     }
 
     /// Stops one partition if a restore is going to replace it, and returns whether it has ever

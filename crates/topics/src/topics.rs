@@ -23,6 +23,7 @@ mod retries;
 mod retry_archive;
 mod revocation;
 mod rewrite_turns;
+mod step_retries;
 mod step_rewrites;
 mod step_sweep;
 mod table;
@@ -32,6 +33,7 @@ pub(crate) mod tests;
 
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::spawn_board::SpawnBoard;
+use crate::step_retry::DeadCopy;
 use crate::topic::{
     AttachedClients, CompletionTasks, KeptMemory, ReadyQueue, TopicDeps, TopicHandle,
     TopicIdentity, TopicRouter, VolatileOffsets, last_firings,
@@ -155,7 +157,7 @@ impl TopicRouter for Topics {
         queue: &'a TopicIdentity,
         task: Offset,
         head: LogHead,
-    ) -> BoxFuture<'a, Result<Offset, Fault>> {
+    ) -> BoxFuture<'a, Result<DeadCopy, Fault>> {
         self.copy_dead_log(queue, task, head).boxed()
     }
 

@@ -10,6 +10,7 @@ use danube_core::Fault;
 use danube_core::task::TaskId;
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::task as proto;
+use danube_wire::retry_options::RetryOptions;
 
 pub(super) async fn park(
     deps: &TaskDeps,
@@ -48,16 +49,23 @@ pub(super) async fn unblock(
     caller: Caller,
     request: proto::UnblockTaskRequest,
 ) -> Result<proto::Changed, Fault> {
-    let id: TaskId = request.task.parse()?;
-    let only = parse_subscription(&request.subscription)?;
+    let proto::UnblockTaskRequest { task, subscription, from_start, from_step, new_keys } = request;
+    let options = RetryOptions { from_start, from_step, new_keys };
+    options.check()?;
+    if options.names_steps() {
+        deps.catalog.check_workflows()?;
+    }
+    let id: TaskId = task.parse()?;
+    let only = parse_subscription(&subscription)?;
     check_exists(deps, &id).await?;
     let topic = deps.topics.get(&id.topic).await?;
     let budget = deps.access.shares().read_budget(caller.holder());
-    deps.topics.inherit_steps(&topic, id.offset, &budget).await?;
-    deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), request.from_start).await?;
+    let plan =
+        deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), &options, &budget).await?;
     let disposition = ClientDisposition::Unblock { by: caller.principal().into() };
-    apply_disposition(deps, &request.task, &request.subscription, disposition, "is not blocked")
-        .await
+    let changed =
+        apply_disposition(deps, &task, &subscription, disposition, "is not blocked").await?;
+    Ok(proto::Changed { plan, ..changed })
 }
 
 async fn apply_disposition(

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::cluster_hooks::BrokerLease;
 use crate::spawn_board::SpawnBoard;
+use crate::step_retry::DeadCopy;
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Account, Holder, Resource};
 use danube_broker_access::token_ref::{TokenRef, is_revoked};
@@ -37,13 +38,13 @@ pub(crate) trait TopicRouter: Send + Sync {
     /// Waits until this broker serves a companion of `queue`, and creates it if necessary.
     fn open_companion(&self, queue: TopicId, kind: Companion) -> BoxFuture<'_, Result<(), Fault>>;
 
-    /// Copies the step log of a task for its dead letter. Returns the last record of the copy.
+    /// Copies the step log of a task for its dead letter.
     fn keep_dead_log<'a>(
         &'a self,
         queue: &'a TopicIdentity,
         task: Offset,
         head: LogHead,
-    ) -> BoxFuture<'a, Result<Offset, Fault>>;
+    ) -> BoxFuture<'a, Result<DeadCopy, Fault>>;
 
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;

@@ -3,6 +3,7 @@
 use super::ReliableTopic;
 use super::history::SettleRequest;
 use super::logs::DyingLog;
+use crate::step_retry::DeadCopy;
 use crate::topic::stream::ActorSignals;
 use danube_core::delivery::LeaseReceipt;
 use danube_core::delivery::task_log::LogKind;
@@ -59,10 +60,10 @@ pub(super) enum Completion {
         kind: LogKind,
         result: Result<Offset, Fault>,
     },
-    /// The step log of a pending dead letter was copied, up to this record.
+    /// The step log of a pending dead letter was copied.
     DeadLogCopied {
         log: Box<DyingLog>,
-        result: Result<Offset, Fault>,
+        result: Result<DeadCopy, Fault>,
     },
     /// The messages of a pull have not reached its client.
     PullAbandoned {
