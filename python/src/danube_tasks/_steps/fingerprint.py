@@ -1,15 +1,20 @@
-"""Hashes the arguments of a call, equally in every process. It calls no serializer, which could consume an iterator."""
+"""Hashes the arguments of a call, equally in every process.
+
+It calls no serializer and no property, which could consume an iterator or load a row.
+"""
 
 import dataclasses
 import hashlib
 import json
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from itertools import islice
 from pathlib import PurePath
+from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any
 from uuid import UUID
 
@@ -18,14 +23,27 @@ from google.protobuf.message import Message as ProtobufMessage
 from .._values.conversion import simplify
 
 _DIGITS = 16
+# An argument with more values or levels counts only with its outline, which has the ends of its top levels.
+_VALUES_MAX = 2_000
+_DEPTH_MAX = 50
+_OUTLINE_DEPTH = 2
+_OUTLINE_WIDTH = 40
+_JSON_SCALARS = (str, int, float, type(None))
+_OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
-def fingerprint_of(arguments: Iterable[Any], named: Mapping[str, Any] | None = None) -> str:
-    """Leaves out what cannot be encoded, such as a connection. Returns empty text if no argument remains."""
-    texts = [text for argument in arguments if (text := _encoded(argument))]
-    if named:
-        texts += [f"{name}={text}" for name in sorted(named) if (text := _encoded(named[name]))]
-    return _hashed(texts) if texts else ""
+def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None) -> str:
+    """Leaves out what cannot be encoded, such as a connection. Returns empty text if no argument remains.
+
+    Objects of other classes count only if nothing else does, because the state of a client differs between processes.
+    """
+    for encoded in (_encoded, _encoded_attributes):
+        texts = [text for argument in arguments if (text := encoded(argument))]
+        if named:
+            texts += [f"{name}={text}" for name in sorted(named) if (text := encoded(named[name]))]
+        if texts:
+            return _hashed(texts)
+    return ""
 
 
 def fingerprint_of_items(items: Iterable[Any]) -> str:
@@ -46,49 +64,101 @@ def _hashed(texts: list[str]) -> str:
 
 
 def _encoded(argument: Any) -> str | None:
-    # It may contain itself, or another thread may be changing it.
+    # Another thread may be changing it.
     with suppress(Exception):
-        text = _text(argument)
-        if text != "null" or argument is None:
-            return text
+        try:
+            copied = _Copier(is_outline=False).copy(argument, 0)
+        except _TooLarge:
+            copied = _Copier(is_outline=True).copy(argument, 0)
+        if copied is not None or argument is None:
+            return _write(copied)
     return None
 
 
-def _text(value: Any) -> str:
-    try:
-        return _write(value)
-    except TypeError:
-        return _write(_with_text_keys(value))
+def _encoded_attributes(argument: Any) -> str | None:
+    with suppress(Exception):
+        if public := {name: value for name, value in _attributes(argument).items() if not name.startswith("_")}:
+            return _encoded(public)
+    return None
 
 
-def _with_text_keys(value: Any) -> Any:
-    """Returns a copy whose keys `json` can sort and write."""
-    kind = type(value)
-    if value is None or issubclass(kind, str | int | float):
-        return value
-    if issubclass(kind, dict):
-        return {_text(key): _with_text_keys(item) for key, item in value.items()}
-    if issubclass(kind, list | tuple):
-        return [_with_text_keys(item) for item in value]
-    return _with_text_keys(_simplified(value))
+class _TooLarge(Exception):
+    """An argument has too many values, or contains itself."""
+
+
+class _Copier:
+    """Copies one argument into JSON values, with a limited amount of work."""
+
+    def __init__(self, is_outline: bool) -> None:
+        self._is_outline = is_outline
+        self._values = 0
+
+    def copy(self, value: Any, depth: int) -> Any:
+        # `isinstance` would make a lazy proxy load its object.
+        kind = type(value)
+        if issubclass(kind, _JSON_SCALARS):
+            return value
+        if not issubclass(kind, (dict, list, tuple, deque, set, frozenset)):
+            return self.copy(_simplified(value), depth)
+        if self._is_outline and (depth == _OUTLINE_DEPTH or len(value) > _OUTLINE_WIDTH):
+            if depth == _OUTLINE_DEPTH or issubclass(kind, (set, frozenset)):
+                return len(value)
+            value = _shortened(value)
+        self._values += len(value)
+        if self._values > _VALUES_MAX or depth > _DEPTH_MAX:
+            raise _TooLarge
+        depth += 1
+        if issubclass(kind, dict):
+            return {self._key(key, depth): self.copy(item, depth) for key, item in value.items()}
+        items = [self.copy(item, depth) for item in value]
+        return sorted(map(_write, items)) if issubclass(kind, (set, frozenset)) else items
+
+    def _key(self, key: Any, depth: int) -> str:
+        return key if type(key) is str else _write(self.copy(key, depth))
+
+
+def _shortened(value: Any) -> Any:
+    half = _OUTLINE_WIDTH // 2
+    items = value.items() if isinstance(value, dict) else value
+    ends = [*islice(items, half), *islice(reversed(items), half)]
+    return dict(ends) if isinstance(value, dict) else [len(value), *ends]
 
 
 def _simplified(value: Any) -> Any:
-    # `isinstance` would make a lazy proxy load its object.
     kind = type(value)
-    if dataclasses.is_dataclass(kind):
-        return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(kind)}
-    if hasattr(kind, "__pydantic_fields_set__"):
-        return {**{name: vars(value).get(name) for name in kind.model_fields}, **(value.model_extra or {})}
-    if issubclass(kind, set | frozenset):
-        return sorted(map(_text, value))
+    if issubclass(kind, _OTHER_SCALARS):
+        return simplify(value)
     if issubclass(kind, bytes | bytearray):
         return hashlib.sha256(value).hexdigest()
     if issubclass(kind, ProtobufMessage):
         return value.SerializeToString(deterministic=True)
-    if issubclass(kind, date | time | timedelta | UUID | Decimal | PurePath | Enum | deque):
-        return simplify(value)
+    if hasattr(kind, "unicode_string") and kind.__module__.startswith("pydantic"):
+        return value.unicode_string()
+    attributes = _attributes(value)
+    # A row of SQLAlchemy or Django counts by its primary key, since a step may change the rest.
+    if (state := attributes.get("_sa_instance_state")) and state.identity:
+        return state.identity
+    if "_state" in attributes and hasattr(kind, "pk"):
+        return value.pk
+    if dataclasses.is_dataclass(kind):
+        return {field.name: attributes.get(field.name) for field in dataclasses.fields(kind)}
+    if hasattr(kind, "__pydantic_fields_set__"):
+        return {**{name: attributes.get(name) for name in kind.model_fields}, **(value.model_extra or {})}
     return None
 
 
-_write = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":"), default=_simplified).encode
+def _attributes(value: Any) -> dict[str, Any]:
+    """Returns what an object stores in its dictionary and its slots."""
+    found: dict[str, Any] = {}
+    for base in type(value).__mro__:
+        members = vars(base)
+        if type(members.get("__dict__")) in (GetSetDescriptorType, MemberDescriptorType):
+            found.update(members["__dict__"].__get__(value))
+        for name in members.get("__slots__", ()):
+            if type(members.get(name)) is MemberDescriptorType:
+                with suppress(AttributeError):
+                    found[name] = members[name].__get__(value)
+    return found
+
+
+_write = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode
