@@ -112,6 +112,19 @@ class Queues(BrokerCase):
         self.assertEqual((found["tasks"][0]["result"], found["unknown"]), (result, [1]))
         self.assert_error(self.api.get(f"/tasks{self.topic}@1"), 404, "does not exist")
 
+    def test_a_restart_after_a_stale_result_does_not_change_what_is_recorded(self) -> None:
+        self.api.publish(self.topic)
+        receipt = self.api.pull(self.topic, backoff_ms=1)[0]["receipt"]
+        self.api.call("/settle", nack=[{"receipt": receipt}])
+        self.api.pull(self.topic, lease_ms=600_000)
+        settled = self.api.call("/settle", ack=[{"receipt": receipt, "result": {"text": "7"}}])
+        self.assertEqual(settled["stale"], [receipt])
+        self.broker.restart()
+        api = self.enterContext(Api(self.broker))
+        task_id = api.publish(self.topic)
+        api.call("/settle", ack=[api.pull(self.topic)[0]["receipt"]])
+        self.assertEqual(len(api.task(task_id)["history"]), 1)
+
     def test_a_permanent_error_is_not_retried(self) -> None:
         task_id = self.api.publish(self.topic)
         [message] = self.api.pull(self.topic)

@@ -344,9 +344,14 @@ impl ReliableTopic {
         let needs_history = self.needs_history(subscription, &settlements, staged.is_some());
         let link =
             HistoryLink { deps: &self.deps, topic: &self.topic, completions: &self.completions };
+        let recorded_acks = self.history.records_acks();
         let admitted =
             self.history.admit(&link, subscription, settlements, needs_history, &mut staged, done);
         let Some((settlements, done)) = admitted else { return };
+        if !recorded_acks {
+            // A stale result sets the mark too, but has no progress with which it would be written.
+            self.progress.steps.extend(self.history.unwritten_mark(&self.log));
+        }
         // First record which deliveries the clients have received, since a settlement refers to one
         // of them.
         self.on_drained(now);
