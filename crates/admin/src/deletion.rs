@@ -69,7 +69,7 @@ async fn check_none_deferred(
     let remedy =
         if subscription.is_some() { "seek the subscription to its end" } else { "purge the queue" };
     Err(Fault::precondition(format!(
-        "the deferred tasks of {count} unfinished task{plural} of `{topic}` would be lost; {remedy} \
-         first, which publishes those that are deferred on `cancelled`"
+        "the deferred tasks of {count} unfinished task{plural} of `{topic}` would be lost; \
+         {remedy} first, which publishes those that are deferred on `cancelled`"
     )))
 }

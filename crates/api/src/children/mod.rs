@@ -77,7 +77,7 @@ impl Supervisors {
     fn on_change(&mut self, AffectedTopics { view, ids }: AffectedTopics) {
         if view.accepts_level(danube_catalog::STEPS_LEVEL) {
             let has_steps = |id: &TopicId| view.companion(*id, Companion::Steps).is_some();
-            // A supervisor loads its queue, which then applies the cancellations that it has missed.
+            // A supervisor loads its queue, which applies the cancellations that it has missed.
             let is_needed = |family: &Family| family.has_work() || family.has_deferrals();
             ids.into_iter().filter(has_steps).for_each(|id| self.start(id, is_needed));
         }

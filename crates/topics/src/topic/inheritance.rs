@@ -1,5 +1,5 @@
-//! Reads what children [inherit](danube_wire::task_log::inheritance) from their parent, before their entry
-//! reaches the actor. That may not have the parent's message in memory.
+//! Reads what children [inherit](danube_wire::task_log::inheritance) from their parent,
+//! before their entry reaches the actor. That may not have the parent's message in memory.
 
 use super::TopicHandle;
 use super::settlement::{ClientDisposition, ClientSettlement};
