@@ -3,11 +3,10 @@
 import unittest
 from dataclasses import dataclass
 
+from danube_tasks._steps.fingerprint import fingerprint_of
 from pydantic import BaseModel, HttpUrl
 from sqlalchemy import create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-
-from danube_tasks._steps.fingerprint import fingerprint_of
 
 
 class Person:
