@@ -316,6 +316,7 @@ mod tests {
                 ("topics", "force-move"),
                 ("topics", "restore"),
                 ("tasks", "cancel"),
+                ("tasks", "accept"),
                 ("templates", "delete"),
                 ("schemas", "delete"),
                 ("namespaces", "delete"),
