@@ -22,10 +22,10 @@ async def begun_by(handler):
     return ctx
 
 
-async def findings(ctx, handler, state="parked"):
+async def findings(ctx, handler, state="parked", decorator=workflow):
     exported = SimpleNamespace(id=ctx.id, attempt=1, idempotency_key="key", state=state, message=Message())
     task = Unfinished(exported, ctx._store.entries, ctx._store.now, None)
-    found = await asyncio.create_task(replay(workflow("orders")(handler), task))
+    found = await asyncio.create_task(replay(decorator("orders")(handler), task))
     return [(finding.kind, finding.reason) for finding in found]
 
 

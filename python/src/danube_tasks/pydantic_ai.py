@@ -25,12 +25,13 @@ try:
     from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, ToolCallPart
     from pydantic_ai.models import Model
     from pydantic_ai.run import AgentRunResult
-    from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, RunContext, ToolDenied
+    from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, RunContext, ToolDefinition, ToolDenied
 except ImportError as error:
     raise ImportError(f"{error}; install danube-tasks[pydantic-ai]") from error
 
 from ._current import current_task
-from ._step_errors import OutputTooLarge, WaitTimeout
+from ._step_errors import OutputTooLarge, StepFailed, WaitTimeout
+from ._steps.agents.arguments import are_as_shown
 from ._steps.agents.backend import StepBackend
 from ._steps.agents.runs import AgentSteps, is_in_step
 from ._transport.io import log
@@ -112,12 +113,16 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         if not (steps := AgentSteps.here()):
             return await super().wrap_run(ctx, handler=handler)
+        await steps.enter_run(ctx.run_id)
         token = _run_id.set(ctx.run_id)
         try:
             with replay_scope():
                 result = await super().wrap_run(ctx, handler=handler)
             await steps.record_handled_errors(ctx.run_id)
             return result
+        except (asyncio.CancelledError, StepFailed):
+            steps.interrupt_run(ctx.run_id)
+            raise
         finally:
             steps.end_run(ctx.run_id)
             _run_id.reset(token)
@@ -127,6 +132,13 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
         if isinstance(error, Exception) and (steps := AgentSteps.here()):
             await steps.fail_run(ctx.run_id, error)
         raise error
+
+    async def before_tool_execute(
+        self, ctx: RunContext[AgentDepsT], *, call: ToolCallPart, tool_def: ToolDefinition, args: dict[str, Any]
+    ) -> dict[str, Any]:
+        if tool_def.durable is False and (steps := AgentSteps.here()):
+            await steps.admit_inline_tool(ctx.run_id, ctx.run_step, call.tool_name, call.tool_call_id)
+        return await super().before_tool_execute(ctx, call=call, tool_def=tool_def, args=args)
 
     def external_event_waiter(self) -> ExternalEventWaiter | None:
         steps = AgentSteps.here()
@@ -147,15 +159,22 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> bool | ToolDenied:
         # Each call has a signal of its own, so that a repeated answer cannot approve the next call.
         signal = steps.take(steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id))
+        arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
+        question = {"signal": signal, "tool": call.tool_name, "args": arguments}
+        name = f"{signal}/ask"
 
         async def ask() -> dict[str, Any]:
-            arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
-            question = {"signal": signal, "tool": call.tool_name, "args": arguments}
             await _emit(question)
             return question
 
-        await steps.step(ctx.run_id, f"{signal}/ask", ask)
+        asked = await steps.step(ctx.run_id, name, ask)
+        if not are_as_shown(ctx, call, asked["args"], arguments):
+            with steps.tools() as tools:
+                tools.note_other_arguments(name, call.tool_name)
         answer = await steps.task.wait(signal, timeout=self._approval_timeout, default="No approval has arrived in time.")
+        if answer is not True:
+            with steps.tools() as tools:
+                tools.note_denial(name)
         return ToolDenied(answer) if isinstance(answer, str) and answer else answer is True
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:

@@ -15,8 +15,13 @@ from pydantic_core import to_json
 
 # Leaves room, within the limit on a step's name, for numbers and for `/ask`.
 _NAME_LEN = 160
+# After a longer name of a run, a shortened name of a step no longer shows its operation.
+_RUN_LEN = 128
 _FINGERPRINT = re.compile(r"run:(\w+):(\w+)")
 _STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:\d+/)?(?P<operation>[^/]+).*", re.DOTALL)
+
+RESPONSE = re.compile(r"(?P<request>.+)/model(?:#\d+)?", re.DOTALL)
+TOOL_CALL = re.compile(r"(?P<request>.+?)/(?P<action>tool|approve) (?P<tool>[^/]*)/?(?P<id>.*?)(?:#\d+)?(?:/ask)?", re.DOTALL)
 
 ANY_PROMPT = "any"
 """Stands for the prompt of a run that has a `run_id`."""
@@ -31,6 +36,10 @@ def step_name(*parts: object) -> str:
     if len(name) <= _NAME_LEN:
         return name.decode()
     return f"{name[: _NAME_LEN - 17].decode(errors='ignore')}~{digest(name)}"
+
+
+def is_too_long(run: str) -> bool:
+    return len(run.encode(errors="replace")) > _RUN_LEN
 
 
 def parse_step_name(name: str) -> re.Match[str] | None:
@@ -67,12 +76,18 @@ class RecordedPrompts:
 
     def __init__(self, fingerprints: Iterable[str]) -> None:
         self._by_run: dict[str, str] = {}
+        self._first_runs: dict[str, str] = {}
         for found in filter(None, map(_FINGERPRINT.fullmatch, fingerprints)):
             self._by_run.setdefault(found[1], found[2])
+            self._first_runs.setdefault(found[2], found[1])
 
     def of(self, run: str) -> str | None:
         """Returns None for a new run, and for one that a release without fingerprints has recorded."""
         return self._by_run.get(_run_digest(run))
+
+    def began_elsewhere(self, run: str, prompt: str) -> bool:
+        """Returns whether the first run with this prompt has another name."""
+        return self._first_runs.get(prompt) not in (None, _run_digest(run))
 
 
 def _run_digest(run: str) -> str:

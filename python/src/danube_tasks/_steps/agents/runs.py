@@ -5,7 +5,8 @@ the error once its outcome is known: as the step's value if the run goes on, and
 """
 
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, NoReturn
 from weakref import WeakKeyDictionary
@@ -19,7 +20,9 @@ from ..._step_errors import StepFailed
 from ..._transport.io import log
 from ..._workers.outcome import mark_permanent
 from ..branches import current_branch
+from ..turns import let_branches_run
 from . import errors, names
+from .tools import RecordedTools
 
 
 class Position(NamedTuple):
@@ -44,10 +47,12 @@ class _Unrecorded(NamedTuple):
 class _Run:
     name: str
     prompt: str = names.ANY_PROMPT
-    is_new: bool = False
-    """Whether the log had none of its entries, or has them only through an accepted change."""
+    novelty: str = ""
+    """What is new about it, if the log had none of its entries, or has them only through an accepted change."""
     mark: int | None = None
     """The place in the log at which it began, until it has made a call. Other runs may replay far meanwhile."""
+    response: str = ""
+    """The name of the response whose recorded tool calls it is replaying."""
     unrecorded: dict[str, _Unrecorded] = field(default_factory=dict)
     failures: dict[str, StepFailed] = field(default_factory=dict)
 
@@ -62,6 +67,7 @@ class _Delivery:
     agents: set[str] = field(default_factory=set)
     runs: dict[str, _Run] = field(default_factory=dict)
     prompts: names.RecordedPrompts | None = None
+    tools: RecordedTools | None = None
 
     def describe(self, name: str) -> str:
         """Leaves out numbers, digests and call ids, so that the tasks that one change holds have one reason."""
@@ -69,7 +75,7 @@ class _Delivery:
         if not parts or parts["agent"] not in self.agents:
             return name
         run = self.runs.get(parts["run"])
-        return f"{parts['agent']} (new prompt)" if run and run.is_new else f"{parts['agent']}/{parts['operation']}"
+        return f"{parts['agent']} ({run.novelty})" if run and run.novelty else f"{parts['agent']}/{parts['operation']}"
 
 
 _deliveries: WeakKeyDictionary[Context[Any], _Delivery] = WeakKeyDictionary()
@@ -118,8 +124,21 @@ class AgentSteps:
             log.warning(text, self.task.id, name)
         response = self._first_response(name)
         is_new = response.is_inserted if response else recorded.of(name) is None
-        delivery.runs[name] = _Run(name, prompt, is_new, mark)
+        novelty = "new run name" if recorded.began_elsewhere(name, prompt) else "new prompt"
+        delivery.runs[name] = _Run(name, prompt, novelty if is_new else "", mark)
         return name + self._id_suffix
+
+    async def enter_run(self, run_id: str | None) -> None:
+        """Call it for every run, also for one with a `run_id`, which skips `begin_run`."""
+        run = self._run(run_id)
+        if names.is_too_long(run.name):
+            text = 'task %s cannot notice changes to the tools of the run "%s"; give it a shorter name or `run_id`'
+            log.warning(text, self.task.id, run.name)
+        if not self._steps.log.is_loaded:
+            await self._steps.fingerprints()
+        with self.tools() as tools:
+            tools.expect(run.name)
+            run.response = run.name
 
     def name(self, run_id: str | None, *parts: object) -> str:
         return names.step_name(self._run(run_id).name, *parts)
@@ -158,6 +177,8 @@ class AgentSteps:
         # An operator accepts a new run as a whole.
         response = self._first_response(run.name)
         may_insert = bool(response and (is_read_only or response.is_inserted))
+        if may_insert and not (is_read_only or self._steps.log.replay.find("step", name)):
+            may_insert = not await self._has_objection()
         mark, run.mark = run.mark, None
         try:
             value = await self._steps.step(name, Any, execute, run.fingerprint, may_insert=may_insert, mark=mark)
@@ -176,7 +197,27 @@ class AgentSteps:
         durable.record_durable_unit(executed=has_run)
         if handled := errors.of_value(value):
             raise handled
+        if names.RESPONSE.fullmatch(name):
+            with self.tools() as tools:
+                tools.expect(name)
+                run.response = name
         return value
+
+    async def admit_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
+        """A tool that has become `durable=False` would repeat its recorded call. A new step before it holds the task."""
+
+        async def do_nothing() -> None:
+            pass
+
+        if self._steps.path.is_unused("step", self.name(run_id, request, f"tool {tool}", call_id)):
+            name = self.name(run_id, request, f"non-durable tool {tool}", call_id)
+            await self.step(run_id, name, do_nothing, Position(request, call_id))
+
+    def interrupt_run(self, run_id: str | None) -> None:
+        """Call it when a cancellation or a failed step ends a run, whose other tool calls may not have begun."""
+        if not self._steps._branches.is_parked:
+            with self.tools() as tools:
+                tools.excuse(self._run(run_id).response)
 
     async def record_handled_errors(self, run_id: str | None, position: Position | None = None) -> None:
         """Records the errors that the run has left behind at this position, or else all of them."""
@@ -212,9 +253,23 @@ class AgentSteps:
         run.unrecorded.clear()
         run.failures.clear()
 
+    @contextmanager
+    def tools(self) -> Iterator[RecordedTools]:
+        with self._steps.log.lock:
+            if not self._delivery.tools:
+                self._delivery.tools = RecordedTools(self._steps.log.replay)
+                self._steps.path.objections = self._delivery.tools.objections
+            yield self._delivery.tools
+
     def _run(self, run_id: str | None) -> _Run:
         name = (run_id or "").removesuffix(self._id_suffix)
         return self._delivery.runs.setdefault(name, _Run(name))
+
+    async def _has_objection(self) -> bool:
+        """Lets the parallel calls of a response ask for their steps first."""
+        await let_branches_run()
+        with self._steps.log.lock:
+            return self._steps.path.later_hold() is not None
 
     def _first_response(self, run: str) -> Any:
         return self._steps.log.replay.find("step", names.step_name(run, 1, "model"))

@@ -1,0 +1,59 @@
+"""Compares the arguments that an approver was shown with those that the tool would get now.
+
+The model's own arguments are recorded, but each replay applies the tool's defaults and validators again.
+"""
+
+import math
+from typing import Any
+
+from pydantic_ai.messages import ToolCallPart
+from pydantic_ai.tools import RunContext
+from pydantic_core import to_jsonable_python
+
+# Stands for a value that differs at each validation, such as a generated id.
+_GENERATED = object()
+
+
+def are_as_shown(ctx: RunContext[Any], call: ToolCallPart, shown: Any, current: Any) -> bool:
+    if _includes(current, shown):
+        return True
+    return _includes(current, _mask_generated(shown, _validate(ctx, call), _validate(ctx, call)))
+
+
+def _validate(ctx: RunContext[Any], call: ToolCallPart) -> Any:
+    """Applies only the tool's schema. Returns None if the call needs more, such as a hook that repairs it."""
+    tools = ctx.tool_manager.tools if ctx.tool_manager else None
+    try:
+        validator = (tools or {})[call.tool_name].args_validator
+        validated = validator.validate_json(call.args_as_json_str(), context=ctx.validation_context)
+        return to_jsonable_python(validated, serialize_unknown=True, bytes_mode="base64")
+    except Exception:
+        return None
+
+
+def _mask_generated(shown: Any, first: Any, second: Any) -> Any:
+    if first == second:
+        return shown
+    if all(isinstance(value, dict) for value in (shown, first, second)):
+        return {key: _mask_generated(value, first.get(key), second.get(key)) for key, value in shown.items()}
+    if all(isinstance(value, list) and len(value) == len(shown) for value in (shown, first, second)):
+        return list(map(_mask_generated, shown, first, second))
+    return _GENERATED
+
+
+def _includes(current: Any, shown: Any) -> bool:
+    """Allows added fields, and any order in a list, which may stand for a set."""
+    if shown is _GENERATED or current == shown:
+        return True
+    if isinstance(current, dict) and isinstance(shown, dict):
+        return all(key in current and _includes(current[key], value) for key, value in shown.items())
+    if isinstance(current, list) and isinstance(shown, list):
+        unmatched = list(current)
+        for value in shown:
+            index = next((index for index, item in enumerate(unmatched) if _includes(item, value)), None)
+            if index is None:
+                return False
+            del unmatched[index]
+        return not unmatched
+    # JSON has no number for infinity and NaN.
+    return isinstance(current, float) and not math.isfinite(current) and not isinstance(shown, int | float)

@@ -1,0 +1,78 @@
+"""Notices that changed tools no longer fit the recorded calls of a run. It does no I/O.
+
+Pydantic AI looks up a tool and validates its arguments before the call becomes a step. If that fails on a replay, the model gets
+an error in place of the recorded result, and may repeat the effect. So a run that takes a response must also take its tool calls.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..replay import Replay
+from . import names
+
+
+class _ToolStep(NamedTuple):
+    name: str
+    tool: str
+    call_id: str
+    is_approval: bool
+
+
+class RecordedTools:
+    """Create it before the first step of any agent. The caller holds the lock of the log."""
+
+    def __init__(self, replay: Replay) -> None:
+        self._path = replay.path
+        # By the name of a response. The calls with which a run resumes are under the name of the run.
+        self._steps: dict[str, list[_ToolStep]] = {}
+        # The questions whose calls have a recorded result.
+        self._carried_out: set[str] = set()
+        # The reasons for a hold, by step: until it is asked for, and while an approval has other arguments.
+        self._expected: dict[str, str] = {}
+        self._changed: dict[str, str] = {}
+        self._read(replay)
+
+    def expect(self, response: str) -> None:
+        """Requires the recorded tool calls of a response that the run has taken."""
+        for step in self._steps.get(response, []):
+            if step.name not in self._carried_out:
+                lost = "request to approve" if step.is_approval else "result of"
+                reason = f"would lose the recorded {lost} the tool `{step.tool}`, so the model may call it again"
+                self._expected[step.name] = reason
+
+    def excuse(self, response: str) -> None:
+        """Withdraws `expect` for a run that was interrupted before it could ask for all calls."""
+        for step in self._steps.get(response, []):
+            self._expected.pop(step.name, None)
+            self._changed.pop(step.name, None)
+
+    def note_other_arguments(self, question: str, tool: str) -> None:
+        """Holds the task, unless the call has already been made or is denied."""
+        if question not in self._carried_out:
+            self._changed[question] = f"would call the tool `{tool}` with other arguments than its approver was shown"
+
+    def note_denial(self, question: str) -> None:
+        self._changed.pop(question, None)
+
+    def objections(self) -> Iterator[tuple[str, str]]:
+        """Yields the name of each step that holds the task, and the reason."""
+        self._expected = {name: reason for name, reason in self._expected.items() if self._path.is_unused("step", name)}
+        yield from self._expected.items()
+        yield from self._changed.items()
+
+    def _read(self, replay: Replay) -> None:
+        found = (replay.find("step", name) or replay.find("try", name) for kind, name in self._path.unreached() if kind == "step")
+        # Two runs with one `run_id` have the same requests, so a call belongs to the latest response before it.
+        responses: dict[str, str] = {}
+        questions: dict[tuple[str, str], str] = {}
+        for entry in sorted(filter(None, found), key=lambda entry: entry.index):
+            if parts := names.RESPONSE.fullmatch(entry.name):
+                responses[parts["request"]] = entry.name
+            elif parts := names.TOOL_CALL.fullmatch(entry.name):
+                response = responses.get(parts["request"], parts["request"])
+                step = _ToolStep(entry.name, parts["tool"], parts["id"], parts["action"] == "approve")
+                self._steps.setdefault(response, []).append(step)
+                if step.is_approval:
+                    questions[response, step.call_id] = step.name
+                elif entry.tag == "step" and (question := questions.get((response, step.call_id))):
+                    self._carried_out.add(question)
