@@ -118,6 +118,19 @@ class RecordedCalls(ToolCase):
         self.hold(asking(self.agent(double), "go", "old"))
         self.assertEqual(self.model.requests, 3)
 
+    def test_an_interrupted_call_holds_only_if_its_tool_is_gone(self):
+        self.model = Script([CREDIT, call("credit", "y", order=8), call("double", "z", n=1)])
+        credit = Tool(self.credit, sequential=True)
+        self.park(asking(self.agent(credit, double), "go"))
+        entries = self.ctx._store.entries
+        del entries[4:]
+        for entry in entries[1:3]:
+            entry.tag = "again"
+            entry.value = b'{"tag":"step"}'
+        self.assertIn("credit`", self.hold(asking(self.agent(double), "go")))
+        del entries[3:]
+        self.assertEqual(self.finish(asking(self.agent(credit, double), "go")), ["go credited credited 2"])
+
     def test_a_changed_prefix_holds(self):
         def prefixed(prefix):
             toolset = FunctionToolset([self.credit], id="billing").prefixed(prefix)

@@ -174,6 +174,10 @@ class AgentSteps:
         name = self.take(name)
         run.unrecorded.pop(name, None)
         await self.record_handled_errors(run_id, position)
+        is_response = names.RESPONSE.fullmatch(name) is not None
+        if is_response:
+            with self.tools() as tools:
+                tools.expect(run.response, has_passed=True)
         # An operator accepts a new run as a whole.
         response = self._first_response(run.name)
         may_insert = bool(response and (is_read_only or response.is_inserted))
@@ -197,7 +201,7 @@ class AgentSteps:
         durable.record_durable_unit(executed=has_run)
         if handled := errors.of_value(value):
             raise handled
-        if names.RESPONSE.fullmatch(name):
+        if is_response:
             with self.tools() as tools:
                 tools.expect(name)
                 run.response = name

@@ -16,6 +16,7 @@ class _ToolStep(NamedTuple):
     tool: str
     call_id: str
     is_approval: bool
+    is_marker: bool
 
 
 class RecordedTools:
@@ -32,10 +33,13 @@ class RecordedTools:
         self._changed: dict[str, str] = {}
         self._read(replay)
 
-    def expect(self, response: str) -> None:
-        """Requires the recorded tool calls of a response that the run has taken."""
+    def expect(self, response: str, has_passed: bool = False) -> None:
+        """Requires the recorded tool calls of a response that the run has taken.
+
+        Calls with only a marker run again, perhaps one at a time, so they count only once the run `has_passed` the response.
+        """
         for step in self._steps.get(response, []):
-            if step.name not in self._carried_out:
+            if step.name not in self._carried_out and (has_passed or not step.is_marker):
                 lost = "request to approve" if step.is_approval else "result of"
                 reason = f"would lose the recorded {lost} the tool `{step.tool}`, so the model may call it again"
                 self._expected[step.name] = reason
@@ -61,16 +65,18 @@ class RecordedTools:
         yield from self._changed.items()
 
     def _read(self, replay: Replay) -> None:
-        found = (replay.find("step", name) or replay.find("try", name) for kind, name in self._path.unreached() if kind == "step")
+        recorded = (name for kind, name in self._path.unreached() if kind == "step")
+        found = (replay.find("step", name) or replay.find("try", name) or replay.find("again", name) for name in recorded)
         # Two runs with one `run_id` have the same requests, so a call belongs to the latest response before it.
         responses: dict[str, str] = {}
         questions: dict[tuple[str, str], str] = {}
         for entry in sorted(filter(None, found), key=lambda entry: entry.index):
             if parts := names.RESPONSE.fullmatch(entry.name):
-                responses[parts["request"]] = entry.name
+                # A request that is made again gets other tool calls.
+                responses[parts["request"]] = entry.name if entry.tag == "step" else parts["request"]
             elif parts := names.TOOL_CALL.fullmatch(entry.name):
                 response = responses.get(parts["request"], parts["request"])
-                step = _ToolStep(entry.name, parts["tool"], parts["id"], parts["action"] == "approve")
+                step = _ToolStep(entry.name, parts["tool"], parts["id"], parts["action"] == "approve", entry.tag == "again")
                 self._steps.setdefault(response, []).append(step)
                 if step.is_approval:
                     questions[response, step.call_id] = step.name
