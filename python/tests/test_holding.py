@@ -18,7 +18,7 @@ def skipping(call, recorded):
 
 
 def quiet_for(seconds):
-    return mock.patch("danube_tasks._steps.gate.REPLAY_QUIET_S", seconds)
+    return mock.patch("danube_tasks._steps.late.REPLAY_QUIET_S", seconds)
 
 
 class Crash(BaseException):
@@ -98,7 +98,9 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
 
     async def test_an_error_in_the_past_holds(self):
         await self.deploy("a ?go")
-        self.assertEqual(await self.deploy(lambda ctx: 1 / 0), "would fail, but has not reached its recorded `a`")
+        self.assertEqual(
+            await self.deploy(lambda ctx: 1 / 0), "would fail with ZeroDivisionError, but has not reached its recorded `a`"
+        )
 
     async def test_a_step_added_to_a_loop_does_not_run_for_past_turns(self):
         self.ctx.signal("turn")
@@ -195,7 +197,76 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
 
         await self.deploy(fan_out(["a", "b"]))
         self.assertIn("would confuse the calls of `all`", await self.deploy(fan_out(["b", "a"])))
-        self.assertIsNone(await self.deploy(fan_out(["a", "changed"])))
+        self.assertIn("would confuse the calls of `all`", await self.deploy(fan_out(["b", "c"])))
+        for fewer in (["b"], []):
+            self.assertIn("would confuse the children of `all`", await self.deploy(fan_out(fewer)))
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertIsNone(await self.deploy(fan_out(["a", "changed"])))
+        self.assertIn("other items", logs.output[0])
+
+    async def test_a_renamed_and_moved_step_is_held_until_it_is_accepted(self):
+        await self.deploy("charge:ann pack !")
+        self.assertEqual(await self.deploy("pack pay:ann"), skipping("pay", "charge"))
+        self.ctx.accept(skipping("pay", "charge"))
+        self.assertIsNone(await self.deploy("pack pay:ann ship"))
+        self.assertEqual(self.effects, ["charge:ann", "pack", "pay:ann", "ship"])
+
+    async def test_a_removed_step_only_warns(self):
+        def mail(person):
+            self.effects.append("mail")
+
+        async def handler(ctx):
+            await self.script("pack")(ctx)
+            await ctx.step("mail", mail, "ann")
+
+        await self.deploy("charge:ann pack !")
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertIsNone(await self.deploy(handler))
+        self.assertIn("runs `mail` and has skipped its recorded `charge`", logs.output[0])
+
+    async def test_an_added_argument_hides_no_change_of_order(self):
+        await self.deploy("pay:bob !")
+        self.assertIn("would confuse the calls of `pay`", await self.deploy("pay:ann:EUR pay:bob:EUR"))
+        self.assertIsNone(await self.deploy("pay:bob:EUR pay:ann:EUR pay:bob:EUR"))
+
+    async def test_a_loop_whose_arguments_cannot_be_compared_warns(self):
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            await self.deploy(lambda ctx: [ctx.step("opaque", self.effect("a"), object()) for _ in range(3)])
+        self.assertEqual(len(logs.output), 1)
+
+    async def test_a_reason_tells_two_kinds_of_one_name_apart(self):
+        await self.deploy("go !")
+        self.assertEqual(await self.deploy("?go"), "would run `go`, but has not reached its recorded step `go`")
+
+    async def test_the_steps_that_a_retry_repeats_keep_their_places(self):
+        await self.deploy("reserve charge !")
+        for entry in self.ctx._store.entries:
+            entry.tag = "again"
+            entry.value = b'{"tag": "step"}'
+        self.assertEqual(await self.deploy("reserve pay"), skipping("pay", "charge"))
+        self.assertIsNone(await self.deploy("reserve +new charge"))
+        self.assertEqual(self.effects, ["reserve", "charge"] * 2)
+
+    def beside(self, late, prompt):
+        async def handler(ctx):
+            async def branch():
+                await asyncio.sleep(0.03)
+                await self.script(late)(ctx)
+
+            await asyncio.gather(branch(), self.script(prompt)(ctx))
+
+        return handler
+
+    async def test_a_late_branch_hides_no_rename(self):
+        await self.deploy("charge pack !")
+        with quiet_for(0.2):
+            self.assertEqual(await self.deploy(self.beside("pay", "pack")), skipping("pay", "charge"))
+
+    async def test_a_patch_waits_for_a_late_branch(self):
+        await self.deploy("a b !")
+        with quiet_for(PATIENCE_S):
+            self.assertIsNone(await self.deploy(self.beside("b", "a +new")))
+        self.assertEqual(self.effects, ["a", "b", "+new"])
 
     async def test_a_held_handler_has_no_effect(self):
         def stubborn(ctx):
@@ -276,7 +347,7 @@ class Order:
 
 class Fingerprints(unittest.TestCase):
     def test_the_stored_form(self):
-        self.assertEqual(fingerprint_of(["ann", {"b": 1, "a": None}]), "ef7ef3daa3a59ef4")
+        self.assertEqual(fingerprint_of(["ann", {"b": 1, "a": None}], target="pay"), "ef7ef3daa3a59ef4@9350872d:97092015e4f6")
 
     def test_the_order_of_sets_and_keys_does_not_count(self):
         self.assertEqual(fingerprint_of([Order({0, 8}), {1: 1, "a": 2}]), fingerprint_of([Order({8, 0}), {"a": 2, 1: 1}]))

@@ -88,7 +88,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /**
    * Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler, and with `Parked` when
-   * the handler is left at a `sleep`, `wait` or `join`. Inside a step, it is also aborted by the step's `timeout`.
+   * the handler is left at a `sleep`, `wait` or `join`. Inside a step, it is also aborted by the step's `timeout`
+   * and by the loss of a race.
    */
   get signal(): AbortSignal {
     const { signal } = (this.#abort ??= new AbortController());
@@ -98,6 +99,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   get cancelled(): boolean {
+    const step = currentStep();
+    if (step?.owner === this.#steps?.calls && step?.limit?.signal.aborted) return true;
     return !!this.#abort?.signal.aborted && !this.#isLeft;
   }
 
@@ -243,7 +246,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /**
    * Resolves to the first of several calls, or of functions that make calls, and cancels the others. A wait that has
-   * lost takes no signal. A step that is running ends and is recorded, but is not tried again.
+   * lost takes no signal. A step that has lost gets its `signal` aborted, and is not recorded.
    */
   race<const Calls extends readonly RaceEntry[]>(calls: Calls): Promise<WinnerOf<Calls>> {
     const { run, races } = this.#ownSteps();
@@ -427,6 +430,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /** @internal */
+  expectShutdown(): void {
+    this.#ownSteps().functions.expectShutdown();
+  }
+
+  /** @internal */
   abort(reason: Error): void {
     (this.#abort ??= new AbortController()).abort(reason);
   }
@@ -481,10 +489,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
     if (this.#isLeft || this.parked?.isHold) return this.#never();
     currentStep()?.limit?.signal.throwIfAborted();
     this.#calls++;
+    const steps = this.workflow ? this.#ownSteps() : this.#steps;
+    if (steps?.calls.current === undefined) steps?.run.late.busy.add(call);
     try {
       return await call();
     } finally {
       this.#calls--;
+      steps?.run.late.busy.delete(call);
       this.#steps?.run.notify();
     }
   }

@@ -47,7 +47,7 @@ export interface CurrentStep {
   owner: object;
   name: string;
   isRunning: boolean;
-  /** Aborted when the time of this try is up. */
+  /** Aborted when the time of this try is up, or it loses a race. */
   limit?: AbortController;
   /** Combines `limit` with the signal of the task. Created on first use. */
   signal?: AbortSignal;

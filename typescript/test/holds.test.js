@@ -86,7 +86,7 @@ describe("holds", { concurrency: true }, () => {
     const { task, deploy } = newTask();
     await deploy(sequence("a"));
     assert.equal(await deploy(() => 1), skips("return", "a"));
-    assert.equal(await deploy((ctx, step) => step("a").then(assert.fail)), skips("fail", "end"));
+    assert.equal(await deploy((ctx, step) => step("a").then(assert.fail)), skips("fail with AssertionError", "end"));
     task.accept(skips("return", "a"));
     assert.equal(await deploy(() => 1), 1);
   });
@@ -105,6 +105,42 @@ describe("holds", { concurrency: true }, () => {
     await deploy(fanOut(["a", "b"]));
     assert.deepEqual(await deploy(fanOut(["a", "c"])), [1, 1]);
     assert.match(await deploy(fanOut(["b", "a"])), /^would confuse the calls of `ask`/);
+    assert.match(await deploy(fanOut(["b", "c"])), /^would confuse the calls of `ask`/);
+    assert.match(await deploy(fanOut(["b"])), /^would confuse the children of `ask`/);
+  });
+
+  test("a renamed and moved step holds the task, and a removed one does not", async () => {
+    const { deploy } = newTask();
+    const charge = (person) => person;
+    const mail = (person) => person;
+    const args = ["ann"];
+    await deploy((ctx, step) => ctx.step("charge", charge, { args }).then(() => step("pack")));
+    const last = (fn) => (ctx, step) => step("pack").then(() => ctx.step("new", fn, { args }));
+    assert.equal(await deploy(last(charge)), runs("new", "charge"));
+    assert.equal(await deploy(last(mail)), "ann");
+  });
+
+  test("an added argument hides no change of order", async () => {
+    const { deploy } = newTask();
+    await deploy((ctx, step) => step("pay", "bob"));
+    assert.match(await deploy(sequence("pay ann EUR", "pay bob EUR")), /^would confuse the calls of `pay`/);
+    assert.equal(await deploy(sequence("pay bob EUR", "pay ann EUR", "pay bob EUR")), WAITING);
+  });
+
+  test("a reason tells two kinds of one name apart", async () => {
+    const { deploy } = newTask();
+    await deploy(sequence("go"));
+    assert.equal(await deploy((ctx) => ctx.wait("go")), "would run `go`, but has not reached its recorded step `go`");
+  });
+
+  test("a branch that begins late hides no rename, and a patch waits for it", async () => {
+    const { deploy } = newTask();
+    await deploy((ctx, step) => step("a").then(() => step("b")));
+    const renamed = (ctx, step) => Promise.all([sleep(30).then(() => step("new")), step("b")]);
+    assert.equal(await deploy(renamed), runs("new", "a"));
+    const patched = (ctx, step) =>
+      Promise.all([sleep(30).then(() => step("b")), step("a").then(() => ctx.patched("p"))]);
+    assert.deepEqual(await deploy(patched), [2, true]);
   });
 
   test("the arguments of a failed try count, also after a try with others", async () => {

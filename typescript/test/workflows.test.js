@@ -132,6 +132,10 @@ test("a fingerprint ignores order and what cannot be encoded, and consumes nothi
   assert.deepEqual([fingerprintOf([iterator]), [...iterator]], ["", [1]]);
 });
 
+test("a fingerprint has the same stored form as in Python", () => {
+  assert.equal(fingerprintOf(["ann", { b: 1, a: null }], "pay"), "ef7ef3daa3a59ef4@9350872d:97092015e4f6");
+});
+
 test("an entry counts once if a read overtakes its confirmation", () => {
   const log = new StepLog();
   const entry = { index: 0, tag: "step", name: "a" };

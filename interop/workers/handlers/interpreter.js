@@ -21,7 +21,11 @@ export class Interpreter {
   }
 
   async run(block) {
-    for (const node of block) await this[node.kind](node);
+    for (const node of block) {
+      if (node.reports) await this.ctx.progress(node.name);
+      if (node.late_ms) await sleep(node.late_ms);
+      await this[node.kind](node);
+    }
   }
 
   async observe(node, call) {
@@ -43,6 +47,7 @@ export class Interpreter {
       if (node.mode === "fails_permanently") throw new PermanentError(effect.token);
       return effect.token;
     };
+    Object.defineProperty(run, "name", { value: `effect_${node.call}` });
     return this.observe(node, this.ctx.step(node.name, run, node.args.length ? { args: node.args } : {}));
   }
 

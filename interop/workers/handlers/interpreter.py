@@ -44,7 +44,14 @@ class Interpreter:
 
     async def run(self, block: Block) -> None:
         for node in block:
+            if node.get("reports"):
+                await self.call("progress", node["name"])
+            if late_ms := node.get("late_ms"):
+                await self.pause(late_ms / 1000)
             await getattr(self, f"run_{node['kind']}")(node)
+
+    async def pause(self, duration_s: float) -> None:
+        await asyncio.sleep(duration_s)
 
     async def call(self, method: str, *args: Any, **options: Any) -> Any:
         return await getattr(self.ctx, method)(*args, **options)
@@ -64,6 +71,7 @@ class Interpreter:
             await asyncio.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)
 
+        function.__qualname__ = f"effect_{node['call']}"
         await self.observe(node, "step", node["name"], function, *node["args"])
 
     async def run_sleep(self, node: Node) -> None:
@@ -130,6 +138,9 @@ class Interpreter:
 class BlockingInterpreter(Interpreter):
     """For a `def` handler. Its coroutines block and never suspend, so `finish` runs them without an event loop."""
 
+    async def pause(self, duration_s: float) -> None:
+        time.sleep(duration_s)
+
     async def call(self, method: str, *args: Any, **options: Any) -> Any:
         return getattr(self.ctx, method)(*args, **options)
 
@@ -139,6 +150,7 @@ class BlockingInterpreter(Interpreter):
             time.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)
 
+        function.__qualname__ = f"effect_{node['call']}"
         await self.observe(node, "step", node["name"], function, *node["args"])
 
     async def run_gather(self, node: Node) -> None:

@@ -1,6 +1,7 @@
 // Runs deliveries for `replays/in_typescript.py`, which takes the broker's place. Both send lines of JSON.
 
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Context, worker, workflow } from "danube-tasks";
 import { Interpreter, isRecordedFailure, Outage } from "./interpreter.js";
 
@@ -30,7 +31,7 @@ async function deliver({ delivery, decorator, code, has_entries, retries, durati
     warn: () => undefined,
   };
   const message = { id: "/default/test@0", attempt: 1, attributes: {}, idempotency_key: "key", steps: Number(has_entries) };
-  const ctx = new Context(undefined, { message, host }, Number);
+  const ctx = new Context(undefined, { message, host, report: () => sleep(5) }, Number);
   const handler = DECORATORS[decorator]("test", { retries, backoff: duration }, (ctx) =>
     new Interpreter(ctx, world, duration).run(code),
   );

@@ -136,6 +136,13 @@ const handlers = {
     return (await errorOf(ctx.spawnMany("parts", OTHERS, items, { dedup: "same" }), StepRefused)).type;
   },
 
+  async charge_slowly(ctx) {
+    await ctx.step(existsSync(join(DIRECTORY, "renamed")) ? "charge_card" : "charge", () => {
+      record("charging", ctx);
+      return hang();
+    });
+  },
+
   async share_child(ctx) {
     return ctx.join(await ctx.spawn("shared", `${QUEUE}-shared`, 20, { dedup: "same" }));
   },

@@ -158,6 +158,14 @@ async def share_child(ctx: Context[Any]) -> Any:
     return await ctx.join(await ctx.spawn("shared", f"{QUEUE}-shared", 20, dedup="same"))
 
 
+async def charge_slowly(ctx: Context[Any]) -> None:
+    async def charge() -> None:
+        record("charging", ctx)
+        await asyncio.Event().wait()
+
+    await ctx.step("charge_card" if (DIRECTORY / "renamed").exists() else "charge", charge)
+
+
 async def dispatch(ctx: Context[Any]) -> Any:
     return await globals()[ctx.data["do"]](ctx)
 

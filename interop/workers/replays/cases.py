@@ -56,8 +56,9 @@ class Case:
 
     @property
     def renames_and_moves_a_call(self) -> bool:
-        """That is the same change as removing the call and adding another elsewhere, so no replay can tell the two apart."""
+        """Counts only a step without arguments. No replay can tell that from one step removed and another added."""
         renamed = {edit.target for deploy in self.deploys for edit in deploy if edit.kind == "rename"}
+        renamed &= {node.id for version in self.versions() for node in walk(version) if node.kind == "step" and not node.argument}
         orders = [[node.id for node in walk(version)] for version in self.versions()]
         for one, other in itertools.permutations(orders, 2):
             for call in renamed.intersection(one, other):
@@ -135,6 +136,8 @@ def _simpler_blocks(block: Block) -> Iterator[Block]:
 
 def _simpler_nodes(node: Node) -> Iterator[Block]:
     yield from filter(None, node.blocks)
+    if node.lateness:
+        yield (replace(node, lateness=""),)
     if node.mode:
         yield (replace(node, mode=""),)
     for at, inner in enumerate(node.blocks):

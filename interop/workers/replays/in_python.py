@@ -5,6 +5,7 @@ from typing import Any
 
 import danube_tasks
 from danube_tasks import LeaseLost, PermanentError
+from danube_tasks._steps.branches import pause
 from danube_tasks._steps.test_store import MemoryStore
 from danube_tasks._wire import ReadStepsResponse
 from danube_tasks.testing import Held, Parked, TestContext
@@ -40,6 +41,12 @@ class Store(MemoryStore):
         return ReadStepsResponse(entries=map(_fields_of, page["entries"]), len=page["len"], now=page["now"])
 
 
+class SlowContext(TestContext):
+    async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
+        """Takes time, like a call to a broker."""
+        await pause(0.005)
+
+
 class PythonLibrary:
     def __init__(self, is_blocking: bool) -> None:
         self._is_blocking = is_blocking
@@ -52,7 +59,7 @@ class PythonLibrary:
             finish(BlockingInterpreter(ctx, delivery, DURATION).run(code))
 
         decorate = getattr(danube_tasks, decorator)("test", retries=RETRIES, backoff=DURATION)
-        ctx = TestContext()
+        ctx = SlowContext()
         ctx._store = Store(delivery)
         try:
             await ctx._call(decorate(blocking_handler if self._is_blocking else handler))

@@ -13,6 +13,8 @@ DEPTH_MAX = 2
 ITEMS = ("a", "b", "c")
 SHARED_NAMES = ("x", "y")
 CALL_WEIGHTS = {"step": 12, "sleep": 2, "wait": 3, "child": 2, "defer": 1}
+LATENESS_WEIGHTS = {"": 6, "progress": 1, "pause": 1}
+LATE_MS = (0, 2, 20)
 STRUCTURE_WEIGHTS = {"loop": 3, "recorded_set": 1, "gather": 4, "race": 3, "try": 3}
 
 
@@ -26,6 +28,8 @@ class Node:
     """How a call fails, or which construct of the language runs the branches."""
     argument: str = ""
     """A step's argument, in which `{}` stands for the call. Empty if it has none."""
+    lateness: str = ""
+    """What a concurrent branch awaits before this call: `progress`, or a `pause` whose length differs in each delivery."""
     blocks: tuple[Block, ...] = ()
     """A race has its two contestants, and then the block that follows the win of each."""
 
@@ -59,7 +63,7 @@ class Generator:
     def call(self, kind: str = "", may_fail: bool = False) -> Node:
         kind = kind or self._choose(CALL_WEIGHTS)
         number = self.new_id()
-        node = Node(kind, number, f"{kind}{number}")
+        node = Node(kind, number, f"{kind}{number}", lateness=self._choose(LATENESS_WEIGHTS))
         fails = may_fail and self.dice.random() < 0.5
         if kind == "step":
             mode = self._choose({"fails_always": 1, "fails_permanently": 1} if fails else {"": 7, "fails_once": 1})
@@ -108,6 +112,8 @@ class Scope:
     items: str = ""
     """The items of the enclosing loops."""
     is_concurrent: bool = False
+    may_pause: bool = True
+    """False in a race of the language, whose winner is not recorded."""
     names_items: bool = False
     """Whether names include the items. A branch that can outlive its iteration needs that."""
 
@@ -129,6 +135,8 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
                 "mode": node.mode,
                 "args": [node.argument.format(call)] if node.argument else [],
                 "is_concurrent": scope.is_concurrent,
+                "reports": scope.is_concurrent and node.lateness == "progress",
+                "late_ms": dice.choice(LATE_MS) if scope.is_concurrent and scope.may_pause and node.lateness == "pause" else 0,
                 "blocks": [unroll(inner, dice, inner_scope) for inner, inner_scope in _scopes(node, scope)],
             }
         )
@@ -149,7 +157,12 @@ def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
             yield block, replace(scope, is_concurrent=True)
         elif node.kind == "race" and number < 2:
             only_waits = len(block) == 1 and block[0].kind in ("sleep", "wait")
-            yield block, replace(scope, is_concurrent=True, names_items=scope.names_items or not only_waits)
+            yield (
+                block,
+                replace(
+                    scope, is_concurrent=True, names_items=scope.names_items or not only_waits, may_pause=node.mode != "native"
+                ),
+            )
         else:
             yield block, replace(scope, names_items=scope.names_items or node.kind == "try")
 
@@ -169,6 +182,8 @@ def _show_node(node: Node) -> str:
     words = [node.name or node.kind]
     if node.argument:
         words[0] += f"({node.argument.format(node.id)})"
+    if node.lateness:
+        words.append(f"after {node.lateness}")
     if node.mode:
         words.append(node.mode)
     return " ".join(words + [f"[{show(block)}]" for block in node.blocks])

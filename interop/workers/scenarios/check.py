@@ -46,7 +46,7 @@ async def a_check_groups_what_would_be_held_now_or_after_a_wait(lab):
         f"    {tasks[0]}, {tasks[1]}, {tasks[2]}, ...",
         "  1 would be held: would return, but has not reached its recorded `charge`",
         f"    {tasks[4]}",
-        "  1 would be held: would fail, but has not reached its recorded `go`",
+        "  1 would be held: would fail with TypeError, but has not reached its recorded `go`",
         "    TypeError: no such field",
         f"    {tasks[5]}",
         "  1 would be held: would run `ship`, but has not reached its recorded `notify`",

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import signal
 
 from danube_tasks import DanubeError, TaskFailed, worker
 from lab import PATIENCE_S, POLL_S, until
@@ -47,6 +48,23 @@ async def the_tries_of_a_step_are_counted_across_a_kill(lab):
     lab.test.assertEqual(await _recorded(lab, task), [("try", "call"), ("try", "call"), ("step", "call")])
     keys = [record["key"] for record in lab.records("ran")]
     lab.test.assertEqual(keys, 4 * keys[:1])
+
+
+async def a_step_that_a_shutdown_interrupts_cannot_be_renamed(lab):
+    tasks = {}
+    for flags in ([], ["--processes", "1"]):
+        process = await lab.worker("workflows:main", "--grace", "10m", *flags)
+        task = await _submit(lab, "charge_slowly")
+        tasks[task] = process
+        await lab.recorded("charging", len(tasks))
+        process.send(signal.SIGTERM)
+        while ("again", "charge") not in await _recorded(lab, task):
+            await asyncio.sleep(POLL_S)
+    lab.open_gate("renamed")
+    await lab.worker("workflows:main")
+    for task, process in tasks.items():
+        process.send(signal.SIGINT)
+        await _parks(lab, task, "would run `charge_card`, but has not reached its recorded `charge`")
 
 
 def _both_queues(lab):

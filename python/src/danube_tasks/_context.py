@@ -6,6 +6,7 @@ import hashlib
 import struct
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, overload
 
@@ -38,7 +39,6 @@ from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.function import call_step_function, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
-from ._steps.race import race
 from ._steps.store import BrokerStore, StepStore
 from ._task_id import UNTYPED, TaskId
 from ._transport.io import block, on_io
@@ -92,6 +92,7 @@ class Context(Generic[T]):
     _schema: Schema | None = None
     _has_timed_out = False
     _is_request = False
+    _is_shutting_down = False
     # Set only in the process that holds the lease.
     _ticket: "Ticket | None" = None
     _trace_context: Any = None
@@ -183,14 +184,14 @@ class Context(Generic[T]):
     @property
     def cancelled(self) -> bool:
         """Whether it is this worker's no more. The function gets `asyncio.CancelledError` then; threads can ask here."""
-        return self._lease.is_lost or self._has_timed_out
+        return self._lease.is_lost or self._has_timed_out or bool(self._steps and self._steps.has_try_ended)
 
     async def progress(self, status: str | None = None, *, checkpoint: Any = None) -> None:
         """Says how far it has come, and leaves up to 64 KiB for the next attempt. Returns once that is as durable as the task."""
-        self._check_may_act()
         # A handler may set the key 17 in a checkpoint that it has read back with "17".
         saved = None if checkpoint is None else _bounded(checkpoint, merges_keys=True)
-        await self._report(None if status is None else encodable(str(status))[:1024], saved)
+        with self._acting():
+            await self._report(None if status is None else encodable(str(status))[:1024], saved)
         if saved is not None:
             # This attempt reads it from the stored bytes too, so that it gets what the next one would.
             self.checkpoint, self.checkpoint_bytes = decode(saved), saved
@@ -262,7 +263,10 @@ class Context(Generic[T]):
         steps = self._durable()
         kind = return_type(fn)
         call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_step_function, fn, args, kwargs)
-        value: R = await steps.step(name, kind, call, fingerprint_for(fn, args, kwargs), policy_for(fn, self._policy))
+        fingerprint = fingerprint_for(fn, args, kwargs)
+        if (args or kwargs) and not fingerprint:
+            steps.note_opaque_arguments(name)
+        value: R = await steps.step(name, kind, call, fingerprint, policy_for(fn, self._policy))
         return value
 
     @property
@@ -286,8 +290,7 @@ class Context(Generic[T]):
         """Returns the index and the value of the call that ends first, or raises its error. A replay has the same winner.
 
         The others are cancelled. A wait that loses leaves its signal to the next one."""
-        self._durable().returns_signals = True
-        return await race(calls)
+        return await self._durable().race(calls)
 
     @overload
     async def defer(self, name: str, topic: str, data: Any = None, **options: Unpack[DeferOptions]) -> None: ...
@@ -416,6 +419,8 @@ class Context(Generic[T]):
         created = Steps(self.id, self._step_store(), self._main_branch, partial(_renew_retries, weakref.ref(self)), self._policy)
         # Threads of one handler may get here at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
+        if self._is_shutting_down:
+            steps.expect_shutdown()
         return steps
 
     def _follow(self, policy: StepPolicy | None) -> None:
@@ -426,6 +431,14 @@ class Context(Generic[T]):
     def _check_may_act(self) -> None:
         if self._steps:
             self._steps.check_may_act()
+
+    def _note_shutdown(self) -> None:
+        self._is_shutting_down = True
+        if self._steps:
+            self._steps.expect_shutdown()
+
+    def _acting(self) -> AbstractContextManager[None]:
+        return self._steps.acting() if self._steps else nullcontext()
 
     def _is_final(self, failure: Failure) -> bool:
         """Returns whether a failure leaves the task for an operator's retry."""
@@ -458,9 +471,8 @@ class Context(Generic[T]):
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:
         """Leaves out the list of ancestors if the child is too large with it. A cancellation also finds a child by its parent."""
-        self._check_may_act()
         below = self._below(data, options)
-        with CurrentTask(self):
+        with self._acting(), CurrentTask(self):
             try:
                 return await send(below)
             except Refused as refusal:

@@ -113,7 +113,7 @@ class TestContext(Context[Any]):
 
     @property
     def cancelled(self) -> bool:
-        return self._is_cancelled
+        return self._is_cancelled or bool(self._steps and self._steps.has_try_ended)
 
     @property
     def elapsed(self) -> float:

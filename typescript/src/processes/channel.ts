@@ -34,6 +34,7 @@ export type ToChild =
   | { type: "run"; worker: number; message: Leased; schemaError: SentError | undefined }
   | { type: "abort"; reason: SentError }
   | { type: "return"; call: number; value?: unknown; error?: SentError }
+  | { type: "shutdown" }
   | { type: "exit" };
 
 export type FromChild =

@@ -48,6 +48,7 @@ function receive(message: ToChild): void {
   if (message.type === "run") void run(message);
   else if (message.type === "return") finishCall(message);
   else if (message.type === "exit") void exit();
+  else if (message.type === "shutdown") running?.expectShutdown();
   else if (running) interrupt(running, unpackError(message.reason));
 }
 

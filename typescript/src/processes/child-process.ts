@@ -99,6 +99,11 @@ export class Subprocess {
     await this.ended;
   }
 
+  /** Tells the running workflow that the grace period has begun. */
+  announceShutdown(): void {
+    this.#channel.send({ type: "shutdown" });
+  }
+
   kill(): void {
     this.isUsable = false;
     // The id may belong to another process by now.

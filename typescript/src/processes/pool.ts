@@ -163,7 +163,11 @@ export class Pool implements Executor {
 
   async #runIn(child: Subprocess, entry: Entry): Promise<void> {
     const { job, verdict } = entry;
-    const ending = await this.#gather(child.run(job, this.workers.indexOf(job.worker)));
+    const running = child.run(job, this.workers.indexOf(job.worker));
+    const stopListening = job.worker.isWorkflow
+      ? onAbort(this.#stopping.signal, () => child.announceShutdown())
+      : undefined;
+    const ending = await this.#gather(running).finally(stopListening);
     if (job.ctx.cancelled) {
       await child.retire();
       verdict.resolve(undefined);

@@ -8,6 +8,7 @@ import { Condition, Deferred, nextTurn } from "../transport/async.js";
 import { type LogPage, type NewStep, REASON_LEN_MAX } from "../transport/wire.js";
 import { shortened } from "../values/codec.js";
 import type { Call } from "./call.js";
+import { LATE_POLL_MS, LateBranches, QUIET_MS } from "./late.js";
 import { StepWriter } from "./log.js";
 import type { WorkflowPolicy } from "./policy.js";
 import { type Decision, type Moment, type Need, StepLog } from "./replay.js";
@@ -16,6 +17,8 @@ import { Turns } from "./turns.js";
 
 /** How often the log is read for a waiting branch while another one is running. */
 const POLL_MS = 1_000;
+/** The time of a turn at the gate, which waits for unused entries itself. */
+const AT_GATE = Number.MAX_SAFE_INTEGER;
 const REFUSAL_TYPES: Record<string, string> = {
   unsupported: "Unsupported",
   denied: "PermissionDenied",
@@ -52,6 +55,11 @@ interface Waiter {
 export class StepRun {
   readonly log = new StepLog();
   readonly writer: StepWriter;
+  readonly late = new LateBranches(this.log.path);
+  /** A workflow always does. */
+  awaitsLateBranches = false;
+  /** Whether a call waits for a test to run the handler again. */
+  isRestarting = false;
   /** Whether the handler has ended or is parked. */
   hasEnded = false;
   /** Counts the times that a call has begun, continued, waited or ended. */
@@ -96,7 +104,15 @@ export class StepRun {
   async record(step: NewStep): Promise<void> {
     this.check();
     await this.writer.record(step);
-    if (this.host.simulation?.restarts) await this.until(() => ({ need: { step: step.name } }));
+    this.isRestarting = !!this.host.simulation?.restarts;
+    if (this.isRestarting) await this.until(() => ({ need: { step: step.name } }));
+  }
+
+  /** Counts a call as neither running nor waiting until `resumed` resolves. */
+  async suspend(resumed: Promise<void>): Promise<void> {
+    this.#stop();
+    await resumed;
+    this.#start();
   }
 
   /** Blocks a call until `decide` has a value for it, or `call` is cancelled. */
@@ -127,21 +143,26 @@ export class StepRun {
 
   /** Blocks a call that has ended until those that have ended before it have returned. */
   async takeTurn(step: string, end: Moment): Promise<void> {
-    const isAlone = this.#running === 1 && !this.#waiters.size;
+    const isAlone = this.#running === 1 && !this.#waiters.size && !this.late.busy.size;
     if (isAlone && !this.log.hasRead(end[0])) return;
     await this.#turns.take(end).catch((error: unknown) => {
       throw this.#explain(step, error);
     });
   }
 
-  /** Blocks a call until those that have ended before the entry at `index` have returned. That part must be read. */
+  /** A turn at this moment follows all recorded calls, also those of late branches. */
+  get endOfReplay(): Moment {
+    return [this.#loadedLength ?? 0, AT_GATE - 1, 0];
+  }
+
+  /** Blocks a call until the entry at `index` is the next to return, and a late branch has had time to ask for it. */
   takeTurnBefore(index: number): Promise<void> {
-    return this.#turns.take([index, Number.MAX_SAFE_INTEGER, 0]);
+    return this.#turns.take([index + 1, -1, 0]);
   }
 
   /** Blocks a call until the other branches have replayed as far as they can. */
   takeTurnAfterReplay(): Promise<void> {
-    return this.takeTurnBefore(this.#loadedLength ?? 0);
+    return this.#turns.take([this.#loadedLength ?? 0, AT_GATE, 0]);
   }
 
   /** Lets no call return during `work`. */
@@ -155,7 +176,7 @@ export class StepRun {
       await this.#turns.hold(async () => {
         await this.writer.lastWrite?.catch(() => undefined);
         if (this.log.hasRead(this.log.nextIndex)) return;
-        await this.#refresh().catch((error: unknown) => {
+        await this.refresh().catch((error: unknown) => {
           throw this.#explain(step, error);
         });
       });
@@ -242,7 +263,9 @@ export class StepRun {
     // A park needs a read that has begun after the last write, because only a read tells the time of a timer.
     const idleAt = this.isIdle() ? this.#starts : undefined;
     this.check();
-    await this.#refresh();
+    const pause = this.isIdle() && this.#awaitLateBranch(this.log.nextIndex);
+    if (pause) return pause;
+    await this.refresh();
     if (this.hasEnded) return;
     if (idleAt !== this.#starts || !this.isIdle() || !this.#waiters.size) return;
     const { reason, timeoutMs, wait } = this.log.park([...this.#waiters].map(({ need }) => need));
@@ -254,13 +277,27 @@ export class StepRun {
   }
 
   /** A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own. */
-  #catchUp([entries]: Moment): Promise<void> | undefined {
-    if (this.hasEnded || this.log.hasRead(entries)) return undefined;
-    const mayHaveEnded = [...this.#waiters].some(({ need }) => !need.signals);
-    return mayHaveEnded ? this.#refresh() : undefined;
+  #catchUp([entries, at]: Moment): Promise<void> | undefined {
+    if (this.hasEnded) return undefined;
+    const mayHaveEnded = !this.log.hasRead(entries) && [...this.#waiters].some(({ need }) => !need.signals);
+    return mayHaveEnded ? this.refresh() : this.#awaitLateBranch(at === AT_GATE ? 0 : entries);
   }
 
-  async #refresh(): Promise<void> {
+  /** Returns a short pause if a branch may still ask for one of that many entries, or end before them. */
+  #awaitLateBranch(entries: number): Promise<void> | undefined {
+    const workflow = this.owner.workflow();
+    if (!workflow && !this.awaitsLateBranches) return undefined;
+    // Only a broker delivers a task again that was held by mistake.
+    if (!this.late.shouldWait(entries, this.host.simulation ? undefined : workflow?.recentHolds)) return undefined;
+    if (!this.late.waitedMs) this.owner.allowTime(QUIET_MS);
+    const began = performance.now();
+    return this.nextChange(LATE_POLL_MS).then(() => {
+      this.late.waitedMs += Math.min(LATE_POLL_MS, performance.now() - began);
+    });
+  }
+
+  /** Reads the new entries, and continues the calls that have waited for them. */
+  async refresh(): Promise<void> {
     await this.#read();
     if (!this.hasEnded) for (const waiter of this.#waiters) waiter.retry();
   }

@@ -1,11 +1,14 @@
 // One durable call of a handler, from its beginning until it returns or is cancelled.
 
-import type { PathCall } from "./path.js";
+import type { RacingCall } from "./contest.js";
 
 /** Ends the work of a call whose promise is never to be settled. No handler sees it. */
 export class Abandoned extends Error {}
 
-export interface Call extends PathCall {
+export interface Call extends RacingCall {
+  mark: number;
+  /** Takes back the number of its name. */
+  release?: () => void;
   /** Counts the calls of a delivery in the order of their beginning, from 1. */
   readonly sequence: number;
   /** How many calls had returned when this one began. */

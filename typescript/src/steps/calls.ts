@@ -119,7 +119,7 @@ export class Steps {
   /** Holds the task of a workflow if the handler has returned or thrown before it has reached its recorded calls. */
   async #checkEnd(ending: PromiseSettledResult<unknown>): Promise<void> {
     try {
-      await this.calls.end(ending.status === "fulfilled" ? "return" : "fail");
+      await this.calls.end(ending.status === "fulfilled" ? "return" : `fail with ${failureOf(ending.reason).type}`);
     } catch (error) {
       if (!(error instanceof Abandoned)) throw error;
       if (ending.status === "fulfilled") return;
@@ -132,6 +132,7 @@ export class Steps {
   /** The answer is false if the log has a call after this place that no other branch asks for. */
   async #decidePatch(call: Call): Promise<boolean> {
     const { run } = this;
+    run.awaitsLateBranches = true;
     let unused = run.log.path.firstUnused(call.mark);
     while (unused) {
       await run.takeTurnBefore(unused.firstIndex);

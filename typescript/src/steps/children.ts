@@ -7,7 +7,7 @@ import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
 import type { Call } from "./call.js";
-import { fingerprintOf, fingerprintOfItems } from "./fingerprint.js";
+import { fingerprintOf, fingerprintOfItems, hashIn } from "./fingerprint.js";
 import { storedFailure } from "./function.js";
 import { REQUEST_LEN_MAX } from "./log.js";
 import { SPAWN_CHILDREN_MAX } from "./replay.js";
@@ -54,7 +54,7 @@ export class Children {
   spawn(name: string, topic: string, items: readonly unknown[], encodeFrom: ChildEncoder): Promise<Child[]> {
     const { calls } = this;
     const { log } = calls.run;
-    return calls.named("spawn", name, fingerprintOfItems(items), async (call) => {
+    return calls.named("spawn", name, fingerprintOfItems(items, topic), async (call) => {
       if (items.length > 1 && !log.find("spawn", call.name)) this.#checkRoom(call.name, items.length);
       const children: Child[] = [];
       let batches: NewMessage[][] | undefined;
@@ -75,6 +75,8 @@ export class Children {
         }
         for (let number = 0; number < size; number++) children.push({ name: entry, number });
       }
+      if (children.length > items.length) log.path.shorten(call);
+      else if (items.length > 1) this.#warnOfOtherItems(call);
       await calls.takeTurn(call, log.endOf("spawn", children.at(-1)?.name ?? call.name));
       return children;
     });
@@ -85,7 +87,7 @@ export class Children {
     if (!children.every(isChild)) throw new TypeError("`join` takes what `spawn` or `spawnMany` has resolved to");
     const { calls } = this;
     const { log } = calls.run;
-    return calls.unnumbered("join", children[0]?.name ?? "join", async (call) => {
+    return calls.join(children[0], async (call) => {
       const unknown = children.find(({ name, number }) => !(number < (log.find("spawn", name)?.count ?? 0)));
       if (unknown) throw new StepRefused(unknown.name, "Invalid", "this task has not spawned that child");
       const outcomes = await calls.run.until(() => log.decideJoin(children), call);
@@ -117,7 +119,7 @@ export class Children {
       throw new TypeError("a deferred task takes no `delay` or `expires`, which would count from now");
     const { calls } = this;
     const { log, owner } = calls.run;
-    return calls.named("defer", name, fingerprintOf([data]), async (call) => {
+    return calls.named("defer", name, fingerprintOf([data], topic), async (call) => {
       if (!log.find("defer", call.name)) {
         if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
         const messages = [await encodeTask(options)];
@@ -145,6 +147,13 @@ export class Children {
         ...this.calls.flagged({ tag: "submit", name: SUBMIT_WITH_ACK, spawn }),
         index: this.calls.run.log.nextIndex + offset,
       }));
+  }
+
+  #warnOfOtherItems({ name, fingerprint }: Call): void {
+    const { log, owner, host } = this.calls.run;
+    const recorded = log.find("spawn", name)?.fingerprint;
+    if (owner.workflow() && recorded && hashIn(recorded) !== hashIn(fingerprint))
+      host.warn(`task ${owner.id} gives \`${name}\` other items than it has recorded, and gets the recorded children`);
   }
 
   /** Returns the call for a further entry of a large fan-out. */

@@ -1,24 +1,63 @@
 // Hashes the arguments of a call, so that a replay can tell the uses of one name apart.
+//
+// A stored fingerprint is `HASH@TARGET:PARTS`: the hashes of all arguments, of the name of the function or queue that
+// gets them, and of each of the first arguments.
 
 import { encode } from "../values/codec.js";
 
+const TARGET_DIGITS = 8;
+const PART_DIGITS = 6;
+/** The broker's limit. */
+const STORED_LEN_MAX = 64;
 const DEPTH_MAX = 100;
 
-/** Returns 16 hex digits that are the same in every process, or "" if no argument can be encoded. */
-export function fingerprintOf(args: readonly unknown[]): string {
-  return hashOf(textsOf(args));
+/** Returns text that is the same in every process, or "" if no argument can be encoded. */
+export function fingerprintOf(args: readonly unknown[], target = ""): string {
+  const texts = textsOf(args);
+  return stored(hashOf(texts), target, texts);
 }
 
-/** For several children, appends a dot and a hash that ignores their order. */
-export function fingerprintOfItems(items: readonly unknown[]): string {
+/** For several children, the hash is followed by a dot and one that ignores their order. */
+export function fingerprintOfItems(items: readonly unknown[], topic: string): string {
   const texts = textsOf(items);
-  return texts.length > 1 ? `${hashOf(texts)}.${hashOf(texts.toSorted())}` : hashOf(texts);
+  return stored(texts.length > 1 ? `${hashOf(texts)}.${hashOf(texts.toSorted())}` : hashOf(texts), topic, texts);
 }
 
-/** Whether two fingerprints are those of the same items in different orders. */
+export function hashIn(fingerprint: string): string {
+  return fingerprint.replace(/@.*/, "");
+}
+
+export function hasTarget(fingerprint: string): boolean {
+  return /@\w/.test(fingerprint);
+}
+
+/** Whether two fan-outs have the same items in different orders, or one of their first items has moved. */
 export function isReordered(a: string, b: string): boolean {
-  const [, unordered] = a.split(".");
-  return a !== b && unordered !== undefined && unordered === b.split(".")[1];
+  if (hashIn(a) === hashIn(b)) return false;
+  const [, unordered] = hashIn(a).split(".");
+  if (unordered !== undefined && unordered === hashIn(b).split(".")[1]) return true;
+  const known = partsIn(a);
+  return partsIn(b).some((part, index) => index < known.length && part !== known[index] && known.includes(part));
+}
+
+/** Whether one call has all arguments of the other, as after a deploy that adds or removes a parameter. */
+export function isAlike(a: string, b: string): boolean {
+  const includes = (all: string[], some: string[]) => some.length > 0 && some.every((part) => all.includes(part));
+  return includes(partsIn(a), partsIn(b)) || includes(partsIn(b), partsIn(a));
+}
+
+function partsIn(fingerprint: string): string[] {
+  const digits = /@\w*:(\w+)/.exec(fingerprint)?.[1] ?? "";
+  const length = digits.length / PART_DIGITS;
+  return Array.from({ length }, (_, index) => digits.slice(index * PART_DIGITS, (index + 1) * PART_DIGITS));
+}
+
+function stored(hash: string, target: string, texts: string[]): string {
+  if (!hash) return "";
+  const head = `${hash}@${target && sha256(target).slice(0, TARGET_DIGITS)}:`;
+  const room = Math.floor((STORED_LEN_MAX - head.length) / PART_DIGITS);
+  const parts = texts.length === 1 ? [hash] : texts.slice(0, room).map((text) => hashOf([text]));
+  return head + parts.map((part) => part.slice(0, PART_DIGITS)).join("");
 }
 
 export function sha256(text: string): string {

@@ -1,14 +1,14 @@
 // Runs the function of a step, as often as its policy allows, and records how it has ended.
 
 import { type CurrentStep, runAsStep } from "../current.js";
-import { blameStep, StepFailed, TimeoutError } from "../errors.js";
+import { blameStep, LeaseLost, StepFailed, TimeoutError } from "../errors.js";
 import { after } from "../transport/async.js";
 import type { NewStep } from "../transport/wire.js";
 import { type DataType, encode, exceeds } from "../values/codec.js";
 import type { Duration } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
-import type { Call } from "./call.js";
+import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf } from "./fingerprint.js";
 import { fieldsOf } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
@@ -16,6 +16,10 @@ import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries
 
 const VALUE_LEN_MAX = 1 << 20;
 const OPTION_NAMES = ["resultType", "args", "retries", "backoff", "timeout"];
+
+const WARNED_MAX = 256;
+/** The names of the steps about whose arguments this process has warned. */
+const warned = new Set<string>();
 
 export type StepOptions<R = unknown> = Optional<{
   resultType: DataType<R>;
@@ -47,6 +51,9 @@ interface Ending {
 export class StepFunctions {
   /** The first step that has failed without a record. */
   unrecorded: string | undefined;
+  /** The steps whose functions are running. */
+  readonly #running = new Set<Call>();
+  #isShuttingDown = false;
 
   constructor(private readonly calls: CallTracker) {}
 
@@ -59,7 +66,8 @@ export class StepFunctions {
     const { calls } = this;
     const { log, owner } = calls.run;
     const policy = policyOf(options, owner.workflow()?.options);
-    return calls.named("step", name, fingerprintOf(args), async (call) => {
+    return calls.named("step", name, fingerprintOf(args, fn.name), async (call) => {
+      if (args.length && !call.fingerprint && call.name !== name) this.#warnOfOpaqueArguments(name);
       const found = log.find("step", call.name);
       const { entry, cause } = found ? { entry: found } : await this.#tryUntilEnd(call, () => fn(...args), policy);
       await calls.takeTurn(call, log.endOf("step", call.name));
@@ -72,6 +80,28 @@ export class StepFunctions {
     });
   }
 
+  /** Records that the running steps, and those that still begin, may have had their effects. */
+  expectShutdown(): void {
+    this.#isShuttingDown = true;
+    void Promise.allSettled([...this.#running].map((call) => this.#recordMarker(call)));
+  }
+
+  async #recordMarker(call: Call): Promise<void> {
+    const { log, writer } = this.calls.run;
+    if (log.path.hasEntries(call)) return;
+    await writer.record(this.calls.entryOf(call, { tag: "again", value: encode({ tag: "step" }) }));
+  }
+
+  #warnOfOpaqueArguments(name: string): void {
+    const { owner, host } = this.calls.run;
+    if (!owner.workflow() || warned.has(name) || warned.size === WARNED_MAX) return;
+    warned.add(name);
+    host.warn(
+      `step ${JSON.stringify(name)} is repeated with arguments that cannot be compared, ` +
+        "so a changed order goes unnoticed; pass an id",
+    );
+  }
+
   async #tryUntilEnd(call: Call, fn: () => unknown, policy: TryPolicy | undefined): Promise<Ending> {
     const { run } = this.calls;
     for (;;) {
@@ -82,19 +112,24 @@ export class StepFunctions {
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);
       const number = previous ? 1 + (Number(fieldsOf(previous).try) || 1) : 1;
+      if (this.#isShuttingDown) await this.#recordMarker(call);
+      throwIfCancelled(call);
       const began = performance.now();
-      const ending = await this.#try(call.name, fn, policy, number);
+      this.#running.add(call);
+      const ending = await this.#try(call, fn, policy, number).finally(() => this.#running.delete(call));
       ending.entry.ran_ms = Math.round(performance.now() - began);
       const recorded = await this.#record(call, ending);
       if (recorded.entry.tag === "step") return recorded;
     }
   }
 
-  async #try(name: string, fn: () => unknown, policy: TryPolicy | undefined, number: number): Promise<Ending> {
+  async #try(call: Call, fn: () => unknown, policy: TryPolicy | undefined, number: number): Promise<Ending> {
     const { run } = this.calls;
+    const { name } = call;
     try {
-      return { entry: { tag: "step", ...storedValue(await this.#invoke(name, fn, policy?.timeoutMs ?? Infinity)) } };
+      return { entry: { tag: "step", ...storedValue(await this.#invoke(call, fn, policy?.timeoutMs ?? Infinity)) } };
     } catch (cause) {
+      throwIfCancelled(call);
       const failure = failureOf(cause);
       const { type, message, traceback } = failure;
       if (!policy) {
@@ -116,9 +151,9 @@ export class StepFunctions {
     }
   }
 
-  /** Rejects as soon as the time is up. The function cannot be stopped, but its signal is aborted. */
-  #invoke(name: string, fn: () => unknown, timeoutMs: number): Promise<unknown> {
-    const step: CurrentStep = { owner: this.calls, name, isRunning: true };
+  /** Rejects as soon as the time is up or a race is lost. The function cannot be stopped, but its signal is aborted. */
+  #invoke(call: Call, fn: () => unknown, timeoutMs: number): Promise<unknown> {
+    const step: CurrentStep = { owner: this.calls, name: call.name, isRunning: true };
     const invoke = async () => {
       try {
         return await runAsStep(step, fn);
@@ -126,15 +161,20 @@ export class StepFunctions {
         step.isRunning = false;
       }
     };
-    if (timeoutMs === Infinity) return invoke();
+    const { owner } = this.calls.run;
+    if (timeoutMs === Infinity && !call.branch && !owner.workflow()) return invoke();
     const limit = (step.limit = new AbortController());
-    this.calls.run.owner.allowTime(timeoutMs);
+    if (timeoutMs < Infinity) owner.allowTime(timeoutMs);
     return new Promise((resolve, reject) => {
-      const cancelTimer = after(timeoutMs, () => {
-        const error = new TimeoutError(`the step exceeded its time limit of ${timeoutMs / 1000} s`);
+      const abort = (error: Error) => {
+        cancelTimer();
         reject(error);
-        limit.abort(error);
-      });
+        if (step.isRunning) limit.abort(error);
+      };
+      const cancelTimer = after(timeoutMs, () =>
+        abort(new TimeoutError(`the step exceeded its time limit of ${timeoutMs / 1000} s`)),
+      );
+      call.interrupt = () => abort(new LeaseLost(`step ${JSON.stringify(call.name)} has lost a race`));
       invoke().finally(cancelTimer).then(resolve, reject);
     });
   }

@@ -5,11 +5,10 @@
 import { Held } from "../errors.js";
 import type { StepRun } from "./branches.js";
 import { Abandoned } from "./call.js";
+import { QUIET_MS } from "./late.js";
 import type { Move } from "./path.js";
 import type { RecentHolds } from "./policy.js";
 
-/** How long a branch may await something other than the context, and still reach its entries before a hold. */
-const QUIET_MS = 1_000;
 /** A deploy can hold thousands of tasks for one reason. To spare the worker's slots, few of them get the full wait. */
 const SHORT_QUIET_MS = 10;
 
@@ -24,6 +23,10 @@ export class Gate {
 
   constructor(private readonly run: StepRun) {}
 
+  get isBlocked(): boolean {
+    return this.#blocked.size > 0;
+  }
+
   /** Resolves once the move may happen. Call it within `StepRun.call`. */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
@@ -37,6 +40,7 @@ export class Gate {
     this.#waiting++;
     try {
       await this.#passOrHold(move, workflow.recentHolds);
+      this.#warnOfSkipped(move);
     } finally {
       this.#waiting--;
       if (this.#blocked.delete(move)) this.run.notify();
@@ -52,6 +56,19 @@ export class Gate {
     if (this.#hasWarned) return;
     this.#hasWarned = true;
     host.warn(`task ${owner.id} has left its recorded path, and a workflow would be held: it ${divergence.reason}`);
+  }
+
+  /** No rule can tell a call that was renamed, moved and changed from one call removed and another added. */
+  #warnOfSkipped(move: Move): void {
+    const { log, host, owner } = this.run;
+    if (move.action !== "run" || this.#hasWarned || host.dryRun) return;
+    const skipped = log.path.maybeReplacedBy(move.call);
+    if (!skipped) return;
+    this.#hasWarned = true;
+    host.warn(
+      `task ${owner.id} runs \`${move.call.name}\` and has skipped its recorded \`${skipped.name}\`; ` +
+        "if that is the same call, it runs twice",
+    );
   }
 
   async #passOrHold(move: Move, recentHolds: RecentHolds): Promise<void> {

@@ -2,8 +2,10 @@
 //
 // The rules and the texts of the reasons are those of the Python package.
 
-import { isReordered } from "./fingerprint.js";
+import { hashIn, hasTarget, isAlike, isReordered } from "./fingerprint.js";
 
+/** How many entries of a name are compared with a call whose arguments have changed. */
+const COMPARED_MAX = 200;
 /** The calls that a replay must reach. */
 const KINDS_BY_TAG = new Map([
   ["step", "step"],
@@ -27,8 +29,10 @@ export interface PathCall {
   readonly cancelledAt?: number | undefined;
 }
 
+export type End = "return" | `fail with ${string}`;
+
 /** What the handler is about to do. */
-export type Move = { action: "run"; call: PathCall } | { action: "return" | "fail"; mark: number };
+export type Move = { action: "run"; call: PathCall } | { action: End; mark: number };
 
 /** The entries of one call. */
 export interface RecordedCall {
@@ -38,6 +42,8 @@ export interface RecordedCall {
   lastIndex: number;
   /** That of its last entry. */
   fingerprint: string;
+  /** Whether an `again` entry holds its place. `lastIndex` is then that entry's, so its result moves the mark no further. */
+  hasMarker?: boolean;
 }
 
 export interface Divergence {
@@ -63,29 +69,48 @@ export class Path {
   readonly #mismatches = new Set<string>();
   /** By fingerprint, the calls that were given up for an accepted one with other arguments. */
   readonly #doubtful = new Map<string, RecordedCall>();
+  /** The recorded calls by a fingerprint that has a target. */
+  readonly #byTarget = new Map<string, Set<RecordedCall>>();
+  /** The unmatched fingerprints of each kind and name. */
+  readonly #byName = new Map<string, Set<string>>();
+  /** The fan-outs that now have fewer items than children. */
+  readonly #shortened = new Set<RecordedCall>();
   /** For each accepted reason, the number of entries before its last acceptance. */
   readonly #accepted = new Map<string, number>();
 
+  /** The number of calls that this run has begun. */
+  get calls(): number {
+    return this.#asked.size;
+  }
+
   /** Adds a worker's entry. Call it once for each, in the order of the log. */
-  add(tag: string, name: string, entry: { index: number; fingerprint?: string; is_inserted?: boolean }): void {
+  add(
+    tag: string,
+    name: string,
+    entry: { index: number; fingerprint?: string; is_inserted?: boolean },
+    isMarker: boolean,
+  ): void {
     const kind = KINDS_BY_TAG.get(tag);
     if (!kind) return;
     const { index, fingerprint = "" } = entry;
     const key = keyOf({ kind, name });
     const earlier = this.#recorded.get(key);
-    const recorded = earlier ?? { kind, name, firstIndex: index, lastIndex: index, fingerprint };
-    recorded.lastIndex = index;
+    const recorded: RecordedCall = earlier ?? { kind, name, firstIndex: index, lastIndex: index, fingerprint };
+    if (!recorded.hasMarker) recorded.lastIndex = index;
+    recorded.hasMarker ||= isMarker;
     this.#recorded.set(key, recorded);
     if (this.#asked.has(key)) return;
 
     this.replayLength = index + 1;
-    this.#unused.add(recorded);
+    // Only these may have had an effect that a call with another name would repeat.
+    if (!isMarker || kind === "step" || kind === "spawn") this.#unused.add(recorded);
     if (entry.is_inserted) this.#inserted.add(key);
     if (!fingerprint) return;
     // The arguments of earlier tries stay, because each may have had its effect.
     recorded.fingerprint = fingerprint;
-    const equals = this.#byArguments.get(argumentsOf(recorded)) ?? new Set();
-    this.#byArguments.set(argumentsOf(recorded), equals.add(recorded));
+    setIn(this.#byArguments, argumentsOf(recorded)).add(recorded);
+    if (hasTarget(fingerprint)) setIn(this.#byTarget, fingerprint).add(recorded);
+    setIn(this.#byName, `${kind} ${quoted(recorded)}`).add(fingerprint);
   }
 
   addAcceptance(reason: string, entriesBefore: number): void {
@@ -94,6 +119,10 @@ export class Path {
 
   hasEntries(call: PathCall): boolean {
     return this.#recorded.has(keyOf(call));
+  }
+
+  hasAsked(call: PathCall): boolean {
+    return this.#asked.has(keyOf(call));
   }
 
   isInserted(call: PathCall): boolean {
@@ -107,13 +136,23 @@ export class Path {
     if (recorded) {
       this.#unused.delete(recorded);
       // A join would give each item the result of another.
-      if (isReordered(recorded.fingerprint, call.fingerprint)) this.#mismatches.add(argumentsOf(recorded));
+      if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
+        this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
     }
-    const equals = call.fingerprint && this.#byArguments.get(argumentsOf(call));
+    if (!call.fingerprint) return;
+    const key = this.#recordedArguments(call, recorded);
+    const equals = this.#byArguments.get(key);
     if (!equals) return;
     const isMatched = recorded && (!recorded.fingerprint || equals.delete(recorded));
-    if (!isMatched) this.#mismatches.add(argumentsOf(call));
+    if (!isMatched) this.#mismatches.add(key);
+    else if (!equals.size) this.#byName.get(`${call.kind} ${quoted(call)}`)?.delete(recorded.fingerprint);
+  }
+
+  /** Notes that a fan-out has lost items, so that the others may get the wrong results. */
+  shorten(call: PathCall): void {
+    const recorded = this.#recorded.get(keyOf(call));
+    if (recorded) this.#shortened.add(recorded);
   }
 
   /** Returns the mark that holds once a call has returned. */
@@ -127,6 +166,21 @@ export class Path {
       if (recorded.lastIndex > mark) return recorded;
     }
     return undefined;
+  }
+
+  /** Returns the first unused call that begins in this range of indexes. A marker lies before its call's turn. */
+  unusedBetween(start: number, end: number): RecordedCall | undefined {
+    for (const recorded of this.#unused) {
+      if (recorded.firstIndex >= start && !recorded.hasMarker) return recorded.firstIndex < end ? recorded : undefined;
+    }
+    return undefined;
+  }
+
+  /** Returns an unused call whose effect a new one could repeat. */
+  maybeReplacedBy(call: PathCall): RecordedCall | undefined {
+    const hasEffect = call.kind !== "wait" && call.kind !== "sleep" && call.cancelledAt === undefined;
+    if (!hasEffect || this.hasEntries(call) || this.isInserted(call)) return undefined;
+    return this.unused().find(({ kind }) => kind === call.kind);
   }
 
   unused(): RecordedCall[] {
@@ -143,6 +197,10 @@ export class Path {
 
   /** Finds a call and an entry with equal names and arguments, of which neither was matched with its equal. */
   confusion(): Divergence | undefined {
+    for (const recorded of this.#shortened) {
+      const reason = `would confuse the children of ${quoted(recorded)}, which was recorded with more items`;
+      if (!this.#isAccepted(reason, recorded)) return { reason, isAccepted: false };
+    }
     for (const key of this.#mismatches) {
       for (const recorded of this.#byArguments.get(key) ?? []) {
         const reason = `would confuse the calls of ${quoted(recorded)}, whose arguments were recorded in another order`;
@@ -158,26 +216,51 @@ export class Path {
     this.#giveUpReplaced(call);
   }
 
+  /** Returns the key under which the log has a call's arguments, also if a deploy has added or removed one. */
+  #recordedArguments(call: PathCall, own: RecordedCall | undefined): string {
+    const key = argumentsOf(call);
+    if (call.kind !== "step" || this.#byArguments.get(key)?.size) return key;
+    if (own && isAlike(own.fingerprint, call.fingerprint)) return argumentsOf(own);
+    let compared = 0;
+    for (const fingerprint of this.#byName.get(`${call.kind} ${quoted(call)}`) ?? []) {
+      if (++compared > COMPARED_MAX) break;
+      if (!isAlike(fingerprint, call.fingerprint)) continue;
+      const other = argumentsOf({ ...call, fingerprint });
+      if (this.#byArguments.get(other)?.size) return other;
+    }
+    return key;
+  }
+
   #skip(move: Move): Divergence | undefined {
     const call = move.action === "run" ? move.call : undefined;
     const unreached = move.action === "run" ? this.#skippedBy(move.call) : this.firstUnused(move.mark);
     if (!unreached || unreached.firstIndex >= (call?.cancelledAt ?? Infinity)) return undefined;
-    const reason = skipReason(call ? `run ${quoted(call)}` : move.action, unreached);
+    const reason = call ? runReason(call, unreached) : skipReason(move.action, unreached);
     return { reason, isAccepted: this.#isAccepted(reason, unreached) };
   }
 
   #skippedBy(call: PathCall): RecordedCall | undefined {
     // The end of a call that has begun would move the mark past the unused calls after its beginning.
     const begun = this.#recorded.get(keyOf(call));
-    if (begun) return this.firstUnused(begun.lastIndex);
+    if (begun) return begun.hasMarker ? undefined : this.firstUnused(begun.lastIndex);
     // The accepted call may have been an addition, and this one the rename.
-    const doubtful = this.#doubtful.get(call.fingerprint);
+    const doubtful = this.#doubtful.get(hashIn(call.fingerprint));
     const isSkipped = doubtful && doubtful.lastIndex > call.mark && !this.#asked.has(keyOf(doubtful));
-    return isSkipped && !this.#mayReplace(call, doubtful) ? doubtful : this.firstUnused(call.mark);
+    if (isSkipped && !this.#mayReplace(call, doubtful)) return doubtful;
+    return this.firstUnused(call.mark) ?? this.#renamedTo(call, doubtful);
+  }
+
+  /** Returns a skipped call with another name, but the same target and arguments. */
+  #renamedTo(call: PathCall, doubtful: RecordedCall | undefined): RecordedCall | undefined {
+    for (const recorded of this.#byTarget.get(call.fingerprint) ?? []) {
+      const isSkipped = this.#unused.has(recorded) || (recorded === doubtful && !this.#asked.has(keyOf(recorded)));
+      if (isSkipped && recorded.kind === call.kind && quoted(recorded) !== quoted(call)) return recorded;
+    }
+    return undefined;
   }
 
   #mayReplace(call: PathCall, recorded: RecordedCall): boolean {
-    return this.#isAccepted(skipReason(`run ${quoted(call)}`, recorded), recorded);
+    return this.#isAccepted(runReason(call, recorded), recorded);
   }
 
   /** The old entry of a renamed step must not hold each call after it. */
@@ -185,8 +268,8 @@ export class Path {
     for (const recorded of this.#unused) {
       if (recorded.lastIndex <= call.mark || recorded.kind !== call.kind || !this.#mayReplace(call, recorded)) continue;
       this.#unused.delete(recorded);
-      const { fingerprint } = recorded;
-      if (fingerprint && fingerprint !== call.fingerprint) this.#doubtful.set(fingerprint, recorded);
+      const fingerprint = hashIn(recorded.fingerprint);
+      if (fingerprint && fingerprint !== hashIn(call.fingerprint)) this.#doubtful.set(fingerprint, recorded);
       return;
     }
   }
@@ -196,12 +279,23 @@ export class Path {
   }
 }
 
-export function skipReason(action: string, unreached: RecordedCall): string {
-  return `would ${action}, but has not reached its recorded ${quoted(unreached)}`;
+export function skipReason(action: string, unreached: RecordedCall, kind = ""): string {
+  return `would ${action}, but has not reached its recorded ${kind}${quoted(unreached)}`;
+}
+
+function runReason(call: PathCall, unreached: RecordedCall): string {
+  const differsInKind = call.kind !== unreached.kind && quoted(call) === quoted(unreached);
+  return skipReason(`run ${quoted(call)}`, unreached, differsInKind ? `${unreached.kind} ` : "");
+}
+
+function setIn<T>(sets: Map<string, Set<T>>, key: string): Set<T> {
+  const set = sets.get(key) ?? new Set();
+  sets.set(key, set);
+  return set;
 }
 
 /** Leaves out the use number, so that tasks at different rounds of a loop have the same reason. */
-function quoted({ name }: { name: string }): string {
+export function quoted({ name }: { name: string }): string {
   return `\`${name.replace(/#\d+$/, "")}\``;
 }
 
@@ -210,5 +304,5 @@ function keyOf({ kind, name }: { kind: string; name: string }): string {
 }
 
 function argumentsOf(call: PathCall | RecordedCall): string {
-  return `${call.kind} ${call.fingerprint} ${quoted(call)}`;
+  return `${call.kind} ${hashIn(call.fingerprint)} ${quoted(call)}`;
 }

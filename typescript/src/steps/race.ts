@@ -1,10 +1,20 @@
-// `ctx.race`: takes the first of several calls or branches, and cancels the others.
+// Carries out `ctx.race`. The earliest event in the log wins, and the result is recorded.
 //
-// Calls return one at a time in the order of the log, so a replay has the same winner, and cancels the same calls.
+// In a replay, each loser gets exactly as far as it did then, so it uses the same names and signals, and starts no step.
 
-import { type Contestant, currentContestant, runAsContestant } from "../current.js";
+import { runAsContestant } from "../current.js";
 import { StepRefused } from "../errors.js";
+import { encode } from "../values/codec.js";
+import { Abandoned, type Call, never, throwIfCancelled } from "./call.js";
+import { Branch, Contest, type RacingCall, register } from "./contest.js";
+import { LATE_POLL_MS } from "./late.js";
+import { NO_CALLS } from "./race-results.js";
+import { type Moment, StepNames } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
+
+/** How long a replay waits for a loser to make its recorded calls. After a deploy it may never make them. */
+const LATE_LOSER_MS = 30_000;
+const AT_ONCE: Moment = [0, 0, 0];
 
 /** A promise that a durable call has returned, or a function that makes such calls. */
 export type RaceEntry = Promise<unknown> | (() => unknown);
@@ -23,72 +33,157 @@ export type WinnerOf<Entries extends readonly RaceEntry[]> = {
   >;
 }[number];
 
-class Branch implements Contestant {
-  hasLost = false;
-  readonly #listeners: (() => void)[] = [];
-
-  constructor(readonly owner: CallTracker) {}
-
-  onLoss(listener: () => void): void {
-    if (this.hasLost) listener();
-    else this.#listeners.push(listener);
-  }
-
-  readonly lose = (): void => {
-    this.hasLost = true;
-    for (const listener of this.#listeners.splice(0)) listener();
-  };
+interface Ending {
+  branch: Branch;
+  promise: Promise<unknown>;
+  error?: unknown;
 }
 
 /** @internal */
 export class Races {
-  readonly #cancellers = new WeakMap<object, () => void>();
+  /** What each promise of the context stands for. That is nothing if its call was refused at once. */
+  readonly #sources = new WeakMap<object, Call | Contest | undefined>();
+  readonly #names = new StepNames();
 
   constructor(private readonly calls: CallTracker) {}
 
-  /** Remembers the call that `begin` makes, so that a race can cancel it by its promise. */
+  /** Remembers the call that `begin` makes, so that a race can find it by its promise. */
   track<T>(begin: () => Promise<T>): Promise<T> {
     const previous = this.calls.latest;
     const promise = begin();
-    const call = this.calls.latest;
-    this.#cancellers.set(promise, () => {
-      if (!call || call === previous) return;
-      this.calls.cancel(call, new StepRefused(call.name, "Invalid", "it has lost a race; make the call again"));
-    });
+    this.#sources.set(promise, this.calls.latest === previous ? undefined : this.calls.latest);
     return promise;
   }
 
   race(entries: readonly RaceEntry[]): Promise<Winner> {
-    const cancellers: (() => void)[] = [];
-    const decided = this.#decide(entries, cancellers);
-    this.#cancellers.set(decided, () => cancellers.forEach((cancel) => cancel()));
+    const { log } = this.calls.run;
+    const contest = new Contest(log.path.mark, log.races);
+    const decided = this.#decide(contest, entries);
+    this.#sources.set(decided, contest);
     return decided;
   }
 
-  async #decide(entries: readonly RaceEntry[], cancellers: (() => void)[]): Promise<Winner> {
-    this.calls.checkOutsideStep("race");
-    const isCancellable = (entry: RaceEntry) => typeof entry === "function" || this.#cancellers.has(entry);
+  async #decide(contest: Contest, entries: readonly RaceEntry[]): Promise<Winner> {
+    const { calls } = this;
+    calls.checkOutsideStep("race");
+    const isCancellable = (entry: RaceEntry) => typeof entry === "function" || this.#sources.has(entry);
     if (!(entries instanceof Array) || !entries.length || !entries.every(isCancellable))
       throw new TypeError("`race` takes an array of calls such as `ctx.wait(name)`, or of functions that make them");
-    this.calls.hasRaced = true;
-    const ends = entries.map((entry, index) => {
-      const promise = typeof entry === "function" ? this.#start(entry) : entry;
-      cancellers.push(() => this.#cancellers.get(promise)?.());
-      const ended = () => ({ index, promise });
-      return promise.then(ended, ended);
-    });
-    const first = await Promise.race(ends);
-    for (const [index, cancel] of cancellers.entries()) {
-      if (index !== first.index) cancel();
+    calls.hasRaced = true;
+    calls.run.awaitsLateBranches = true;
+    contest.branch = calls.currentBranch;
+    if (contest.branch?.hasLost) return never();
+    contest.branch?.onLoss(() => contest.end());
+    const endings: Ending[] = [];
+    for (const entry of entries) this.#start(contest, entry, endings);
+    let ending: Ending | undefined;
+    try {
+      ending = await this.#awaitWinner(contest, endings);
+      if (!contest.isOver) await this.#conclude(contest, ending);
+    } finally {
+      contest.end(ending?.branch);
     }
-    return { index: first.index, value: await first.promise };
+    return { index: contest.branches.indexOf(ending.branch), value: await ending.promise };
   }
 
-  #start(work: () => unknown): Promise<unknown> {
-    const branch = new Branch(this.calls);
-    currentContestant(this.calls)?.onLoss(branch.lose);
-    const promise = new Promise((resolve) => resolve(runAsContestant(branch, work)));
-    this.#cancellers.set(promise, branch.lose);
-    return promise;
+  #start(contest: Contest, entry: RaceEntry, endings: Ending[]): void {
+    const branch = new Branch(this.calls, contest, this.calls.run.late.busy);
+    contest.branches.push(branch);
+    branch.update();
+    if (typeof entry !== "function") this.#adopt(branch, this.#sources.get(entry));
+    const promise =
+      typeof entry === "function" ? new Promise((resolve) => resolve(runAsContestant(branch, entry))) : entry;
+    const end = (error?: unknown) => {
+      branch.isDone = true;
+      branch.update();
+      endings.push({ branch, promise, error });
+      contest.changed.notify();
+    };
+    promise.then(() => end(), end);
+  }
+
+  /** Makes a call or a race that has begun already the work of a contestant. */
+  #adopt(branch: Branch, source: Call | Contest | undefined): void {
+    if (!source) return;
+    const open: ReadonlySet<RacingCall> = this.calls.open;
+    const members = source instanceof Contest ? source.branches.flatMap(({ calls }) => [...calls.values()]) : [source];
+    for (const call of members) register(call, "removed");
+    source.branch = branch;
+    for (const call of members) register(call, open.has(call) ? "open" : "ended");
+    branch.onLoss(() => {
+      if (source instanceof Contest) source.end();
+      else
+        this.calls.cancel(source, new StepRefused(source.name, "Invalid", "it has lost a race; make the call again"));
+    });
+  }
+
+  async #awaitWinner(contest: Contest, endings: Ending[]): Promise<Ending> {
+    const { run } = this.calls;
+    await run.call("race", () => Promise.resolve());
+    for (const label of contest.labels) contest.identify(label);
+    await contest.changed.until(() => endings.length > 0);
+    if (!contest.result && !endings[0]?.branch.calls.size && run.log.races.unclaimed.size) {
+      // Only the calls of the others can tell which race this is.
+      await run.call("race", () => run.takeTurn("race", AT_ONCE));
+      if (!contest.labels.length) contest.identify(NO_CALLS);
+    }
+    const find = () => endings.find(({ branch }) => branch === (contest.winner ?? branch));
+    for (;;) {
+      const ending = find();
+      if (ending) return ending;
+      await contest.changed.until(() => !!find());
+    }
+  }
+
+  #conclude(contest: Contest, { branch, error }: Ending): Promise<void> {
+    const { calls } = this;
+    const { result } = contest;
+    const fields = contest.describe(branch);
+    if (!result) contest.end(branch);
+    const conclude = () =>
+      calls.unnumbered("race", "race", async (call) => {
+        call.endedAt = () => branch.endedAt;
+        call.mark = branch.mark ?? contest.mark;
+        const end = await (result
+          ? this.#awaitLosers(contest, call, result.entries)
+          : this.#record(contest, fields, error));
+        contest.end(branch);
+        await calls.takeTurn(call, end);
+      });
+    return contest.branch ? runAsContestant(contest.branch, conclude) : conclude();
+  }
+
+  async #awaitLosers(contest: Contest, call: Call, entries: number): Promise<Moment> {
+    const { run } = this.calls;
+    const deadline = performance.now() + LATE_LOSER_MS;
+    call.turn = [entries, 0, 0];
+    for (;;) {
+      await run.takeTurn(call.name, call.turn);
+      throwIfCancelled(call);
+      if (run.hasEnded || !contest.hasLateLoser() || performance.now() > deadline) return call.turn;
+      run.owner.allowTime(LATE_POLL_MS);
+      await run.nextChange(LATE_POLL_MS);
+    }
+  }
+
+  /** Returns when the race has ended. */
+  async #record(contest: Contest, fields: object, error: unknown): Promise<Moment> {
+    const { calls } = this;
+    const { run } = calls;
+    const origin = calls.failureBehind(error);
+    // The next attempt may not get an error that the log does not have.
+    if (error && !origin) return AT_ONCE;
+    const hasUnused = () => run.log.path.unusedBetween(contest.mark + 1, Infinity);
+    if (hasUnused()) await run.takeTurn("race", run.endOfReplay);
+    // The result of changed code must not outlast a rollback.
+    if (hasUnused()) return AT_ONCE;
+    run.check();
+    if (run.hasEnded) throw new Abandoned();
+    const value = encode({ ...fields, failure: origin ? { tag: origin.tag, name: origin.name } : null });
+    run.log.races.isComplete = true;
+    let name = this.#names.next("race", "race");
+    while (run.log.find("race", name)) name = this.#names.next("race", "race");
+    await run.writer.record(calls.flagged({ tag: "race", name, value }));
+    return run.log.endOf("race", name);
   }
 }

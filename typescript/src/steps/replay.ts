@@ -5,8 +5,23 @@
 import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport/wire.js";
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { Path } from "./path.js";
+import { RaceResults } from "./race-results.js";
 
-export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit" | "try" | "patch" | "defer" | "key";
+export type Tag =
+  | "step"
+  | "sleep"
+  | "timer"
+  | "wait"
+  | "spawn"
+  | "join"
+  | "submit"
+  | "try"
+  | "patch"
+  | "defer"
+  | "key"
+  | "race"
+  | "again"
+  | "begin";
 
 /** A worker's entry. One that this run has written has no time until it is read back. */
 export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted"> & {
@@ -52,6 +67,7 @@ const PARK_MS_MAX = 365 * 86_400_000;
 
 export class StepLog {
   readonly path = new Path();
+  readonly races = new RaceResults();
   /** The position of the last entry that was read. */
   seen = 0;
   /** The index of the workers' next entry. */
@@ -66,7 +82,10 @@ export class StepLog {
   readonly #takers = new Map<string, string>();
   readonly #cancelledWaits = new Set<string>();
   readonly #outcomes = new Map<string, LogEntry>();
-  readonly #outcomeEnds = new Map<LogEntry, Moment>();
+  /** The timers that have ended a wait with a failure. */
+  readonly #expiredTimers = new Map<string, Recorded>();
+  /** When each signal and outcome has arrived. */
+  readonly #arrivals = new Map<LogEntry, Moment>();
   /** The times of the workers' entries that were read. They never decrease. */
   readonly #times: number[] = [];
 
@@ -107,16 +126,23 @@ export class StepLog {
 
   /** A sleep ends before the entries that have its deadline as their time. */
   endOfSleep(step: string): Moment {
-    const deadline = this.#deadline("sleep", step) ?? 0;
-    let [entries] = this.endOf("sleep", step);
-    while ((this.#times[entries] ?? Infinity) < deadline) entries++;
-    return [entries, deadline, this.find("sleep", step)?.position ?? 0];
+    return this.#endOfTimer(this.find("sleep", step)) ?? [0, 0, 0];
+  }
+
+  /** Returns when a wait's signal came or its time ran out, if so. `end` is absent until the wait has noticed that. */
+  endOfWait(step: string, signals: readonly string[], end: WaitEnd | undefined): Moment | undefined {
+    const signal = end
+      ? "signal" in end && this.signal(end.signal, end.number)
+      : this.#nextSignal(step, signals)?.entry;
+    if (signal) return this.#arrivals.get(signal);
+    const timeout = this.#endOfTimer(this.find("timer", step) ?? (end && this.#expiredTimers.get(step)));
+    return this.#hasPassed(timeout?.[1]) ? timeout : undefined;
   }
 
   /** `failed` names the entry that the join has recorded, if any. */
   endOfJoin(outcomes: readonly LogEntry[], failed: string | undefined): Moment {
     const recorded: Moment = failed === undefined ? [0, 0, 0] : this.endOf("join", failed);
-    const ends = outcomes.map((outcome) => this.#outcomeEnds.get(outcome) ?? recorded);
+    const ends = outcomes.map((outcome) => this.#arrivals.get(outcome) ?? recorded);
     return ends.reduce((a, b) => (compareMoments(a, b) < 0 ? b : a), recorded);
   }
 
@@ -145,10 +171,8 @@ export class StepLog {
   /** Takes the earliest signal that no other wait has taken, if it came in time. */
   decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
     const deadline = this.#deadline("timer", step);
-    const [first] = signals
-      .flatMap((name) => this.#firstFree(name))
-      .sort((a, b) => a.entry.position - b.entry.position);
-    if (first && first.entry.at <= (deadline ?? Infinity)) {
+    const first = this.#nextSignal(step, signals);
+    if (first) {
       this.#takers.set(keyOf(first.entry.name, first.number), step);
       return { value: { signal: first.entry.name, number: first.number } };
     }
@@ -181,16 +205,43 @@ export class StepLog {
     };
   }
 
+  #nextSignal(step: string, signals: readonly string[]): { entry: LogEntry; number: number } | undefined {
+    const [first] = signals
+      .flatMap((name) => this.#firstFree(name))
+      .sort((a, b) => a.entry.position - b.entry.position);
+    return first && first.entry.at <= (this.#deadline("timer", step) ?? Infinity) ? first : undefined;
+  }
+
+  #endOfTimer(timer: Recorded | undefined): Moment | undefined {
+    if (timer?.at === undefined) return undefined;
+    const deadline = timer.at + (Number(fieldsOf(timer).ms) || 0);
+    let entries = timer.index + 1;
+    while ((this.#times[entries] ?? Infinity) < deadline) entries++;
+    return [entries, deadline, timer.position ?? 0];
+  }
+
+  /** A result is void if an operator's retry has dropped the failure that ended the race. */
+  #addRace(entry: Recorded): void {
+    const fields = fieldsOf(entry);
+    const { tag, name } = Object(fields.failure) as Record<string, unknown>;
+    if (!fields.failure || this.#recorded.has(keyOf(tag, name))) this.races.add(entry.index + 1, fields);
+  }
+
   #add(tag: string, name: string, entry: Recorded): void {
     // A read that began before a write may bring an earlier try of the same step.
-    if (entry.index < (this.#recorded.get(keyOf(tag, name))?.index ?? 0)) return;
+    const previous = this.#recorded.get(keyOf(tag, name));
+    if (entry.index < (previous?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
-      this.path.add(tag, name, entry);
+      if (tag === "race") this.#addRace(entry);
+      else this.path.add(tag === "again" ? String(fieldsOf(entry).tag) : tag, name, entry, tag === "again");
       if (tag !== "defer") this.#children += entry.count ?? 0;
       this.nextIndex = entry.index + 1;
     }
-    if (tag === "timer" && fieldsOf(entry).expired) this.#recorded.delete(keyOf("timer", name));
+    if (tag === "timer" && fieldsOf(entry).expired) {
+      this.#recorded.delete(keyOf("timer", name));
+      if (previous) this.#expiredTimers.set(name, previous);
+    }
     if (tag !== "wait" || this.#cancelledWaits.has(name)) return;
     const end = fieldsOf(entry);
     this.#takers.set(keyOf(end.signal, end.number), name);
@@ -198,7 +249,7 @@ export class StepLog {
 
   #addOutcome(entry: LogEntry): void {
     this.#outcomes.set(keyOf(entry.index, entry.child), entry);
-    this.#outcomeEnds.set(entry, [this.#times.length, entry.at, entry.position]);
+    this.#arrivals.set(entry, [this.#times.length, entry.at, entry.position]);
   }
 
   #addSignal(entry: LogEntry): void {
@@ -208,6 +259,7 @@ export class StepLog {
     const key = keyOf(entry.name, entry.id);
     if (entry.id && this.#signalIds.has(key)) return;
     this.#signalIds.add(key);
+    this.#arrivals.set(entry, [this.#times.length, entry.at, entry.position]);
     const earlier = this.#signals.get(entry.name);
     if (earlier) earlier.push(entry);
     else this.#signals.set(entry.name, [entry]);
@@ -257,6 +309,12 @@ export class StepNames {
       this.#uses.set(keyOf(tag, name), use);
       return numbered;
     }
+  }
+
+  /** Undoes the last `next` for this name. */
+  takeBack(tag: Tag, name: string, numbered: string): void {
+    this.taken.delete(`${tag} ${JSON.stringify(numbered)}`);
+    this.#uses.set(keyOf(tag, name), (this.#uses.get(keyOf(tag, name)) ?? 1) - 1);
   }
 }
 

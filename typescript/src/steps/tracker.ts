@@ -8,13 +8,22 @@ import type { IntegerReader } from "../values/json.js";
 import { checkText } from "../values/options.js";
 import type { StepRun } from "./branches.js";
 import { Abandoned, type Call, never, throwIfCancelled } from "./call.js";
+import { Branch, placesOf, register } from "./contest.js";
 import { Gate } from "./gate.js";
-import { type Moment, StepNames, type Tag } from "./replay.js";
+import type { End } from "./path.js";
+import { type ChildPlace, type Moment, StepNames, type Tag } from "./replay.js";
+import { blockLoser, followRivals, isSurplus, wasCancelled } from "./rivals.js";
 
 /** Leaves room for the numbers that are appended to a name. */
 const NAME_LEN_MAX = 200;
 
 type Work<T> = (call: Call) => Promise<T>;
+
+interface SeenFailure {
+  tag: string;
+  name: string;
+  callsBefore: number;
+}
 
 export class CallTracker {
   readonly names = new StepNames();
@@ -23,11 +32,12 @@ export class CallTracker {
   /** The call that has begun last. */
   latest: Call | undefined;
   hasRaced = false;
+  readonly #joins = new StepNames();
   readonly #gate: Gate;
   /** The last call of each tag and name. */
   readonly #byName = new Map<string, Call>();
   /** The recorded failures that the handler has got, each with the number of the calls that had begun by then. */
-  readonly #failures = new Map<unknown, { tag: string; name: string; callsBefore: number }>();
+  readonly #failures = new Map<unknown, SeenFailure>();
   #calls = 0;
   #returns = 0;
   /** The number of entries up to the end of the call that has returned last. */
@@ -54,6 +64,12 @@ export class CallTracker {
     return step?.owner === this && step.isRunning ? step.name : undefined;
   }
 
+  /** The contestant of a race on whose behalf this code runs. */
+  get currentBranch(): Branch | undefined {
+    const contestant = currentContestant(this);
+    return contestant instanceof Branch ? contestant : undefined;
+  }
+
   /** Throws inside a step, whose function a replay does not run. */
   checkOutsideStep(name: string): void {
     const outer = this.current;
@@ -70,6 +86,8 @@ export class CallTracker {
     const previous = this.#byName.get(key);
     if (previous && this.open.has(previous)) this.#replace(previous, name);
     const call = this.#begin(tag, this.names.next(tag, name), fingerprint);
+    call.label = `${tag} ${call.name}`;
+    call.release = () => this.names.takeBack(tag, name, call.name);
     this.#byName.set(key, call);
     return this.#perform(call, work);
   }
@@ -79,6 +97,19 @@ export class CallTracker {
     this.checkOutsideStep(name);
     if (currentContestant(this)?.hasLost) return never();
     return this.#perform(this.#begin(tag, name, ""), work);
+  }
+
+  /** Makes a join. It has no name, so a race knows it by its first child. */
+  join<T>(first: ChildPlace | undefined, work: Work<T>): Promise<T> {
+    const name = first?.name ?? "join";
+    this.checkOutsideStep(name);
+    if (currentContestant(this)?.hasLost) return never();
+    const child = first ? `${first.name}:${first.number}` : "";
+    const numbered = this.#joins.next("join", child);
+    const call = this.#begin("join", name, "");
+    call.label = `join ${numbered}`;
+    call.release = () => this.#joins.takeBack("join", child, numbered);
+    return this.#perform(call, work);
   }
 
   /** Resolves once a call may do what the log does not have yet. */
@@ -91,7 +122,7 @@ export class CallTracker {
   }
 
   /** Checks the handler's end against the log. Its other branches may replay meanwhile, but do nothing new. */
-  async end(action: "return" | "fail"): Promise<void> {
+  async end(action: End): Promise<void> {
     const { run } = this;
     const move = { action, mark: run.log.path.mark };
     this.#callsBeforeEnd = this.#calls;
@@ -123,7 +154,9 @@ export class CallTracker {
 
   /** Blocks a call that has ended until it may return. */
   async takeTurn(call: Call, end: Moment): Promise<void> {
-    await this.run.takeTurn(call.name, end);
+    await (call.branch ? followRivals(this.run, this.#gate, call, end) : this.run.takeTurn(call.name, end));
+    // It may have entered its race only after it began.
+    if (call.branch) await blockLoser(this.run, call, wasCancelled);
     throwIfCancelled(call);
     this.#returns++;
     this.#returnedAt = end[0];
@@ -133,18 +166,21 @@ export class CallTracker {
   /** Moves the mark to the place at which the branch of this call continues. */
   noteReturn(call: Call): void {
     this.run.log.path.mark = this.run.log.path.markAfter(call);
+    for (const { branch } of placesOf(call)) branch.mark = this.run.log.path.mark;
     if (!this.run.log.path.replayLength) return;
     this.#isContinuation = true;
     // From a promise callback, this runs after all others.
     process.nextTick(() => (this.#isContinuation = false));
   }
 
-  /** Frees the call's name and its signal. The function of a step cannot be stopped, so its value is still recorded. */
+  /** Frees the call's name and its signal, and interrupts its wait or its try. */
   cancel(call: Call, error: Error): void {
     if (!this.open.delete(call)) return;
+    register(call, "ended");
     call.cancellation = error;
     call.cancelledAt = this.#returnedAt;
-    if (call.kind === "wait") this.run.log.giveBackSignals(call.name);
+    // A surplus call leaves its number to the next wait.
+    if (call.kind === "wait" && this.run.log.path.hasAsked(call)) this.run.log.giveBackSignals(call.name);
     call.interrupt?.(error);
   }
 
@@ -154,9 +190,14 @@ export class CallTracker {
     return error;
   }
 
+  /** Returns the recorded failure that is an error or among its causes. */
+  failureBehind(thrown: unknown): SeenFailure | undefined {
+    return causesOf(thrown).flatMap((error) => this.#failures.get(error) ?? [])[0];
+  }
+
   /** Returns the entry that tells an operator's retry which failure has ended the task. */
   failedEntry(thrown: unknown): NewStep {
-    const [failure] = causesOf(thrown).flatMap((error) => this.#failures.get(error) ?? []);
+    const failure = this.failureBehind(thrown);
     const fields = failure ? { tag: failure.tag, is_continued: this.#lastRecorded > failure.callsBefore } : {};
     return this.flagged({ tag: "failed", name: failure?.name ?? "handler", value: encode(fields) });
   }
@@ -178,18 +219,23 @@ export class CallTracker {
     if (oldest) this.#forkMark = Math.min(this.#forkMark, oldest.mark);
     // A branch that has awaited something else may be late, so what others have got meanwhile does not tell its place.
     const mark = this.#isContinuation ? path.mark : Math.min(path.mark, this.#forkMark);
-    const call = { kind, name, fingerprint, mark, sequence: ++this.#calls, returnsBefore: this.#returns };
+    const call: Call = { kind, name, fingerprint, mark, sequence: ++this.#calls, returnsBefore: this.#returns };
     this.open.add(call);
-    currentContestant(this)?.onLoss(() => this.cancel(call, new Abandoned()));
+    call.branch = this.currentBranch;
+    call.branch?.onLoss(() => this.cancel(call, new Abandoned()));
     return (this.latest = call);
   }
 
   async #perform<T>(call: Call, work: Work<T>): Promise<T> {
     const { path } = this.run.log;
+    register(call, "open");
     try {
-      const value = await this.run.call(call.name, () => {
+      const value = await this.run.call(call.name, async () => {
+        const mayHaveLost = call.branch && this.run.owner.hasLog;
+        if (mayHaveLost) await this.#enterRaces(call);
         path.ask(call);
         if (path.hasEntries(call)) this.#lastRecorded = Math.max(this.#lastRecorded, call.sequence);
+        if (mayHaveLost) await blockLoser(this.run, call, wasCancelled);
         return work(call);
       });
       throwIfCancelled(call);
@@ -198,9 +244,23 @@ export class CallTracker {
       const error = call.cancellation ?? thrown;
       if (!(error instanceof Abandoned)) throw error;
     } finally {
-      this.open.delete(call);
+      if (this.open.delete(call)) register(call, "ended");
     }
     return never();
+  }
+
+  /** Blocks a loser's call that the deciding run did not make, and then takes back its number. */
+  async #enterRaces(call: Call): Promise<void> {
+    for (const { branch, label } of placesOf(call)) {
+      if (label) branch.contest.identify(label);
+    }
+    try {
+      await blockLoser(this.run, call, isSurplus);
+    } catch (cancellation) {
+      register(call, "removed");
+      call.release?.();
+      throw cancellation;
+    }
   }
 
   /**

@@ -48,7 +48,9 @@ export class Waits {
     const { log } = calls.run;
     return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
-      const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(call, signals, ms, options.valueType);
+      let end = found && (fieldsOf(found) as WaitEnd);
+      call.endedAt = () => log.endOfWait(call.name, signals, end);
+      end ??= await this.#awaitSignal(call, signals, ms, options.valueType);
       if (!found) await this.#recordEnd(call, end, "default" in options);
       await calls.takeTurn(call, log.endOf("wait", call.name));
       if (!("signal" in end)) {
@@ -91,7 +93,7 @@ export class Waits {
     if (!early.need) return early.value;
     if (ms !== undefined && !run.log.find("timer", call.name))
       await this.calls.record(call, { tag: "timer", value: encode({ ms }) });
-    else if (run.owner.workflow() && !run.log.path.hasEntries(call))
+    else if (run.owner.workflow() && !run.log.find("begin", call.name) && !run.log.find("timer", call.name))
       await this.calls.record(call, { tag: "begin", value: encode({}) });
     return run.until(decide, call);
   }

@@ -28,6 +28,8 @@ import { type Answer, type Call, OVERDUE_MAX } from "./scheduler.js";
 
 /** How long closing waits for aborted handlers to clean up. */
 const CLEANUP_MS = 1_000;
+/** The time that workflows get, even without a grace period, to record which steps are running. */
+const MARKING_MS = 250;
 /** The time limit of a paused handler is extended in steps of at least this. */
 const EXTENSION_MS_MIN = 100;
 
@@ -40,6 +42,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly #logger: Logger;
   readonly #timeoutMs: number;
   #running = 0;
+  readonly #workflows = new Set<Context>();
   #isInterrupted = false;
   readonly #ownWaits: OwnWaits;
 
@@ -85,6 +88,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const { changed, leases } = this.#feed;
     update().stop(this);
     this.#feed.stop();
+    for (const ctx of this.#workflows) ctx.expectShutdown();
+    if (this.#workflows.size) await changed.until(() => !this.#workflows.size, MARKING_MS);
     await changed.until(() => !leases.size || this.#isInterrupted, graceMs);
     await this.#feed.close();
     await changed.until(() => !this.#running, CLEANUP_MS);
@@ -143,6 +148,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   async #run(task: ScheduledTask): Promise<void> {
     const { ctx, lease } = task;
     this.#running++;
+    if (this.worker.isWorkflow) this.#workflows.add(ctx);
     lease.onOwnWait = this.#ownWaits.update;
     lease.onLost = (error) => {
       this.#logger.warn(error.message, logFields(ctx));
@@ -151,6 +157,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const verdict = await (this.executor ? this.#runInChild(this.executor, ctx, lease) : this.#runHere(task));
     if (verdict) void this.#settle(ctx, lease, verdict);
     this.#running--;
+    this.#workflows.delete(ctx);
     lease.onOwnWait = undefined;
     if (lease.ownWaits) this.#ownWaits.remove(lease);
     update().handlerEnded(task);

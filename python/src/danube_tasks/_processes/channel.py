@@ -44,6 +44,10 @@ class Interrupt(NamedTuple):
     has_timed_out: bool
 
 
+class ShuttingDown:
+    """The grace period has begun."""
+
+
 class Call(NamedTuple):
     """Calls a coroutine method of the lease of the `Start` with this `number`."""
 

@@ -24,7 +24,7 @@ from .._workers.call import call_handler, flush_reports, report_failure
 from .._workers.executor import Job, begin, raised, returned, run_blocking
 from .._workers.outcome import Failure, Outcome
 from .._workers.runner import fetch_schema
-from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, Start, frame, receive
+from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, ShuttingDown, Start, frame, receive
 from .exit import exit_soon, exit_unless
 from .memory import own_resident
 from .remote_lease import RemoteLease
@@ -48,6 +48,7 @@ class ChildProgram:
         # The main thread sets the first and then reads the second, and the I/O thread does the reverse.
         self._current: tuple[int, Job] | None = None
         self._interrupt: Interrupt | None = None
+        self._is_shutting_down = False
         self._call_ids = itertools.count()
         self._answers: dict[int, asyncio.Future[Answer]] = {}
 
@@ -126,6 +127,8 @@ class ChildProgram:
         job = Job(Context(self._client, cast(Lease, lease)), start.is_request, start.store_result)
         job.ctx.is_last_attempt, job.ctx._is_request = start.is_last_attempt, job.is_request
         self._current = start.number, job
+        if self._is_shutting_down:
+            job.ctx._note_shutdown()
         self._apply_interrupt()
         return job
 
@@ -156,10 +159,14 @@ class ChildProgram:
     async def _open_control(self) -> None:
         self._control = Channel(self._control_socket, self._received)
 
-    def _received(self, message: Interrupt | Answer) -> None:
+    def _received(self, message: Interrupt | ShuttingDown | Answer) -> None:
         if isinstance(message, Interrupt):
             self._interrupt = message
             self._apply_interrupt()
+        elif isinstance(message, ShuttingDown):
+            self._is_shutting_down = True
+            if current := self._current:
+                current[1].ctx._note_shutdown()
         elif (answer := self._answers.pop(message.id)) and not answer.done():
             answer.set_result(message)
 

@@ -14,7 +14,7 @@ from .._transport.io import in_thread, log, spawn
 from .._workers.call import report_failure
 from .._workers.executor import CLEANUP_S, Job
 from .._workers.outcome import Failure, Outcome
-from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, Start
+from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, ShuttingDown, Start
 from .launch import Launcher, Reaper, describe_exit, kill_group
 from .memory import format_size, resident_of
 from .remote_lease import perform, snapshot
@@ -109,6 +109,10 @@ class Child:
         self._tasks.send(Start(self.tasks_taken, worker, job.is_request, job.store_result, job.ctx.is_last_attempt, lease))
         if self._limits.memory and not self._memory_timer:
             self._watch_memory()
+
+    def announce_shutdown(self) -> None:
+        if self._assignment and not self._has_exited:
+            self._control.send(ShuttingDown())
 
     def interrupt(self, job: Job) -> None:
         """Stops the job if this child has it. Even a handler that ends may leave threads or processes, so the child exits too."""

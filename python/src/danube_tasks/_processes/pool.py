@@ -43,6 +43,10 @@ class Pool:
         for child in self._children:
             child.interrupt(job)
 
+    def announce_shutdown(self) -> None:
+        for child in self._children:
+            child.announce_shutdown()
+
     def stop(self) -> None:
         """Has the children exit. Their jobs must have been interrupted."""
         self._is_stopped.set()

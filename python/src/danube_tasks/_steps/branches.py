@@ -5,6 +5,7 @@ Invariant: after the park is decided, no call succeeds, so a handler that catche
 
 import asyncio
 import copy
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -16,10 +17,12 @@ from .._errors import LeaseLost
 from .._step_errors import StepRefused
 from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, Parked
+from .late import POLL_S, LateBranches
 from .log import StepLog
-from .loop_tasks import observers_of, pass_on_parks
+from .loop_tasks import has_other_tasks, observers_of, pass_on_parks
 from .path import START
 from .replay import Moment, Need
+from .store import StepStore
 from .turns import Turns, let_branches_run
 
 # A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
@@ -63,7 +66,11 @@ class _Waiter:
 class Branches:
     """`main` is the branch in which the handler was called. The lock of the log guards the state."""
 
-    def __init__(self, task: str, step_log: StepLog, main: int) -> None:
+    def __init__(self, task: str, step_log: StepLog, main: int, late: LateBranches, store: StepStore) -> None:
+        self._store = store
+        self.late = late
+        self.is_restarting = False
+        """Whether a call waits for a test to run the handler again."""
         self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
         self.has_others = self._has_ended = False
         self._park: Parked | None = None
@@ -109,6 +116,17 @@ class Branches:
         with self._lock:
             self._open.discard((tag, name))
             self._count(-1)
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Counts an open call as neither running nor waiting."""
+        with self._lock:
+            self._count(-1)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._count(+1)
 
     def release(self, tag: str, name: str) -> None:
         """Lets any branch use the name next."""
@@ -189,6 +207,11 @@ class Branches:
                 self._count(+1)
                 self._wake_first()
 
+    async def restart_if_testing(self, name: str) -> None:
+        if self._store.restarts:
+            self.is_restarting = True
+            await self.until(lambda: Need(name))
+
     async def take_turn(self, end: Moment) -> None:
         """Blocks a call that has ended until those that have ended before it have returned. Threads are not ordered."""
         if is_blocking():
@@ -201,6 +224,7 @@ class Branches:
             if unused and unused.first < end.entries:
                 # So does one that has recorded an earlier entry, however deeply it is nested.
                 await let_branches_run()
+            self._look_for_others(_entries_due(end))
         if self.has_others:
             loop = asyncio.get_running_loop()
             if loop not in self._turns:
@@ -208,7 +232,17 @@ class Branches:
             await self._turns[loop].take(end)
             self.entries_passed = max(self.entries_passed, end.entries)
 
-    async def take_turn_after_sleep(self, name: str) -> None:
+    def _look_for_others(self, entries: int) -> None:
+        """Notices a branch that has made no call yet, if it may be late for one of these entries."""
+        with self._lock:
+            if self.has_others or not (self.late.busy or self.late.missing(entries)):
+                return
+            if has_other_tasks():
+                self.has_others = True
+            else:
+                self.late.give_up(entries)
+
+    async def end_of_sleep(self, name: str) -> Moment:
         """An entry that is being written may have a time before the end of the sleep."""
         replay = self._log.replay
         if self.has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
@@ -216,7 +250,7 @@ class Branches:
                 await self._log.drain(has_running_calls=False)
                 if not replay.has_read(replay.next_index):
                     await self._log.read()
-        await self.take_turn(replay.end_of_sleep(name))
+        return replay.end_of_sleep(name)
 
     @contextmanager
     def holding_turns(self) -> Iterator[None]:
@@ -263,11 +297,14 @@ class Branches:
             # A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own.
             needs = (waiter.need() for waiter in self._waiters)
             must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
-        if is_behind:
+            is_late = not (is_behind or must_read or self._park) and self.late.should_wait(_entries_due(end))
+        if is_late:
+            await pause(POLL_S)
+        elif is_behind:
             await pause(_CATCH_UP_S)
         elif must_read:
             await self._log.read()
-        return is_behind or must_read
+        return is_late or is_behind or must_read
 
     async def _wait_once(self, waiter: _Waiter) -> bool:
         """Returns whether the waiter still needs something."""
@@ -280,6 +317,9 @@ class Branches:
         if not is_first:
             await waiter.woken.wait()
             return True
+        if is_idle and self._has_late_branch():
+            await pause(POLL_S)
+            return True
         if not is_idle:
             with suppress(TimeoutError):
                 await waiter.woken.wait(_POLL_S)
@@ -291,6 +331,13 @@ class Branches:
         with self._lock:
             self._decide(may_park=is_idle and changes == self._changes and not self._has_ended)
         return True
+
+    def _has_late_branch(self) -> bool:
+        entries = self._log.replay.next_index
+        if not is_blocking():
+            self._look_for_others(entries)
+        with self._lock:
+            return self.has_others and self.late.should_wait(entries)
 
     def _decide(self, may_park: bool) -> None:
         needs = []
@@ -316,6 +363,11 @@ class Branches:
     def _wake_first(self) -> None:
         if first := next(iter(self._waiters), None):
             first.woken.set_result(None)
+
+
+def _entries_due(end: Moment) -> int:
+    """Returns how many entries should have been asked for before a turn. The gate waits for them itself."""
+    return 0 if end.at == math.inf else end.entries
 
 
 class OpenCall:

@@ -3,14 +3,15 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, NoReturn
 
 from .._errors import DanubeError, InvalidPayload
 from .._messaging.registry import TopicSchema
-from .._step_errors import ChildFailed, StepFailed, StepRefused, WaitTimeout
-from .._step_types import Child, Signal, decode_value
+from .._step_errors import ChildFailed, StepFailed, StepRefused
+from .._step_types import Child, Signal, Winner, decode_value
 from .._task_id import Expected
 from .._transport.io import is_blocking, log, on_io
 from .._values.sorted_sets import with_sorted_sets
@@ -20,16 +21,20 @@ from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
 from .entries import check_name, failure_step, json_step
-from .fingerprint import fingerprint_of, fingerprint_of_items
+from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
+from .function import warn_of_opaque_arguments
 from .gate import Gate
+from .late import LateBranches
 from .log import StepLog, check_size
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
 from .path import Call
 from .policy import StepPolicy
+from .race import Races
 from .replay import Need, SignalKey
 from .store import StepStore
 from .tries import Tries
+from .waits import Waits, timeout_of
 
 WITH_ACK_LEN_MAX = 2 << 20
 NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"})()
@@ -53,10 +58,12 @@ class Steps:
         self._task = task
         self._policy = policy
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
-        self._branches = Branches(task, self.log, main_branch)
+        self._branches = Branches(task, self.log, main_branch, LateBranches(task, self.path, store, self.is_workflow), store)
         self._gate = Gate(task, self.log, self._branches, self.is_workflow, store)
         self._tries = Tries(task, self.log, store)
+        self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
         self._origins = Origins()
+        self._races = Races(self.log, self._branches, self._gate, self._origins, store)
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
@@ -68,6 +75,10 @@ class Steps:
     def current(self) -> str | None:
         """The numbered name of the step whose function runs here."""
         return self._tries.current
+
+    @property
+    def has_try_ended(self) -> bool:
+        return self._tries.has_ended
 
     def mark(self) -> int:
         """Returns the current branch's place in the log, for a step that another asyncio task makes on its behalf."""
@@ -83,8 +94,29 @@ class Steps:
 
     def check_may_act(self) -> None:
         """Raises the park of a workflow in place of a further effect."""
+        self._tries.check_current()
         if self.is_workflow:
             self._branches.raise_if_parked()
+
+    @contextmanager
+    def acting(self) -> Iterator[None]:
+        """Surrounds a call that is not durable, so that other branches do not overtake this one."""
+        self.check_may_act()
+        branch = object()
+        if self.current is None:
+            self._branches.late.busy.add(branch)
+        try:
+            yield
+        finally:
+            self._branches.late.busy.discard(branch)
+
+    def note_opaque_arguments(self, name: str) -> None:
+        if self.is_workflow and ("step", name) in self._replay.used:
+            warn_of_opaque_arguments(name)
+
+    def expect_shutdown(self) -> None:
+        if self.is_workflow:
+            self._tries.expect_shutdown()
 
     def check_not_held(self) -> None:
         if self._branches.is_held:
@@ -115,8 +147,7 @@ class Steps:
             call = await self._ask("step", name, fingerprint, mark)
             while not (entry := self._replay.find("step", call.name)):
                 cause = await self._try(call, function, policy, may_insert)
-            await self._branches.take_turn(self._replay.end_of("step", call.name))
-            self._gate.returned(call)
+            await self._races.take_turn(call, self._replay.end_of("step", call.name))
         if entry.is_failure:
             raise self._failure_of(entry, cause) from cause
         complaint = f'the value of step "{call.name}" does not fit the return annotation of its function'
@@ -135,8 +166,7 @@ class Steps:
             if not (entry := self._replay.find("step", call.name)):
                 at_once = Need(call.name, wake_in_ms=1, is_backoff=True)
                 await self._branches.until(lambda: self._replay.need_of_backoff(call.name) or at_once)
-            await self._branches.take_turn(self._replay.end_of("step", call.name))
-            self._gate.returned(call)
+            await self._races.take_turn(call, self._replay.end_of("step", call.name))
         raise self._failure_of(entry, error) from error
 
     async def fingerprints(self) -> list[str]:
@@ -155,12 +185,11 @@ class Steps:
     async def sleep(self, name: str, duration_ms: int) -> None:
         async with self._open("sleep", name):
             call = await self._ask("sleep", name)
-            if call.is_new:
+            if not self._has_result(call):
                 await self._gate.admit(call)
                 await self._record(json_step("sleep", call.name, {"ms": duration_ms}), call)
             await self._branches.until(lambda: self._replay.need_of_sleep(call.name))
-            await self._branches.take_turn_after_sleep(call.name)
-            self._gate.returned(call)
+            await self._races.take_turn(call, await self._branches.end_of_sleep(call.name))
 
     async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
         """Returns None after a timeout, if it `may_time_out`."""
@@ -169,27 +198,36 @@ class Steps:
         name = "|".join(sorted(signals))
         async with self._open("wait", name):
             call = await self._ask("wait", name)
+            found = self._replay.find("wait", call.name)
+            ended = json.loads(found.value) if found else {}
+            if racing := self._races.current:
+                racing.ended_at = lambda: self._replay.end_of_wait(call.name, signals, ended)
             try:
-                if not self._replay.find("wait", call.name):
+                if not found:
                     await self._gate.admit(call)
                     # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
                     await self._branches.take_turn(self._replay.end_of_read())
-                    await self._record_wait(call, await self._await_signal(call, signals, timeout_ms, kind), may_time_out)
-                await self._branches.take_turn(self._replay.end_of("wait", call.name))
+                    ended = await self._waits.await_signal(call, signals, timeout_ms, kind)
+                    await self._waits.record_end(call, ended, may_time_out)
+                await self._races.take_turn(call, self._replay.end_of("wait", call.name))
             except asyncio.CancelledError:
                 if self.returns_signals:
                     with self._lock:
                         self._replay.cancel_wait(call.name)
                 raise
-            self._gate.returned(call)
-        ended = json.loads(self._replay.find("wait", call.name).value)
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
             value = self._decoded(call, entry, kind, f'the signal for "{call.name}" does not fit its type')
             return Signal(entry.name, value if kind is Any else self.ordered(value))
         if may_time_out:
             return None
-        raise self._raised_by("wait", call.name, _timeout_of(call.name))
+        raise self._raised_by("wait", call.name, timeout_of(call.name))
+
+    async def race(self, calls: Sequence[Awaitable[Any]]) -> Winner[Any]:
+        self._check_supported("race")
+        self.check_outside_step("race")
+        self.returns_signals = True
+        return await self._races.race(calls)
 
     async def patched(self, name: str) -> bool:
         check_name(name)
@@ -213,13 +251,13 @@ class Steps:
     async def spawn(self, name: str, topic: str, items: Sequence[Any], expected: Expected, build: Build) -> list[Child[Any]]:
         children: list[Child[Any]] = []
         async with self._open("spawn", name):
-            piece = first = await self._ask("spawn", name, fingerprint_of_items(items))
-            if len(items) > 1 and first.is_new:
+            piece = first = await self._ask("spawn", name, fingerprint_of_items(items, topic))
+            if len(items) > 1 and not self._has_result(first):
                 self._check_room(first.name, len(items))
             pieces = 1
             unrecorded: Iterator[Any] | None = None
-            while items or not piece.is_new:
-                if piece.is_new:
+            while items or self._has_result(piece):
+                if not self._has_result(piece):
                     unrecorded = unrecorded or await self._admit_children(piece, topic, items[len(children) :], build)
                     step = next(unrecorded)
                     step.name = piece.name
@@ -232,16 +270,20 @@ class Steps:
                 previous = piece
                 piece = await self._ask("spawn", f"{first.name}/{pieces}")
                 piece.is_inserted |= previous.is_inserted
+            if len(children) > len(items):
+                with self._lock:
+                    self.path.shorten(first)
+            elif len(items) > 1:
+                self._warn_of_other_items(first)
             if unrecorded:
-                await self._restart_if_testing(first.name)
-            await self._branches.take_turn(self._replay.end_of("spawn", piece.name))
-            self._gate.returned(piece)
+                await self._branches.restart_if_testing(first.name)
+            await self._races.take_turn(piece, self._replay.end_of("spawn", piece.name))
         return children
 
     async def defer(self, name: str, topic: str, data: Any, endings: Sequence[str], build: Build) -> None:
         async with self._open("defer", name):
-            call = await self._ask("defer", name, fingerprint_of([data]))
-            if call.is_new:
+            call = await self._ask("defer", name, fingerprint_of([data], target=topic))
+            if not self._has_result(call):
                 with self._gate.preparing(call):
                     # An old broker would publish the task at once.
                     if not await on_io(self._store.knows_workflows()):
@@ -251,19 +293,19 @@ class Steps:
                 check_size(step)
                 await self._gate.admit(call)
                 await self._record(step, call)
-            await self._branches.take_turn(self._replay.end_of("defer", call.name))
-            self._gate.returned(call)
+            await self._races.take_turn(call, self._replay.end_of("defer", call.name))
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
         if not all(isinstance(child, Child) and self._replay.find("spawn", child.name) for child in children):
             raise TypeError("`join` takes what `spawn` or `spawn_many` has returned in this task")
         async with self._open("join", children[0].name if children else "join", is_exclusive=False):
+            await self._races.enter_join(f"{children[0].name}:{children[0].number}" if children else "")
             await self._branches.until(lambda: self._replay.need_of_join(children))
             outcomes = [self._replay.outcome(child) for child in children]
             failures = list(map(failure_of, children, outcomes))
             if first := next(filter(None, failures), None):
                 await self._record_failed_join(first)
-            await self._branches.take_turn(self._replay.end_of_join(outcomes, first.step if first else None))
+            await self._races.take_turn(None, self._replay.end_of_join(outcomes, first.step if first else None))
         for failure in filter(None, failures):
             self._raised_by("join", failure.step, failure)
         if first and not return_errors:
@@ -310,7 +352,7 @@ class Steps:
         self._origin = self._origins.find(error)
         try:
             if isinstance(error, Exception | None) and not self._branches.is_parked:
-                await self._gate.admit_end("return" if error is None else "fail")
+                await self._gate.admit_end("return" if error is None else f"fail with {type(error).__name__}")
             await self._branches.end(waits_for_steps=isinstance(error, Exception | BaseExceptionGroup | Parked | None))
             if not is_interrupted:
                 await self.log.drain(has_running_calls=self._branches.running > 0)
@@ -353,12 +395,13 @@ class Steps:
                 settle.records.add(range=self._store.range, step=step)
         return bytes(settle.SerializeToString())
 
-    def _open(self, tag: str, name: str, is_exclusive: bool = True) -> OpenCall:
+    def _open(self, tag: str, name: str, is_exclusive: bool = True) -> AbstractAsyncContextManager[None]:
         if is_exclusive:
             check_name(name)
         self._check_supported(name)
         self.check_outside_step(name)
-        return OpenCall(self._branches, tag, name, is_exclusive)
+        opened = OpenCall(self._branches, tag, name, is_exclusive)
+        return self._races.track(opened) if self._races.contestants() else opened
 
     def _warn_of_caught_error(self) -> None:
         with self._lock:
@@ -366,6 +409,16 @@ class Steps:
         if name:
             text = 'task %s caught an unrecorded error of step "%s", which runs again at each delivery; catch it inside the step'
             log.warning(text, self._task, name)
+
+    def _has_result(self, call: Call) -> bool:
+        return self._replay.find(call.kind, call.name) is not None
+
+    def _warn_of_other_items(self, call: Call) -> None:
+        recorded = hash_in(self._replay.find("spawn", call.name).fingerprint)
+        if self.is_workflow and recorded and recorded != call.fingerprint and not self._store.dry_run:
+            log.warning(
+                "task %s gives `%s` other items than it has recorded, and gets the recorded children", self._task, call.name
+            )
 
     def _check_room(self, name: str, children: int) -> None:
         """The broker would refuse only the last entries of a large fan-out, after the children of the others have started."""
@@ -385,15 +438,19 @@ class Steps:
     async def _ask(self, kind: str, name: str, fingerprint: str = "", mark: int | None = None) -> Call:
         await self._load()
         with self._lock:
-            return self.path.ask(kind, self._replay.number(kind, name), fingerprint, self._gate.mark() if mark is None else mark)
+            numbered = self._replay.number(kind, name)
+            mark = self._gate.mark() if mark is None else mark
+        if racing := self._races.current:
+            await self._races.enter(racing, kind, numbered, partial(self._replay.take_back, kind, name, numbered))
+        with self._lock:
+            call = self.path.ask(kind, numbered, fingerprint, mark)
+        if racing:
+            await self._races.block_if_cancelled(racing, call)
+        return call
 
     async def _record(self, step: Any, call: Call | None = None) -> None:
         await self.log.record(step, call)
-        await self._restart_if_testing(step.name)
-
-    async def _restart_if_testing(self, name: str) -> None:
-        if self._store.restarts:
-            await self._branches.until(lambda: Need(name))
+        await self._branches.restart_if_testing(step.name)
 
     async def _try(
         self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None, may_insert: bool
@@ -411,7 +468,7 @@ class Steps:
         except Exception as error:
             self._raised_by("step", call.name, error, is_recorded=False)
             raise
-        await self._restart_if_testing(call.name)
+        await self._branches.restart_if_testing(call.name)
         return cause
 
     def _failure_of(self, entry: Any, cause: Exception | None) -> Exception:
@@ -459,41 +516,6 @@ class Steps:
         await self._gate.admit(call)
         return iter(steps)
 
-    async def _await_signal(self, call: Call, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
-        """Skips signals that do not fit. Once recorded, one would fail the task and each of its retries."""
-        while "signal" in (ended := await self._await_any_value(call, signals, timeout_ms)):
-            entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
-            try:
-                decode_value(entry.value, entry.content_type, kind)
-                break
-            except InvalidPayload as error:
-                if self._store.dry_run:
-                    self._store.dry_run.misfit("signal", entry.name, str(error))
-                log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, entry.name, error)
-        return ended
-
-    async def _await_any_value(self, call: Call, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
-        def need() -> Need | None:
-            return self._replay.need_of_wait(call.name, signals)
-
-        while True:
-            with self._lock:
-                if need() is None:
-                    return self._replay.end_wait(call.name, signals)
-            if timeout_ms is not None and not self._replay.find("timer", call.name):
-                await self._record(json_step("timer", call.name, {"ms": timeout_ms}), call)
-            elif self.is_workflow and not (self._replay.find("begin", call.name) or self._replay.find("timer", call.name)):
-                await self._record(json_step("begin", call.name, {}), call)
-            await self._branches.until(need)
-
-    async def _record_wait(self, call: Call, ended: dict[str, Any], may_time_out: bool) -> None:
-        step = json_step("wait", call.name, ended)
-        if "timed_out" in ended and not may_time_out:
-            # A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and so waits again.
-            await self.log.record(json_step("timer", call.name, {"expired": True}), call)
-            step = failure_step("wait", call.name, "WaitTimeout", str(_timeout_of(call.name)), **ended)
-        await self._record(step, call)
-
     async def _record_failed_join(self, failed: ChildFailed) -> None:
         """Marks the place at which a retry of the task cuts its log."""
         with self._lock:
@@ -513,9 +535,3 @@ class Steps:
         with suppress(DanubeError):
             await self.log.record(step)
             self._has_failed_for_good = True
-
-
-def _timeout_of(name: str) -> WaitTimeout:
-    timeout = WaitTimeout(f'the wait "{name}" has timed out')
-    timeout.step = name
-    return timeout

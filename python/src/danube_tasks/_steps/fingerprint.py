@@ -1,6 +1,7 @@
 """Hashes the arguments of a call, equally in every process.
 
-It calls no serializer and no property, which could consume an iterator or load a row.
+It calls no serializer and no property, which could consume an iterator or load a row. A stored fingerprint is
+`HASH@TARGET:PARTS`: the hashes of all arguments, of the name of the function or queue that gets them, and of each of the first.
 """
 
 import dataclasses
@@ -12,6 +13,7 @@ from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 from types import GetSetDescriptorType, MemberDescriptorType
@@ -23,6 +25,10 @@ from google.protobuf.message import Message as ProtobufMessage
 from .._values.conversion import simplify
 
 _DIGITS = 16
+_TARGET_DIGITS = 8
+_PART_DIGITS = 6
+# The broker's limit.
+_STORED_LEN_MAX = 64
 # An argument with more values or levels counts only with its outline, which has the ends of its top levels.
 _VALUES_MAX = 2_000
 _DEPTH_MAX = 50
@@ -32,31 +38,62 @@ _JSON_SCALARS = (str, int, float, type(None))
 _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
-def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None) -> str:
+def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None, target: str = "") -> str:
     """Leaves out what cannot be encoded, such as a connection. Returns empty text if no argument remains.
 
     Objects of other classes count only if nothing else does, because the state of a client differs between processes.
     """
     for encoded in (_encoded, _encoded_attributes):
         texts = [text for argument in arguments if (text := encoded(argument))]
-        if named:
-            texts += [f"{name}={text}" for name in sorted(named) if (text := encoded(named[name]))]
-        if texts:
-            return _hashed(texts)
+        by_name = {name: text for name in sorted(named) if (text := encoded(named[name]))} if named else {}
+        if texts or by_name:
+            whole = _hashed([*texts, *(f"{name}={text}" for name, text in by_name.items())])
+            return _stored(whole, target, [*texts, *by_name.values()])
     return ""
 
 
-def fingerprint_of_items(items: Iterable[Any]) -> str:
-    """For several items of a fan-out, a dot and a hash that ignores their order follow."""
+def fingerprint_of_items(items: Iterable[Any], topic: str) -> str:
+    """For several items of a fan-out, the hash is followed by a dot and one that ignores their order."""
     texts = [text for item in items if (text := _encoded(item))]
     if len(texts) > 1:
-        return f"{_hashed(texts)}.{_hashed(sorted(texts))}"
-    return _hashed(texts) if texts else ""
+        return _stored(f"{_hashed(texts)}.{_hashed(sorted(texts))}", topic, texts)
+    return _stored(_hashed(texts), topic, texts) if texts else ""
 
 
-def has_same_items(one: str, other: str) -> bool:
-    unordered = one.partition(".")[2]
-    return bool(unordered) and unordered == other.partition(".")[2]
+def hash_in(fingerprint: str) -> str:
+    return fingerprint.partition("@")[0]
+
+
+def has_target(fingerprint: str) -> bool:
+    return "@" in fingerprint and "@:" not in fingerprint
+
+
+def is_reordered(one: str, other: str) -> bool:
+    """Returns whether two different fan-outs have the same items, or one of their first items has moved."""
+    unordered = hash_in(one).partition(".")[2]
+    if unordered and unordered == hash_in(other).partition(".")[2]:
+        return True
+    known = _parts_in(one)
+    return any(new != old and new in known for old, new in zip(known, _parts_in(other), strict=False))
+
+
+def is_alike(one: str, other: str) -> bool:
+    """Returns whether one call has all arguments of the other, as after a deploy that adds or removes a parameter."""
+    first = set(_parts_in(one))
+    second = set(_parts_in(other))
+    return bool(first and second) and (first <= second or second <= first)
+
+
+@lru_cache(maxsize=1024)
+def _parts_in(fingerprint: str) -> tuple[str, ...]:
+    digits = fingerprint.partition("@")[2].partition(":")[2]
+    return tuple(digits[at : at + _PART_DIGITS] for at in range(0, len(digits), _PART_DIGITS))
+
+
+def _stored(whole: str, target: str, texts: list[str]) -> str:
+    head = f"{whole}@{target and hashlib.sha256(target.encode()).hexdigest()[:_TARGET_DIGITS]}:"
+    room = (_STORED_LEN_MAX - len(head)) // _PART_DIGITS
+    return head + "".join(_hashed([text])[:_PART_DIGITS] for text in texts[:room])
 
 
 def _hashed(texts: list[str]) -> str:

@@ -57,7 +57,10 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
         return fingerprint_for(declared.function, arguments, named)
     if inspect.isfunction(function) and function.__defaults__ and function.__name__ == "<lambda>":
         arguments = (*arguments, *function.__defaults__)
-    return fingerprint_of(arguments, named) if arguments or named else ""
+    if not (arguments or named):
+        return ""
+    target = str(getattr(function, "__qualname__", "")).rpartition("<locals>.")[2]
+    return fingerprint_of(arguments, named, "" if target == "<lambda>" else target)
 
 
 async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:
@@ -126,6 +129,13 @@ async def _on_own_thread(call: Callable[[], Awaitable[Any]], limit_s: float) -> 
 
 def _timed_out(limit_s: float) -> TimeoutError:
     return TimeoutError(f"the step exceeded its time limit of {limit_s:g} s")
+
+
+@lru_cache(maxsize=256)
+def warn_of_opaque_arguments(name: str) -> None:
+    log.warning(
+        'step "%s" is repeated with arguments that cannot be compared, so a changed order goes unnoticed; pass an id', name
+    )
 
 
 async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:

@@ -5,39 +5,24 @@
 
 import asyncio
 import math
-import threading
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import lru_cache
 from weakref import WeakKeyDictionary
 
 from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, StepWait
 from .branches import Branches, pause, running_task
+from .late import POLL_S
 from .log import StepLog
 from .loop_tasks import has_other_tasks
-from .path import START, Call
+from .path import START, Call, Recorded
 from .replay import Moment
-from .store import BrokerStore, StepStore
+from .store import StepStore
 from .turns import let_branches_run
 
-# How long other branches get to ask for a further entry before a task is held, in seconds.
-REPLAY_QUIET_S = 1.0
-# The same for the threads that a `def` handler may have started, if none has made a call yet.
+# How long the threads that a `def` handler may have started get to make their first call, in seconds.
 _THREAD_START_S = 0.03
-# Both pass in steps, so that a stall of the process uses up only one.
-_POLL_S = 0.01
-# For this many seconds after a hold, tasks of its partition are held for the same reason without that wait.
-# Thousands of held tasks would otherwise take up all slots.
-_CONFIRMED_S = 60
-
-
-@lru_cache(maxsize=256)
-def _confirmation(partition: str, reason: str, period: int) -> threading.Event:
-    """Returns the flag that says whether this process has held a task for the reason in this period."""
-    return threading.Event()
 
 
 class Gate:
@@ -47,6 +32,9 @@ class Gate:
         self._replay = step_log.replay
         self._path = step_log.replay.path
         self._branches = branches
+        self._late = branches.late
+        self.is_holding = False
+        """Whether a hold waits for the running calls."""
         self._holds = holds
         self._store = store
         self._dry_run = store.dry_run
@@ -94,24 +82,27 @@ class Gate:
         """Returns if the call may have its effect. Raises `Held` otherwise."""
         if not self._holds:
             return self._observe(call, may_insert)
-        if not (self._branches.has_others or self._branches.is_parked) and self._is_clear(call):
-            return
+        if not (self._branches.has_others or self._branches.is_parked) and self.is_clear(call):
+            return self._warn_of_skipped(call)
         with self.preparing(call):
             if self._branches.has_others and self._replay.seen:
                 # If it has lost a race in an earlier run, it is cancelled again here.
                 await self._branches.take_turn(self._replay.end_of_read())
             if may_insert:
-                call.is_inserted = call.is_inserted or not self._is_clear(call)
-            elif self._queue or not self._is_clear(call):
+                call.is_inserted = call.is_inserted or not self.is_clear(call)
+            elif self._queue or not self.is_clear(call):
                 await self._await_decision(call)
+                # A winner that was late has only now asked for its entry.
+                await self._branches.take_turn(self._replay.end_of_read())
         self._branches.raise_if_parked()
+        self._warn_of_skipped(call)
 
     async def admit_end(self, kind: str) -> None:
-        """Decides about the handler's end, which is a `return` or a `fail`. A hold is left for `Branches` to raise."""
+        """Decides about the handler's end, which is `return` or `fail with TYPE`. A hold is left for `Branches` to raise."""
         call = Call(kind, "", self._path.mark)
         if not self._holds:
             self._observe(call, may_insert=False)
-        elif self._queue or not self._is_clear(call):
+        elif self._queue or not self.is_clear(call):
             self._branches.enter(kind, "", is_exclusive=False)
             try:
                 await self._await_decision(call)
@@ -134,6 +125,7 @@ class Gate:
 
         It answers before any later entry is returned, so that races keep their winners.
         """
+        self._late.is_enabled = True
         previous = None
         while True:
             with self._lock:
@@ -141,11 +133,35 @@ class Gate:
             if unused is None or unused is previous:
                 return unused is not None
             previous = unused
-            if not is_blocking():
+            if is_blocking():
+                await self._let_threads_replay(mark, unused)
+            else:
                 await let_branches_run()
-                await self._branches.take_turn(Moment(unused.first, math.inf))
+                # This turn waits for a late branch to ask for the entry, and comes before that call returns.
+                await self._branches.take_turn(Moment(unused.first + 1, -1))
 
-    def _is_clear(self, call: Call) -> bool:
+    async def _let_threads_replay(self, mark: int, unused: Recorded) -> None:
+        self._store.allow(self._late.quiet_s)
+        polls = 0
+        while polls * POLL_S < self._quiet_s():
+            with self._lock:
+                if self._path.next_unused(mark) is not unused:
+                    return
+            polls += 1
+            await pause(POLL_S)
+
+    def _warn_of_skipped(self, call: Call) -> None:
+        """No rule can tell a call that was renamed, moved and changed from one call removed and another added."""
+        if self._has_warned or self._dry_run:
+            return
+        with self._lock:
+            skipped = self._path.maybe_replaced_by(call)
+        if skipped:
+            self._has_warned = True
+            text = "task %s runs `%s` and has skipped its recorded `%s`; if that is the same call, it runs twice"
+            log.warning(text, self._task, call.name, skipped.name)
+
+    def is_clear(self, call: Call) -> bool:
         with self._lock:
             return self._path.is_clear(call)
 
@@ -161,36 +177,33 @@ class Gate:
             await self._hold_if_diverged(call)
         finally:
             with self._lock:
+                self.is_holding = False
                 self._queue.remove(is_first)
                 if self._queue:
                     self._queue[0].set_result(None)
 
     async def _let_others_replay(self, call: Call) -> None:
-        while not self._is_clear(call) and self._rested_at != (replayed := self._path.replayed):
+        while not self.is_clear(call) and self._rested_at != (replayed := self._path.replayed):
             if not is_blocking():
                 await let_branches_run()
                 await self._branches.take_turn(self._replay.end_of_read())
             quiet_s = 0 if self._is_confirmed(call) else self._quiet_s()
             self._store.allow(quiet_s)
-            for _ in range(math.ceil(quiet_s / _POLL_S)):
+            for _ in range(math.ceil(quiet_s / POLL_S)):
                 if self._path.replayed != replayed:
                     break
-                await pause(_POLL_S)
+                await pause(POLL_S)
             self._rested_at = replayed
 
     def _is_confirmed(self, call: Call) -> bool:
         with self._lock:
             reason = self._path.reason_for(call)
-        # Only a broker tries a task again that was held by mistake.
-        return reason is not None and isinstance(self._store, BrokerStore) and self._confirmation_of(reason).is_set()
-
-    def _confirmation_of(self, reason: str) -> threading.Event:
-        return _confirmation(self._task.rpartition("@")[0], reason, int(time.monotonic() // _CONFIRMED_S))
+        return reason is not None and self._late.confirmation(reason).is_set()
 
     def _quiet_s(self) -> float:
         if is_blocking():
-            return REPLAY_QUIET_S if self._branches.has_others else _THREAD_START_S
-        return REPLAY_QUIET_S if not self._branches.is_main() or has_other_tasks() else 0
+            return self._late.quiet_s if self._branches.has_others else _THREAD_START_S
+        return self._late.quiet_s if not self._branches.is_main() or has_other_tasks() else 0
 
     async def _hold_if_diverged(self, call: Call) -> None:
         """Waits for running steps first, because a task group would cancel them, and they would run again."""
@@ -198,13 +211,14 @@ class Gate:
             with self._lock:
                 self._branches.check_open()
                 reason = self._path.judge(call)
+                self.is_holding = reason is not None
                 if reason is None:
                     return
                 if self._branches.running == len(self._queue):
                     self._branches.park(Held(reason, 0, b"", wait=StepWait(self._replay.seen, 0)))
                     break
-            await pause(_POLL_S)
-        self._confirmation_of(reason).set()
+            await pause(POLL_S)
+        self._late.confirmation(reason).set()
         if self._dry_run:
             self._dry_run.diverged(reason)
         self._branches.raise_if_parked()

@@ -102,7 +102,7 @@ class StepLog:
             step.is_inserted = call.is_inserted
             # A value that only just fits is worth more than its fingerprint.
             if size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
-                step.fingerprint = call.fingerprint
+                step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
 
     def restart_output(self, step: str) -> None:

@@ -31,8 +31,8 @@ class Observers:
     def interrupt(self, parked: Parked) -> None:
         """Makes the collectors raise the park."""
         for future in (*self.collectors, *self.tasks):
-            future.remove_done_callback(_retrieve)
-            future.add_done_callback(_retrieve)
+            future.remove_done_callback(retrieve)
+            future.add_done_callback(retrieve)
         for collector in self.collectors:
             if not collector.done():
                 collector.set_exception(copy.copy(parked))
@@ -50,7 +50,7 @@ def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
         for callback, _ in _callbacks(future):
             observer = _completed_by(callback)
             if observer is None:
-                found.has_unknown |= callback is not _retrieve
+                found.has_unknown |= callback is not retrieve
             elif id(observer) == main:
                 found.has_main = True
             elif observer not in seen and not observer.done():
@@ -124,7 +124,7 @@ def _completed_by(callback: Any) -> asyncio.Future[Any] | None:
     return owner if isinstance(owner, asyncio.Future) else None
 
 
-def _retrieve(future: asyncio.Future[Any]) -> None:
+def retrieve(future: asyncio.Future[Any]) -> None:
     """Keeps asyncio from logging a park as an exception that was never retrieved."""
     if not future.cancelled():
         future.exception()

@@ -4,13 +4,16 @@ A recorded call is *unused* until the handler asks for it. The *mark* is the ind
 is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed.
 """
 
+import json
 import re
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from contextlib import suppress
+from itertools import islice
 from typing import Any, NamedTuple
 
-from .fingerprint import has_same_items
+from .fingerprint import has_target, hash_in, is_alike, is_reordered
 
 START = -1
 """The mark before any call has returned."""
@@ -21,12 +24,26 @@ _KINDS = {
     **dict.fromkeys(("wait", "begin", "timer"), "wait"),
     **{tag: tag for tag in ("sleep", "spawn", "defer")},
 }
+# How many entries of a name are compared with a call whose arguments have changed.
+_COMPARED_MAX = 200
 _USE_NUMBER = re.compile(r"#\d+$")
+
+
+def unnumbered(name: str) -> str:
+    return _USE_NUMBER.sub("", name)
+
+
+def _kind_of(entry: Any) -> str | None:
+    if entry.tag == "again":
+        # A worker on the HTTP API may use the same tag in another way.
+        with suppress(ValueError, KeyError, TypeError):
+            return _KINDS[json.loads(entry.value)["tag"]]
+    return _KINDS.get(entry.tag)
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call of this run. The handler's end is one too, of the kind `return` or `fail`."""
+    """A call of this run. The handler's end is one too, of the kind `return` or `fail with TYPE`."""
 
     kind: str
     name: str
@@ -35,6 +52,8 @@ class Call:
     is_new: bool = True
     """Whether it had no entry when it began."""
     is_inserted: bool = False
+    stored_fingerprint: str = ""
+    """`fingerprint` is only the hash by which the log knows its arguments."""
 
 
 @dataclass(slots=True, eq=False)
@@ -48,6 +67,9 @@ class Recorded:
     is_inserted: bool
     fingerprints: set[str] = field(default_factory=set)
     """Each try may have had other arguments, and its effect."""
+    stored_fingerprint: str = ""
+    has_marker: bool = False
+    """Whether an `again` entry holds its place. `last` is then that entry, so its result moves the mark no further."""
 
 
 class _Arguments(NamedTuple):
@@ -59,7 +81,7 @@ class _Arguments(NamedTuple):
 
 
 def _arguments_of(call: Call | Recorded, fingerprint: str) -> _Arguments:
-    return _Arguments(call.kind, _USE_NUMBER.sub("", call.name), fingerprint)
+    return _Arguments(call.kind, unnumbered(call.name), fingerprint)
 
 
 class Path:
@@ -69,6 +91,8 @@ class Path:
         """The number of recorded calls that this run has asked for."""
         self.describe: Callable[[str], str] = str
         """Gives the name under which a call appears in a reason."""
+        self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
+        """Gives the recorded steps for which an agent must not go on, each with its reason."""
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
         self._unused: OrderedDict[tuple[str, str], Recorded] = OrderedDict()
@@ -82,33 +106,48 @@ class Path:
         self._accepted: dict[str, int] = {}
         # By fingerprint, the calls that were given up for an accepted one with other arguments.
         self._doubtful: dict[str, Recorded] = {}
+        # The fan-outs that now have fewer items than children.
+        self._shortened: list[Recorded] = []
+        # The calls of earlier runs, by a fingerprint that includes the target.
+        self._by_target: dict[str, list[Recorded]] = {}
+        # For each kind and name, the unmatched fingerprints by their hash.
+        self._by_name: dict[tuple[str, str], dict[str, str]] = {}
         # The new calls that were cancelled before they could run, with the number of entries before that.
         self._abandoned: dict[Call, int] = {}
 
     def add(self, entry: Any) -> None:
         """Takes each entry of a worker once, in order."""
-        if (kind := _KINDS.get(entry.tag)) is None:
+        if (kind := _kind_of(entry)) is None:
             return
         key = (kind, entry.name)
-        if recorded := self._recorded.get(key):
-            recorded.last = entry.index
-            recorded.is_inserted |= entry.is_inserted
-        else:
-            recorded = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
-            self._recorded[key] = recorded
+        if key not in self._recorded:
+            self._recorded[key] = Recorded(kind, entry.name, entry.index, entry.index, entry.is_inserted)
             if call := self._asked.get(key):
-                return self._match_call(call)
+                self._match_call(call)
+        recorded = self._recorded[key]
+        recorded.is_inserted |= entry.is_inserted
+        if not recorded.has_marker:
+            recorded.last = entry.index
+            recorded.has_marker = entry.tag == "again"
+        # Of the calls that run again, only these may have had an effect that one with another name would repeat.
+        if key not in self._asked and (entry.tag != "again" or kind in ("step", "spawn")):
             self._unused[key] = recorded
         if entry.fingerprint and key in self._unused:
-            recorded.fingerprints.add(entry.fingerprint)
-            self._unmatched_entries.setdefault(_arguments_of(recorded, entry.fingerprint), set()).add(recorded)
+            fingerprint = hash_in(entry.fingerprint)
+            recorded.stored_fingerprint = entry.fingerprint
+            self._by_name.setdefault((kind, unnumbered(entry.name)), {})[fingerprint] = entry.fingerprint
+            if has_target(entry.fingerprint):
+                self._by_target.setdefault(entry.fingerprint, []).append(recorded)
+            recorded.fingerprints.add(fingerprint)
+            self._unmatched_entries.setdefault(_arguments_of(recorded, fingerprint), set()).add(recorded)
 
     def accept(self, reason: str, entries: int) -> None:
         """Takes an operator's acceptance, which follows that many entries of workers."""
         self._accepted[reason] = entries
 
-    def ask(self, kind: str, name: str, fingerprint: str, mark: int) -> Call:
-        call = self._asked[kind, name] = Call(kind, name, mark, fingerprint)
+    def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
+        fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
+        call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)
         if recorded := self._recorded.get((kind, name)):
             self.replayed += 1
             self._unused.pop((kind, name), None)
@@ -118,12 +157,16 @@ class Path:
             if fingerprint in recorded.fingerprints or not recorded.fingerprints:
                 self._match_entry(recorded, fingerprint)
                 return call
-            if kind == "spawn" and any(has_same_items(fingerprint, known) for known in recorded.fingerprints):
+            if kind == "spawn" and is_reordered(recorded.stored_fingerprint, stored_fingerprint):
                 self._reordered.append(recorded)
         if fingerprint and self._unmatched_entries and (arguments := _arguments_of(call, fingerprint)) in self._unmatched_entries:
             self._unmatched_calls[arguments] += 1
             self._confused[arguments] = None
         return call
+
+    def shorten(self, call: Call) -> None:
+        """Notes that a fan-out has lost items, so that the others may get the wrong results."""
+        self._shortened.append(self._recorded[call.kind, call.name])
 
     def release(self, kind: str, name: str) -> None:
         """Forgets a call that has recorded nothing, because another one takes its name."""
@@ -164,6 +207,10 @@ class Path:
             skipped = self.next_unused(call.mark)
             if skipped and skipped.first < entries and not self._is_accepted(call, skipped):
                 return self._reason(call, skipped)
+        for recorded in self._shortened:
+            reason = f"would confuse the children of `{self._shown(recorded)}`, which was recorded with more items"
+            if recorded.first >= self._accepted.get(reason, 0):
+                return reason
         confused = list(self._reordered)
         for arguments in self._confused:
             confused += self._unmatched_entries[arguments]
@@ -171,10 +218,32 @@ class Path:
             reason = f"would confuse the calls of `{self._shown(recorded)}`, whose arguments were recorded in another order"
             if recorded.first >= self._accepted.get(reason, 0):
                 return reason
+        for name, reason in self.objections():
+            if self._recorded["step", name].first >= self._accepted.get(reason, 0):
+                return reason
         return None
+
+    def is_unused(self, kind: str, name: str) -> bool:
+        return (kind, name) in self._unused
 
     def next_unused(self, mark: int) -> Recorded | None:
         return next(self._unused_after(mark), None) if self._unused else None
+
+    def unused_between(self, start: int, end: int) -> Recorded | None:
+        """Returns the first unused call that begins in this range of indexes. A marker lies before its call's turn."""
+        first = next(
+            (recorded for recorded in self._unused.values() if recorded.first >= start and not recorded.has_marker), None
+        )
+        return first if first and first.first < end else None
+
+    def maybe_replaced_by(self, call: Call) -> Recorded | None:
+        """Returns an unused call whose effect a new one could repeat."""
+        if not self._unused or not call.is_new or call.is_inserted or call.kind in ("wait", "sleep"):
+            return None
+        return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
+
+    def has_entries(self, call: Call) -> bool:
+        return (call.kind, call.name) in self._recorded
 
     def unreached(self) -> list[tuple[str, str]]:
         """Returns the kind and the name of each unused call."""
@@ -189,15 +258,34 @@ class Path:
         """Returns whether any call but the first `calls` of this run has an entry."""
         return any(key in self._recorded for key in list(self._asked)[calls:])
 
+    def _recorded_hash(self, kind: str, name: str, fingerprint: str) -> str:
+        """Returns the hash under which the log has a call's arguments, also if a deploy has added or removed one."""
+        unmatched = self._by_name.get((kind, unnumbered(name))) if fingerprint and kind == "step" else None
+        if not unmatched or hash_in(fingerprint) in unmatched:
+            return hash_in(fingerprint)
+        own = self._recorded.get((kind, name))
+        candidates = [own.stored_fingerprint if own else "", *islice(unmatched.values(), _COMPARED_MAX)]
+        return hash_in(next((known for known in candidates if is_alike(known, fingerprint)), fingerprint))
+
     def _skipped_by(self, call: Call) -> Recorded | None:
         if not call.is_new:
             # Its next entry would move the mark past whatever was recorded since it began.
-            return self.next_unused(self._recorded[call.kind, call.name].last)
+            begun = self._recorded[call.kind, call.name]
+            return None if begun.has_marker else self.next_unused(begun.last)
         doubtful = self._doubtful.get(call.fingerprint)
         if doubtful and doubtful.last > call.mark and (doubtful.kind, doubtful.name) not in self._asked:
             if not self._is_accepted(call, doubtful):
                 return doubtful
-        return self.next_unused(call.mark)
+        return self.next_unused(call.mark) or self._renamed_to(call)
+
+    def _renamed_to(self, call: Call) -> Recorded | None:
+        """Returns a skipped call with another name, but the same target and arguments."""
+        for recorded in self._by_target.get(call.stored_fingerprint, ()):
+            key = (recorded.kind, recorded.name)
+            is_skipped = key in self._unused or (self._doubtful.get(call.fingerprint) is recorded and key not in self._asked)
+            if is_skipped and recorded.kind == call.kind and unnumbered(recorded.name) != unnumbered(call.name):
+                return recorded
+        return None
 
     def _unused_after(self, mark: int) -> Iterator[Recorded]:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)
@@ -215,16 +303,18 @@ class Path:
 
     def _reason(self, call: Call, skipped: Recorded) -> str:
         action = f"run `{self._shown(call)}`" if call.name else call.kind
-        return f"would {action}, but has not reached its recorded `{self._shown(skipped)}`"
+        kind = f"{skipped.kind} " if call.kind != skipped.kind and unnumbered(call.name) == unnumbered(skipped.name) else ""
+        return f"would {action}, but has not reached its recorded {kind}`{self._shown(skipped)}`"
 
     def _shown(self, call: Call | Recorded) -> str:
-        return _USE_NUMBER.sub("", self.describe(call.name))
+        return unnumbered(self.describe(call.name))
 
     def _match_entry(self, recorded: Recorded, fingerprint: str) -> None:
         if fingerprint and (entries := self._unmatched_entries.get(arguments := _arguments_of(recorded, fingerprint))):
             entries.discard(recorded)
             if not entries:
                 del self._unmatched_entries[arguments]
+                del self._by_name[arguments.kind, arguments.name][fingerprint]
                 self._confused.pop(arguments, None)
 
     def _match_call(self, call: Call) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import math
+import sys
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -11,6 +12,7 @@ from typing import Any, NamedTuple
 from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
 from .path import Path
+from .race_results import RaceResults
 
 CHILDREN_PER_ENTRY_MAX = 1_000
 LOG_ENTRIES = 10_000
@@ -52,6 +54,7 @@ class Replay:
         # What the calls wait for, once the run has parked.
         self.needs: Sequence[Need] = ()
         self.path = Path()
+        self.races = RaceResults()
         # Whether a workflow has recorded the first entry, or None without one.
         self.began_as_workflow: bool | None = None
         # The tags and numbered names that this run has used.
@@ -60,7 +63,8 @@ class Replay:
         self._uses: Counter[tuple[str, str]] = Counter()
         self._recorded: dict[tuple[str, str], Any] = {}
         self._outcomes: dict[tuple[int, int], Any] = {}
-        self._outcome_ends: dict[int, Moment] = {}
+        # When each signal and outcome has arrived, by position.
+        self._arrivals: dict[int, Moment] = {}
         # The times of the workers' entries that were read. They never decrease.
         self._times: list[int] = []
         self._signals: dict[str, list[Any]] = {}
@@ -69,6 +73,7 @@ class Replay:
         self._takers: dict[SignalKey, set[str]] = {}
         self._cancelled_waits: set[str] = set()
         self._taken_by: dict[str, SignalKey] = {}
+        self._expired_timers: dict[str, Any] = {}
         self._tries: Counter[str] = Counter()
         # By name, the number of signals at the front that are known to be taken.
         self._skipped: Counter[str] = Counter()
@@ -81,11 +86,13 @@ class Replay:
                 self.path.accept(entry.value.decode(errors="replace"), len(self._times))
         elif entry.kind == "signal":
             self._add_signal(entry)
+            self._arrivals[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind == "outcome":
             self._outcomes[entry.index, entry.child] = entry
-            self._outcome_ends[entry.position] = Moment(len(self._times), entry.at, entry.position)
+            self._arrivals[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind in ("step", "spawn"):
             is_new = entry.index >= self.next_index
+            timer = self.find("timer", entry.name) if entry.tag == "timer" else None
             if is_new:
                 self._count(entry)
             if entry.position:
@@ -96,6 +103,8 @@ class Replay:
                 with suppress(ValueError, KeyError, TypeError):
                     if json.loads(entry.value)["expired"]:
                         del self._recorded["timer", entry.name]
+                        if timer:
+                            self._expired_timers[entry.name] = timer
             elif entry.tag == "wait":
                 with suppress(ValueError, KeyError, TypeError):
                     value = json.loads(entry.value)
@@ -108,6 +117,8 @@ class Replay:
             self.began_as_workflow = entry.is_workflow
         if entry.kind == "spawn":
             self._children += entry.count
+        elif entry.tag == "race":
+            self.races.add(entry, self.find)
         elif entry.tag == "try":
             self._tries[entry.name] += 1
 
@@ -148,6 +159,11 @@ class Replay:
         self.used.discard((tag, name))
         self.path.release(tag, name)
 
+    def take_back(self, tag: str, name: str, numbered: str) -> None:
+        """Undoes the last `number` for this name."""
+        self._uses[tag, name] -= 1
+        self.used.discard((tag, numbered))
+
     def find(self, tag: str, name: str) -> Any:
         """Returns a recorded entry, or None."""
         return self._recorded.get((tag, name))
@@ -157,7 +173,7 @@ class Replay:
         return self._tries.get(name, 0)
 
     def fingerprints(self) -> list[str]:
-        return [entry.fingerprint for entry in self._recorded.values() if entry.tag in ("step", "try")]
+        return [entry.fingerprint for entry in self._recorded.values() if entry.tag in ("step", "try", "again")]
 
     def key_name(self, name: str) -> str:
         """Returns the text from which a step's key derives. An operator's retry may have given it a new one."""
@@ -171,17 +187,32 @@ class Replay:
 
     def end_of_sleep(self, name: str) -> Moment:
         """A sleep ends before the entries that have its deadline as their time."""
-        entry = self._recorded["sleep", name]
+        return self._end_of_timer(self._recorded["sleep", name])
+
+    def end_of_wait(self, name: str, signals: Sequence[str], ended: dict[str, Any]) -> Moment | None:
+        """Returns when a wait's signal came or its time ran out, if so. `ended` is empty until the wait has noticed that."""
+        if "signal" in ended:
+            return self._arrivals[self.signal(SignalKey(ended["signal"], ended["number"])).position]
+        if not ended and (key := self._next_signal(name, signals)):
+            return self._arrivals[self.signal(key).position]
+        timer = self.find("timer", name) or (self._expired_timers.get(name) if ended else None)
+        return self._end_of_timer(timer) if timer and not self._left_ms(timer) else None
+
+    def _end_of_timer(self, entry: Any) -> Moment:
         deadline = entry.at + json.loads(entry.value)["ms"]
         return Moment(bisect_left(self._times, deadline, entry.index + 1), deadline, entry.position)
 
     def end_of_join(self, outcomes: Sequence[Any], failed: str | None) -> Moment:
         """`failed` names the entry that the join has recorded, if any."""
         recorded = self.end_of("join", failed) if failed else Moment(0)
-        return max([recorded, *(self._outcome_ends[outcome.position] for outcome in outcomes)])
+        return max([recorded, *(self._arrivals[outcome.position] for outcome in outcomes)])
 
     def end_of_read(self) -> Moment:
         return Moment(len(self._times), math.inf)
+
+    def end_of_replay(self) -> Moment:
+        """Like `end_of_read`, but its turn also waits for the branches that are late for their entries."""
+        return Moment(len(self._times), sys.maxsize)
 
     def has_read(self, entries: int) -> bool:
         """Returns whether that many of the workers' entries were read, with all that came before them."""

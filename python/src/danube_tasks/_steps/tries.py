@@ -1,5 +1,6 @@
 """Runs one try of a step's function, and records its value, its failure, or that it will be repeated."""
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
@@ -8,7 +9,7 @@ from typing import Any
 
 from .._errors import LeaseLost
 from .._step_errors import StepRefused
-from .._transport.io import log
+from .._transport.io import io_thread, log, spawn
 from .._workers.outcome import Failure, of_exception
 from .entries import failure_step, json_step, value_step
 from .function import call_within
@@ -33,6 +34,8 @@ class Tries:
         self._task = task
         self._log = step_log
         self._store = store
+        self._calls: set[Call] = set()
+        self._is_shutting_down = False
         self.unrecorded: dict[str, None] = {}
         """The steps that have failed without a record, as an ordered set."""
 
@@ -42,14 +45,33 @@ class Tries:
         running = _running.get()
         return running.name if running and running.owner is self else None
 
-    def check_current(self) -> None:
-        """Raises in a thread that has outlived the time limit of its try."""
+    @property
+    def has_ended(self) -> bool:
+        """Whether this code has outlived its try, which has timed out or lost a race."""
         running = _running.get()
-        if running and running.owner is self and running.has_failed:
-            raise LeaseLost(f'this try of step "{running.name}" of task {self._task} has ended')
+        return running is not None and running.owner is self and running.has_failed
+
+    def check_current(self) -> None:
+        if self.has_ended:
+            raise LeaseLost(f'this try of step "{self.current}" of task {self._task} has ended')
+
+    def expect_shutdown(self) -> None:
+        """Records that the running steps, and those that still begin, may have had their effects."""
+        self._is_shutting_down = True
+        io_thread().post(spawn, self._record_markers(list(self._calls)))
+
+    async def _record_markers(self, calls: list[Call]) -> None:
+        await asyncio.gather(*map(self._record_marker, calls), return_exceptions=True)
+
+    async def _record_marker(self, call: Call) -> None:
+        if call in self._calls and not self._log.replay.path.has_entries(call):
+            await self._log.record(json_step("again", call.name, {"tag": "step"}), call)
 
     async def run(self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None) -> Exception | None:
         """Returns the error that was recorded in place of a value. Without a policy, it raises one that is not permanent."""
+        self._calls.add(call)
+        if self._is_shutting_down:
+            await self._record_marker(call)
         running = _Running(self, call.name)
         began = time.monotonic()
         token = _running.set(running)
@@ -69,7 +91,11 @@ class Tries:
             running.has_failed = policy is not None
             step = self.entry_of(call, failure, policy)
             cause = error
+        except asyncio.CancelledError:
+            running.has_failed = policy is not None
+            raise
         finally:
+            self._calls.discard(call)
             _running.reset(token)
         step.ran_ms = round(1000 * (time.monotonic() - began))
         return await self._record(call, step, policy) or cause

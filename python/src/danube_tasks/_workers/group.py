@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 _POLL_S = 0.01
 # The time that a killed child process has to disappear.
 _KILL_S = 1.0
+# The time that workflows get, even without a grace period, to record which steps are running.
+_MARKING_S = 0.25
 
 
 class RunnerGroup:
@@ -65,6 +67,9 @@ class RunnerGroup:
         runners = self._runners
         for runner in runners:
             runner.stop_starting(self._grace_s)
+        if self._pool:
+            self._pool.announce_shutdown()
+        await _wait_while(lambda: any(runner.runs_workflow for runner in runners), _MARKING_S)
         await _wait_while(lambda: self._has_grace and any(runner.has_unsettled for runner in runners), self._grace_s)
         for runner in runners:
             runner.interrupt()

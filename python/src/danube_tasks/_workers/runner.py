@@ -100,8 +100,14 @@ class Runner:
         self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
         return self._consumer.ended
 
+    @property
+    def runs_workflow(self) -> bool:
+        return self._worker.is_workflow and bool(self._running)
+
     def stop_starting(self, grace_s: float) -> None:
         dispatcher().change().stop(self._member)
+        for job in self._running:
+            job.ctx._note_shutdown()
         if self._running:
             log.info("waiting up to %g s for %s", grace_s, self._describe_running())
 

@@ -1,0 +1,113 @@
+"""The state of one `ctx.race`: which calls its contestants have made, and which of them may go on in a replay."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from .path import Call
+from .race_results import RaceResult, RaceResults
+from .replay import Moment
+
+
+@dataclass(eq=False)
+class Contestant:
+    contest: "Contest"
+    mark: int
+    """The mark after the last of its calls that has returned."""
+    ended_at: Moment = field(default_factory=lambda: Moment(0))
+    calls: dict[str, "RacingCall"] = field(default_factory=dict)
+    """By label."""
+    open: set["RacingCall"] = field(default_factory=set)
+    is_done: bool = False
+
+    @property
+    def is_between_calls(self) -> bool:
+        return not (self.open or self.is_done or self.contest.is_over)
+
+
+@dataclass(eq=False)
+class RacingCall:
+    contestants: list[Contestant]
+    """Those to which it belongs, from the innermost race outwards."""
+    call: Call | None = None
+    ended_at: Callable[[], Moment | None] = lambda: None
+    """Returns when the event happened that ends it. A wait records its entry only later."""
+    turn: Moment | None = None
+
+    def labels(self, kind: str, name: str) -> Iterator[tuple[Contestant, str]]:
+        for depth, contestant in enumerate(self.contestants):
+            yield contestant, f"{'>' * depth}{kind} {name}"
+
+    def rivals(self) -> Iterator["RacingCall"]:
+        """Yields the open calls of the other contestants in the races that are undecided."""
+        for own in self.contestants:
+            if not (own.contest.result or own.contest.is_over):
+                for other in own.contest.contestants:
+                    if other is not own:
+                        yield from other.open
+
+    def earlier_rival(self, moment: Moment) -> "RacingCall | None":
+        return next((rival for rival in self.rivals() if (ended_at := rival.ended_at()) and ended_at < moment), None)
+
+
+class Contest:
+    def __init__(self, size: int, mark: int, results: RaceResults) -> None:
+        self.mark = mark
+        self.contestants = [Contestant(self, mark) for _ in range(size)]
+        self.result: RaceResult | None = None
+        self.winner: Contestant | None = None
+        """The contestant that `result` stands for."""
+        self.is_over = False
+        self.changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._results = results
+
+    def identify(self, label: str) -> None:
+        """Looks for the recorded result after a further call. A result whose winner a deploy has removed does not count."""
+        previous = self.winner
+        self.winner = self._winner_by(self.result) if self.result else None
+        while self.winner is None:
+            self.result = self._results.claim(label)
+            if self.result is None:
+                break
+            self.winner = self._winner_by(self.result)
+        if self.winner is not previous:
+            self._notify()
+
+    def is_surplus(self, contestant: Contestant, label: str) -> bool:
+        """Returns whether a loser has got further than in the run that decided the race."""
+        return self.result is not None and contestant is not self.winner and label not in self.result.lost
+
+    def was_cancelled(self, contestant: Contestant, label: str) -> bool:
+        return self.result is not None and contestant is not self.winner and label in self.result.cancelled
+
+    def has_late_loser(self) -> bool:
+        missing = self.result and self.result.lost.difference(*(each.calls for each in self.contestants))
+        return bool(missing) and any(each.is_between_calls for each in self.contestants)
+
+    def describe(self, winner: Contestant) -> dict[str, Any]:
+        """Returns the fields of the race's entry."""
+        returned: list[str] = []
+        cancelled: list[str] = []
+        for contestant in self.contestants:
+            if contestant is not winner:
+                for label, call in contestant.calls.items():
+                    (cancelled if call in contestant.open else returned).append(label)
+        won = next(iter(winner.calls), None)
+        return {"index": self.contestants.index(winner), "won": won, "returned": returned, "cancelled": cancelled}
+
+    def end(self) -> None:
+        self.is_over = True
+        self._notify()
+
+    def _winner_by(self, result: RaceResult) -> Contestant | None:
+        """Calls count before the index, because a deploy may have reordered the contestants."""
+        for contestant in self.contestants:
+            if result.won in contestant.calls:
+                return contestant
+        candidates = self.contestants[result.index : result.index + 1] + self.contestants
+        return next((each for each in candidates if each.calls.keys().isdisjoint(result.lost)), None)
+
+    def _notify(self) -> None:
+        self.changed.set_result(None)
+        self.changed = self.changed.get_loop().create_future()

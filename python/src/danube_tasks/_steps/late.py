@@ -1,0 +1,78 @@
+"""Decides how long a run waits for a branch that awaits something other than a durable call."""
+
+import threading
+import time
+from functools import lru_cache
+
+from .path import Path, unnumbered
+from .store import BrokerStore, StepStore
+
+# How long other branches get to ask for a further entry, in seconds.
+REPLAY_QUIET_S = 1.0
+# That time passes in steps, so that a stall of the process uses up only one.
+POLL_S = 0.01
+# A delivery waits in vain at most this often, because a deploy may have removed a step from a long loop.
+_TIMEOUTS_MAX = 3
+# For this many seconds after a wait in vain, the tasks of that partition skip the same wait.
+# Thousands of them would otherwise take up all slots.
+_CONFIRMED_S = 60
+
+
+@lru_cache(maxsize=256)
+def _confirmation(partition: str, subject: str, period: int) -> threading.Event:
+    return threading.Event()
+
+
+class LateBranches:
+    def __init__(self, task: str, path: Path, store: StepStore, is_enabled: bool) -> None:
+        self.is_enabled = is_enabled
+        self.quiet_s = REPLAY_QUIET_S
+        self.busy: set[object] = set()
+        """The branches that are known to be on their way: in `progress` or `submit`, or between two calls in a race."""
+        self._partition = task.rpartition("@")[0]
+        self._path = path
+        self._store = store
+        self._given_up_before = 0
+        self._timeouts = 0
+        # The polls since the run last got further, and how far that was.
+        self._polls = 0
+        self._calls = 0
+
+    def confirmation(self, subject: str) -> threading.Event:
+        """Returns the flag that says whether this process has lately waited in vain for the same thing."""
+        # Only a broker tries a task again that was held by mistake.
+        if not isinstance(self._store, BrokerStore):
+            return threading.Event()
+        return _confirmation(self._partition, subject, int(time.monotonic() // _CONFIRMED_S))
+
+    def missing(self, entries: int) -> str | None:
+        """Returns the name of a call among the first entries for which a branch may still ask."""
+        unused = self._path.unused_between(self._given_up_before, entries) if self.is_enabled else None
+        return unnumbered(unused.name) if unused else None
+
+    def give_up(self, entries: int) -> None:
+        self._given_up_before = max(self._given_up_before, entries)
+
+    def should_wait(self, entries: int) -> bool:
+        """Returns whether to pause for `POLL_S` and ask again, before the run goes past that many entries."""
+        if not self.is_enabled or self._timeouts == _TIMEOUTS_MAX:
+            return False
+        missing = self.missing(entries)
+        if not self.busy and (missing is None or self.confirmation(missing).is_set()):
+            self.give_up(entries)
+            self._polls = 0
+            return False
+        if not self._polls or self._calls != self._path.calls:
+            self._polls = 0
+            self._calls = self._path.calls
+            self._store.allow(self.quiet_s)
+        self._polls += 1
+        if self._polls * POLL_S <= self.quiet_s:
+            return True
+        if missing and not self.busy:
+            self.confirmation(missing).set()
+        self.busy.clear()
+        self.give_up(entries)
+        self._timeouts += 1
+        self._polls = 0
+        return False

@@ -1,0 +1,59 @@
+"""The recorded results of races. A race has no name, so a replay finds its result by the calls of its contestants.
+
+A call's *label* is its kind and numbered name, after one `>` for each race that lies between it and this one.
+"""
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+NO_CALLS = ""
+"""Stands for the label in a race that has made no durable call."""
+
+
+@dataclass(slots=True)
+class RaceResult:
+    entries: int
+    """The number of the workers' entries up to and including its own."""
+    index: int
+    won: str | None
+    """The first call of the winner."""
+    lost: set[str]
+    """All calls of the losers."""
+    cancelled: set[str]
+    """Those of them that had not returned."""
+    is_claimed: bool = False
+
+
+class RaceResults:
+    def __init__(self) -> None:
+        self.unclaimed = 0
+        self.is_complete = False
+        """Whether further entries are this run's own."""
+        self._by_label: dict[str, list[RaceResult]] = {}
+
+    def add(self, entry: Any, find: Callable[[str, str], Any]) -> None:
+        """Takes an entry of an earlier run. It is void if an operator's retry has dropped the failure that ended the race."""
+        if self.is_complete:
+            return
+        # A worker on the HTTP API may use the same tag in another way.
+        with suppress(ValueError, KeyError, TypeError):
+            value = json.loads(entry.value)
+            if (failure := value["failure"]) and not find(failure["tag"], failure["name"]):
+                return
+            cancelled = set(value["cancelled"])
+            result = RaceResult(entry.index + 1, value["index"], value["won"], {*value["returned"], *cancelled}, cancelled)
+            labels = [*result.lost, result.won] if result.won else list(result.lost)
+            self.unclaimed += 1
+            for label in labels or [NO_CALLS]:
+                self._by_label.setdefault(label, []).append(result)
+
+    def claim(self, label: str) -> RaceResult | None:
+        for result in self._by_label.get(label, ()):
+            if not result.is_claimed:
+                result.is_claimed = True
+                self.unclaimed -= 1
+                return result
+        return None

@@ -1,0 +1,70 @@
+"""Waits for the signal or the timeout of a `wait`, and records its beginning and its end."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from .._errors import InvalidPayload
+from .._step_errors import WaitTimeout
+from .._step_types import decode_value
+from .._transport.io import log
+from .branches import Branches
+from .entries import failure_step, json_step
+from .log import StepLog
+from .path import Call
+from .replay import Need, SignalKey
+from .store import StepStore
+
+
+class Waits:
+    def __init__(self, task: str, step_log: StepLog, branches: Branches, store: StepStore, is_workflow: bool) -> None:
+        self._task = task
+        self._log = step_log
+        self._replay = step_log.replay
+        self._branches = branches
+        self._store = store
+        self._is_workflow = is_workflow
+
+    async def await_signal(self, call: Call, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
+        """Skips signals that do not fit. Once recorded, one would fail the task and each of its retries."""
+        while "signal" in (ended := await self._await_any_value(call, signals, timeout_ms)):
+            entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
+            try:
+                decode_value(entry.value, entry.content_type, kind)
+                break
+            except InvalidPayload as error:
+                if self._store.dry_run:
+                    self._store.dry_run.misfit("signal", entry.name, str(error))
+                log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, entry.name, error)
+        return ended
+
+    async def _await_any_value(self, call: Call, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
+        def need() -> Need | None:
+            return self._replay.need_of_wait(call.name, signals)
+
+        while True:
+            with self._log.lock:
+                if need() is None:
+                    return self._replay.end_wait(call.name, signals)
+            if timeout_ms is not None and not self._replay.find("timer", call.name):
+                await self._record(json_step("timer", call.name, {"ms": timeout_ms}), call)
+            elif self._is_workflow and not (self._replay.find("begin", call.name) or self._replay.find("timer", call.name)):
+                await self._record(json_step("begin", call.name, {}), call)
+            await self._branches.until(need)
+
+    async def record_end(self, call: Call, ended: dict[str, Any], may_time_out: bool) -> None:
+        step = json_step("wait", call.name, ended)
+        if "timed_out" in ended and not may_time_out:
+            # A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and so waits again.
+            await self._log.record(json_step("timer", call.name, {"expired": True}), call)
+            step = failure_step("wait", call.name, "WaitTimeout", str(timeout_of(call.name)), **ended)
+        await self._record(step, call)
+
+    async def _record(self, step: Any, call: Call) -> None:
+        await self._log.record(step, call)
+        await self._branches.restart_if_testing(step.name)
+
+
+def timeout_of(name: str) -> WaitTimeout:
+    timeout = WaitTimeout(f'the wait "{name}" has timed out')
+    timeout.step = name
+    return timeout

@@ -1,0 +1,151 @@
+// The state of one `ctx.race`: which calls its contestants have made, and which of them may go on in a replay.
+
+import type { Contestant } from "../current.js";
+import { Condition } from "../transport/async.js";
+import type { PathCall } from "./path.js";
+import type { RaceResult, RaceResults } from "./race-results.js";
+import type { Moment } from "./replay.js";
+
+/** What a race knows of a call. */
+export interface RacingCall extends PathCall {
+  /** Absent if its result does not matter to a race. */
+  label?: string;
+  /** The contestant of the innermost race. */
+  branch?: Branch | undefined;
+  /** Returns when the event happened that ends it. A wait records its entry only later. */
+  endedAt?: () => Moment | undefined;
+  turn?: Moment;
+}
+
+export class Branch implements Contestant {
+  hasLost = false;
+  isDone = false;
+  endedAt: Moment = [0, 0, 0];
+  /** The mark after the last of its calls that has returned. */
+  mark: number | undefined;
+  /** By label. */
+  readonly calls = new Map<string, RacingCall>();
+  readonly open = new Set<RacingCall>();
+  readonly #listeners: (() => void)[] = [];
+
+  constructor(
+    readonly owner: object,
+    readonly contest: Contest,
+    private readonly busy: Set<object>,
+  ) {}
+
+  get isBetweenCalls(): boolean {
+    return !(this.open.size || this.isDone || this.contest.isOver);
+  }
+
+  /** Call it after each change of `isBetweenCalls`. */
+  update(): void {
+    if (this.isBetweenCalls) this.busy.add(this);
+    else this.busy.delete(this);
+  }
+
+  onLoss(listener: () => void): void {
+    if (this.hasLost) listener();
+    else this.#listeners.push(listener);
+  }
+
+  lose(): void {
+    this.hasLost = true;
+    for (const listener of this.#listeners.splice(0)) listener();
+  }
+}
+
+export class Contest {
+  readonly branches: Branch[] = [];
+  readonly changed = new Condition();
+  /** The contestant of the enclosing race. */
+  branch: Branch | undefined;
+  result: RaceResult | undefined;
+  /** The contestant that `result` stands for. */
+  winner: Branch | undefined;
+  isOver = false;
+
+  constructor(
+    readonly mark: number,
+    private readonly results: RaceResults,
+  ) {}
+
+  get labels(): string[] {
+    return this.branches.flatMap(({ calls }) => [...calls.keys()]);
+  }
+
+  /** Looks for the recorded result after a further call. A result whose winner a deploy has removed does not count. */
+  identify(label: string): void {
+    if (this.isOver) return;
+    const previous = this.winner;
+    this.winner = this.result && this.#winnerBy(this.result);
+    while (!this.winner && (this.result = this.results.claim(label))) this.winner = this.#winnerBy(this.result);
+    if (this.winner !== previous) this.changed.notify();
+  }
+
+  /** Returns the recorded result if this contestant is replayed as a loser. */
+  lossOf(branch: Branch): RaceResult | undefined {
+    return this.isOver || branch === this.winner ? undefined : this.result;
+  }
+
+  hasLateLoser(): boolean {
+    const made = new Set(this.labels);
+    const isMissing = [...(this.result?.lost ?? [])].some((label) => !made.has(label));
+    return isMissing && this.branches.some((branch) => branch.isBetweenCalls);
+  }
+
+  /** Returns the fields of the race's entry. */
+  describe(winner: Branch): object {
+    const returned: string[] = [];
+    const cancelled: string[] = [];
+    for (const branch of this.branches.filter((each) => each !== winner)) {
+      for (const [label, call] of branch.calls) (branch.open.has(call) ? cancelled : returned).push(label);
+    }
+    const [won = null] = winner.calls.keys();
+    return { index: this.branches.indexOf(winner), won, returned, cancelled };
+  }
+
+  /** Cancels all contestants but the winner. */
+  end(winner?: Branch): void {
+    this.isOver = true;
+    for (const branch of this.branches) {
+      if (branch !== winner) branch.lose();
+      branch.update();
+    }
+    this.changed.notify();
+  }
+
+  /** Calls count before the index, because a deploy may have reordered the contestants. */
+  #winnerBy({ won, index, lost }: RaceResult): Branch | undefined {
+    const named = this.branches.find(({ calls }) => won && calls.has(won));
+    if (named) return named;
+    const candidates = [...this.branches.slice(index, index + 1), ...this.branches];
+    return candidates.find(({ calls }) => ![...calls.keys()].some((label) => lost.has(label)));
+  }
+}
+
+/** Returns the contestants to which a call belongs, from the innermost race outwards, each with its label there. */
+export function placesOf(call: RacingCall): { branch: Branch; label: string | undefined }[] {
+  const places = [];
+  for (let { branch } = call; branch; branch = branch.contest.branch) places.push(branch);
+  return places.map((branch, depth) => ({ branch, label: call.label && ">".repeat(depth) + call.label }));
+}
+
+/** Tells the contestants of a call whether it is open, has ended, or is no longer theirs. */
+export function register(call: RacingCall, state: "open" | "ended" | "removed"): void {
+  for (const { branch, label } of placesOf(call)) {
+    if (state === "open") branch.open.add(call);
+    else branch.open.delete(call);
+    if (label && state === "removed") branch.calls.delete(label);
+    else if (label) branch.calls.set(label, call);
+    branch.update();
+  }
+}
+
+/** Returns the open calls of the other contestants in the races that are undecided. */
+export function rivalsOf(call: RacingCall): RacingCall[] {
+  return placesOf(call)
+    .filter(({ branch }) => !branch.contest.result && !branch.contest.isOver)
+    .flatMap(({ branch }) => branch.contest.branches.filter((other) => other !== branch))
+    .flatMap(({ open }) => [...open]);
+}

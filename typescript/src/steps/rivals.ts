@@ -1,0 +1,54 @@
+// Holds back the calls of a race's contestants, for a recorded winner or for a rival whose event came earlier.
+
+import type { StepRun } from "./branches.js";
+import { Abandoned, type Call, throwIfCancelled } from "./call.js";
+import { placesOf, type RacingCall, rivalsOf } from "./contest.js";
+import type { Gate } from "./gate.js";
+import { LATE_POLL_MS } from "./late.js";
+import type { RaceResult } from "./race-results.js";
+import { compareMoments, type Moment } from "./replay.js";
+
+type Rule = (result: RaceResult, label: string) => boolean;
+
+/** The loser has got further than in the run that decided the race. */
+export const isSurplus: Rule = ({ lost }, label) => !lost.has(label);
+export const wasCancelled: Rule = ({ cancelled }, label) => cancelled.has(label);
+
+/** Blocks the call of a recorded loser for as long as the rule applies, which is usually until it is cancelled. */
+export async function blockLoser(run: StepRun, call: Call, rule: Rule): Promise<void> {
+  for (const { branch, label } of placesOf(call)) {
+    const mayGoOn = () => {
+      const result = branch.contest.lossOf(branch);
+      return !(result && label && rule(result, label));
+    };
+    if (mayGoOn()) continue;
+    await run.suspend(branch.contest.changed.until(mayGoOn));
+    throwIfCancelled(call);
+  }
+}
+
+/** Takes a call's turn. A wait whose signal came earlier returns first, although its entry comes later. */
+export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Moment): Promise<void> {
+  const moment = call.endedAt?.() ?? end;
+  call.endedAt = () => moment;
+  call.turn = end;
+  if (!run.log.hasRead(end[0]) && rivalsOf(call).some(({ kind }) => kind === "wait"))
+    await run.holdTurns(() => run.refresh());
+  await run.takeTurn(call.name, end);
+  const isEarlier = (rival: RacingCall) => compareMoments(rival.endedAt?.() ?? moment, moment) < 0;
+  let previous: RacingCall | undefined;
+  for (let rival; !call.cancellation && (rival = rivalsOf(call).find(isEarlier)); previous = rival) {
+    if (rival === previous) {
+      // The rival may wait at the gate for the entries that follow this call.
+      if (gate.isBlocked) break;
+      if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
+      await run.nextChange(LATE_POLL_MS);
+      run.check();
+      if (run.hasEnded) throw new Abandoned();
+    }
+    await run.takeTurn(call.name, rival.turn ?? run.endOfReplay);
+  }
+  for (const { branch } of placesOf(call)) {
+    if (compareMoments(branch.endedAt, moment) < 0) branch.endedAt = moment;
+  }
+}

@@ -1,0 +1,100 @@
+// The earliest event wins `ctx.race`, and every replay has that winner, however late its branches are.
+
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { LeaseLost, worker, workflow } from "danube-tasks";
+import { TestContext } from "danube-tasks/testing";
+
+/** Longer than other branches wait for a late one. */
+const late = () => sleep(1_300);
+const prompt = () => undefined;
+const never = () => new Promise(() => undefined);
+const run = (task, handler, options) => task.run(workflow("orders", handler), options);
+
+describe("races", { concurrency: true }, () => {
+  test("the first signal wins, and the other stays", async () => {
+    const handler = async (ctx) => {
+      const { value } = await ctx.race([ctx.wait("approve"), ctx.wait("reject")]);
+      return [value, await ctx.wait("approve")];
+    };
+    for (const replay of [false, true]) {
+      const task = new TestContext(null, { signals: { reject: "first", approve: "second" } });
+      assert.deepEqual(await run(task, handler, { replay }), ["first", "second"]);
+    }
+  });
+
+  test("a late winner wins again, in any place", async () => {
+    const racing = (pause, order) => async (ctx) => {
+      const approval = () => ctx.wait("ok").finally(pause);
+      const { value } = await ctx.race(order([approval, ctx.sleep("deadline", 10)]));
+      await ctx.sleep("later", 20);
+      return value;
+    };
+    const task = new TestContext();
+    task.sendSignal("ok", "yes", { after: 5 });
+    assert.equal(await run(task, racing(prompt, Array.from)), "yes");
+    const reversed = (entries) => entries.toReversed();
+    assert.equal(await run(task, racing(late, reversed)), "yes");
+  });
+
+  for (const pauses of [
+    [prompt, late],
+    [never, prompt],
+  ]) {
+    test(`a loser that is ${pauses[1].name} in a replay gets as far as it did`, async () => {
+      const task = new TestContext();
+      task.sendSignal("ok", "yes", { after: 20 });
+      for (const pause of pauses) {
+        const value = await run(task, async (ctx) => {
+          const approval = async () => {
+            await pause();
+            await ctx.wait("ok");
+          };
+          await ctx.race([approval, ctx.sleep("deadline", 10)]);
+          return ctx.wait("ok");
+        });
+        assert.equal(value, "yes");
+      }
+      assert.equal(task.steps.filter(({ tag }) => tag === "wait").length, 1);
+    });
+  }
+
+  test("a race without durable calls is recorded", async () => {
+    const task = new TestContext();
+    await run(task, (ctx) => ctx.race([never, prompt]));
+    assert.equal((await run(task, (ctx) => ctx.race([prompt, late]))).index, 1);
+  });
+
+  test("nested races in a loop", async () => {
+    const task = new TestContext();
+    task.sendSignal("b", "B", { after: 15 });
+    task.sendSignal("a", "A", { after: 16 });
+    const handler = async (ctx) => {
+      const values = [];
+      while (values.length < 3) {
+        const { value } = await ctx.race([ctx.sleep("idle", 10), ctx.race([ctx.wait("a"), ctx.wait("b")])]);
+        values.push(value?.value ?? "idle");
+      }
+      return values;
+    };
+    assert.deepEqual(await run(task, handler, { replay: true }), ["idle", "B", "A"]);
+  });
+
+  for (const [name, define] of Object.entries({ worker, workflow })) {
+    test(`a losing step of a ${name} starts once, is aborted, and cannot act`, async () => {
+      const seen = [];
+      const handler = async (ctx) => {
+        const slow = async () => {
+          await new Promise((resolve) => ctx.signal.addEventListener("abort", resolve));
+          seen.push(ctx.cancelled, await ctx.progress("late").catch((error) => error instanceof LeaseLost));
+          await never();
+        };
+        await ctx.race([ctx.step("slow", slow), ctx.step("fast", prompt)]);
+        await ctx.sleep("later", 1);
+      };
+      await new TestContext().run(define("orders", handler));
+      assert.deepEqual(seen, [true, true]);
+    });
+  }
+});
