@@ -86,6 +86,11 @@ class RecordedCalls(ToolCase):
             self.finish(asking(self.agent(), "go", decorator=worker))
         self.assertIn(LOST, logs.output[0])
 
+    def test_a_workers_changed_prompt_fails_the_check(self):
+        agent = durable(Script())
+        self.park(asking(agent, "old", decorator=worker))
+        self.assertEqual(self.check(agent, worker), [(Kind.REPEATS, "would give `a` the steps of a run with another prompt")])
+
     def test_a_finished_run_holds_until_one_acceptance(self):
         # Its messages may be the history of the next run.
         self.model = Script([CREDIT, call("credit", "z" * 200, order=8)])

@@ -408,6 +408,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /** @internal */
+  changedArguments(): string[] {
+    return this.#steps?.run.log.path.changedArguments ?? [];
+  }
+
+  /** @internal */
   unreached(): { tag: string; name: string }[] {
     return this.#steps?.run.log.path.unused().map(({ kind, name }) => ({ tag: kind, name })) ?? [];
   }

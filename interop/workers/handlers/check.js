@@ -36,6 +36,13 @@ const flows = {
     await ctx.sleep("nap", "1d");
   },
 
+  async sorted_midway(ctx) {
+    for (const who of IS_NEW ? "ab" : "ba") {
+      await ctx.step("pay", effect, { args: [who] });
+      await ctx.wait("paid");
+    }
+  },
+
   async removed_before_join(ctx) {
     const child = await ctx.spawn("ask", PARTS, "never");
     await flows.removed(ctx);

@@ -43,6 +43,12 @@ async def reordered(ctx):
     await ctx.sleep("nap", "1d")
 
 
+async def sorted_midway(ctx):
+    for who in "ab" if IS_NEW else "ba":
+        await ctx.step("pay", effect, who)
+        await ctx.wait("paid")
+
+
 async def removed_before_join(ctx):
     child = await ctx.spawn("ask", PARTS, "never")
     await removed(ctx)

@@ -37,9 +37,9 @@ async def _check(lab, code, *flags, **variables):
 
 async def a_check_groups_what_would_be_held_now_or_after_a_wait(lab):
     flows = ["renamed"] * 4 + ["emptied", "raises", "reordered", "removed_before_join", "removed_beside_sleep"]
-    tasks = await _waiting(lab, [*flows, "requests", "removed", "patched", "removed_beside_backoff"])
-    title = f"{lab.queue} (flow): 13 unfinished tasks with a step log"
-    lab.test.assertEqual(await _check(lab, 0), [title, "passed: 13 tasks"])
+    tasks = await _waiting(lab, [*flows, "requests", "removed", "patched", "removed_beside_backoff", "sorted_midway"])
+    title = f"{lab.queue} (flow): 14 unfinished tasks with a step log"
+    lab.test.assertEqual(await _check(lab, 0), [title, "passed: 14 tasks"])
     expected = [
         title,
         f"  4 would be held: {RENAMED}",
@@ -59,7 +59,9 @@ async def a_check_groups_what_would_be_held_now_or_after_a_wait(lab):
         f"    {tasks[9]}",
         "  1 with a warning: does not reach its recorded `notify`",
         f"    {tasks[10]}",
-        "failed: 11 of 13 tasks",
+        "  1 with a warning: calls `pay` with other arguments than it has recorded",
+        f"    {tasks[13]}",
+        "failed: 11 of 14 tasks",
     ]
     lab.test.assertEqual(await _check(lab, 1, "--concurrency=5", DEPLOY="new"), expected)
 

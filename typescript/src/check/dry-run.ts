@@ -103,7 +103,11 @@ class DryRun implements Observer {
     const reason = this.#ctx.laterHold();
     if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
     // Such a call was removed, or now comes later. No replay can tell whether it then has another name.
-    return unreached.map((name) => ({ kind: "warning", reason: `does not reach its recorded \`${name}\`` }));
+    const warnings = unreached.map((name) => `does not reach its recorded \`${name}\``);
+    // That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
+    for (const name of this.#ctx.changedArguments())
+      warnings.push(`calls \`${unnumbered(name)}\` with other arguments than it has recorded`);
+    return warnings.map((warning) => ({ kind: "warning", reason: warning }));
   }
 }
 

@@ -57,6 +57,8 @@ export class Path {
   mark = -1;
   /** The number of the workers' entries up to the last call that an earlier delivery has recorded. */
   replayLength = 0;
+  /** The names of the calls that have taken an entry with other arguments. */
+  readonly changedArguments: string[] = [];
   readonly #recorded = new Map<string, RecordedCall>();
   readonly #asked = new Set<string>();
   /** The recorded calls that the handler has not asked for, in the order of the log. */
@@ -135,6 +137,8 @@ export class Path {
     const recorded = this.#recorded.get(keyOf(call));
     if (recorded) {
       this.#unused.delete(recorded);
+      if (call.fingerprint && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
+        this.changedArguments.push(call.name);
       // A join would give each item the result of another.
       if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
         this.#mismatches.add(argumentsOf(recorded));

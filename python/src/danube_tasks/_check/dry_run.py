@@ -109,7 +109,11 @@ class _DryRun:
         if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
             return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
         # Such a call was removed, or now comes later. No replay can tell whether it then has another name.
-        return [Finding(Kind.WARNING, f"does not reach its recorded `{_unnumbered(name)}`") for name in unreached]
+        warnings = [f"does not reach its recorded `{_unnumbered(name)}`" for name in unreached]
+        # That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
+        for name in log.path.changed_arguments:
+            warnings.append(f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded")
+        return [Finding(Kind.WARNING, warning) for warning in warnings]
 
 
 def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:

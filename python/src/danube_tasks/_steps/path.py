@@ -8,8 +8,8 @@ import json
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
 from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -91,6 +91,8 @@ class Path:
         """The number of recorded calls that this run has asked for."""
         self.describe: Callable[[str], str] = str
         """Gives the name under which a call appears in a reason."""
+        self.changed_arguments: list[str] = []
+        """The names of the calls that have taken an entry with other arguments."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Gives the recorded steps for which an agent must not go on, each with its reason."""
         self._recorded: dict[tuple[str, str], Recorded] = {}
@@ -152,6 +154,8 @@ class Path:
             self.replayed += 1
             self._unused.pop((kind, name), None)
             call.is_new = False
+            if fingerprint and hash_in(recorded.stored_fingerprint) not in ("", hash_in(stored_fingerprint)):
+                self.changed_arguments.append(name)
             if recorded.is_inserted:
                 self._insert(call)
             if fingerprint in recorded.fingerprints or not recorded.fingerprints:

@@ -113,7 +113,7 @@ class AgentSteps:
             agent = names.concurrent_name(agent, inputs["prompt"])
         prompt = names.prompt_digest(inputs)
         mark = self._steps.mark()
-        recorded = delivery.prompts = delivery.prompts or names.RecordedPrompts(await self._steps.fingerprints())
+        recorded = await self._recorded_prompts()
 
         def is_own(name: str) -> bool:
             return recorded.of(name) in (None, prompt)
@@ -121,7 +121,10 @@ class AgentSteps:
         name = self.take(agent, is_own) if self._steps.is_workflow else self.take(agent)
         if not is_own(name):
             text = 'task %s gives the run "%s" the steps of a run with another prompt; a workflow would be held'
-            log.warning(text, self.task.id, name)
+            if dry_run := self._steps._store.dry_run:
+                dry_run.diverged(f"would give `{agent}` the steps of a run with another prompt")
+            else:
+                log.warning(text, self.task.id, name)
         response = self._first_response(name)
         is_new = response.is_inserted if response else recorded.of(name) is None
         novelty = "new run name" if recorded.began_elsewhere(name, prompt) else "new prompt"
@@ -134,8 +137,10 @@ class AgentSteps:
         if names.is_too_long(run.name):
             text = 'task %s cannot notice changes to the tools of the run "%s"; give it a shorter name or `run_id`'
             log.warning(text, self.task.id, run.name)
-        if not self._steps.log.is_loaded:
-            await self._steps.fingerprints()
+        recorded = await self._recorded_prompts()
+        if run.prompt == names.ANY_PROMPT:
+            # It may continue a run that had no id.
+            run.prompt = recorded.of(run.name) or run.prompt
         with self.tools() as tools:
             tools.expect(run.name)
             run.response = run.name
@@ -268,6 +273,11 @@ class AgentSteps:
     def _run(self, run_id: str | None) -> _Run:
         name = (run_id or "").removesuffix(self._id_suffix)
         return self._delivery.runs.setdefault(name, _Run(name))
+
+    async def _recorded_prompts(self) -> names.RecordedPrompts:
+        if not self._delivery.prompts:
+            self._delivery.prompts = names.RecordedPrompts(await self._steps.fingerprints())
+        return self._delivery.prompts
 
     async def _has_objection(self) -> bool:
         """Lets the parallel calls of a response ask for their steps first."""
