@@ -48,6 +48,15 @@ class Races(unittest.IsolatedAsyncioTestCase):
             self.ctx = TestContext(signals={"reject": "first", "approve": "second"})
             self.assertEqual(await self.deliver(handler, replay=replay), ["first", "second"])
 
+    async def test_the_first_signal_wins_after_a_crash_before_the_result(self):
+        async def handler(ctx):
+            return (await ctx.race(ctx.wait("approve"), ctx.wait("reject"))).index
+
+        self.ctx = TestContext(signals={"reject": 1, "approve": 2})
+        await self.deliver(handler)
+        self.assertEqual(self.ctx._store.entries.pop().tag, "race")
+        self.assertEqual(await self.deliver(handler), 1)
+
     async def test_a_late_winner_wins_again_in_any_place(self):
         def racing(late_s, order):
             async def handler(ctx):

@@ -127,6 +127,14 @@ describe("holds", { concurrency: true }, () => {
     assert.equal(await deploy(sequence("pay bob EUR", "pay ann EUR", "pay bob EUR")), WAITING);
   });
 
+  test("a rename holds the task while the branch beside it ends a wait", async () => {
+    const { task, deploy } = newTask();
+    const both = (name) => (ctx, step) => Promise.all([sleep(20).then(() => step(name)), ctx.wait("end")]);
+    await deploy(sequence("old"));
+    task.sendSignal("end");
+    assert.equal(await deploy(both("new")), runs("new", "old"));
+  });
+
   test("a reason tells two kinds of one name apart", async () => {
     const { deploy } = newTask();
     await deploy(sequence("go"));

@@ -1,6 +1,9 @@
 // The earliest event wins `ctx.race`, and every replay has that winner, however late its branches are.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { LeaseLost, worker, workflow } from "danube-tasks";
@@ -12,7 +15,65 @@ const prompt = () => undefined;
 const never = () => new Promise(() => undefined);
 const run = (task, handler, options) => task.run(workflow("orders", handler), options);
 
+/** Returns a task with these entries, a minute after its beginning. Signals come last. */
+function taskWith(given) {
+  const entries = given.map(({ value, ...fields }, index) => ({
+    kind: "step",
+    index,
+    position: index + 1,
+    at: 0,
+    is_failure: false,
+    value: { text: JSON.stringify(value), content_type: "application/json" },
+    ...fields,
+  }));
+  const directory = mkdtempSync(join(tmpdir(), "races-"));
+  try {
+    const log = join(directory, "log.json");
+    writeFileSync(log, JSON.stringify({ entries, len: entries.length, now: 60_000 }));
+    return new TestContext(null, { log });
+  } finally {
+    rmSync(directory, { recursive: true });
+  }
+}
+
 describe("races", { concurrency: true }, () => {
+  test("a signal counts by its time if no worker was there", async () => {
+    for (const at of [5_000, 15_000]) {
+      const task = taskWith([
+        { tag: "sleep", name: "deadline", value: { ms: 10_000 } },
+        { tag: "begin", name: "paid", value: {} },
+        { kind: "signal", name: "paid", value: true, at },
+      ]);
+      const { index } = await run(task, (ctx) => ctx.race([ctx.sleep("deadline", 10), ctx.wait("paid")]));
+      assert.equal(index, at < 10_000 ? 1 : 0);
+    }
+  });
+
+  test("a retry opens a race again, and keeps the places of the calls that it repeats", async () => {
+    const result = {
+      index: 0,
+      won: "wait a",
+      returned: [],
+      cancelled: ["wait b"],
+      failure: { tag: "wait", name: "a" },
+    };
+    const task = taskWith([
+      { tag: "begin", name: "b", value: {} },
+      { tag: "again", name: "a", value: { tag: "wait" } },
+      { tag: "race", name: "race", value: result },
+      { kind: "signal", name: "b", value: true },
+    ]);
+    assert.equal((await run(task, (ctx) => ctx.race([ctx.wait("a"), ctx.wait("b")]))).index, 1);
+
+    const retry = taskWith(["reserve", "charge"].map((name) => ({ tag: "again", name, value: { tag: "step" } })));
+    const order = (name) => async (ctx) => {
+      await ctx.step("reserve", prompt);
+      return [await ctx.patched("new"), await ctx.step(name, () => name)];
+    };
+    await assert.rejects(run(retry, order("pay")), { reason: /would run `pay`.* recorded `charge`/ });
+    assert.deepEqual(await run(retry, order("charge")), [false, "charge"]);
+  });
+
   test("the first signal wins, and the other stays", async () => {
     const handler = async (ctx) => {
       const { value } = await ctx.race([ctx.wait("approve"), ctx.wait("reject")]);

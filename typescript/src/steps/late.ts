@@ -15,6 +15,7 @@ export class LateBranches {
   readonly busy = new Set<object>();
   /** The time that the run has waited since it last got further. */
   waitedMs = 0;
+  #awaitedEntries = 0;
   #calls = 0;
   #givenUpBefore = 0;
   #timeouts = 0;
@@ -28,13 +29,15 @@ export class LateBranches {
     this.#calls = this.path.calls;
     const missing = this.path.unusedBetween(this.#givenUpBefore, entries);
     if (this.busy.size || (missing && !recent?.has(quoted(missing)))) {
+      this.#awaitedEntries = entries;
       if (this.waitedMs < QUIET_MS) return true;
       if (missing && !this.busy.size) recent?.add(quoted(missing));
       this.busy.clear();
       this.#timeouts++;
     }
     this.#givenUpBefore = Math.max(this.#givenUpBefore, entries);
-    this.waitedMs = 0;
+    // The turns of a blocked gate come in between, and must not restart the wait.
+    if (entries >= this.#awaitedEntries) this.waitedMs = 0;
     return false;
   }
 }

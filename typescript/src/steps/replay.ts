@@ -31,7 +31,7 @@ export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "finger
 };
 
 /** The value of a `wait` entry. Signals of one name are numbered from 1. */
-export type WaitEnd = { signal: string; number: number } | { timed_out: true };
+export type WaitEnd = ({ signal: string; number: number } | { timed_out: true }) & { in_race?: true };
 
 /** What a blocked call waits for. */
 export interface Need {

@@ -40,7 +40,7 @@ export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Mo
   for (let rival; !call.cancellation && (rival = rivalsOf(call).find(isEarlier)); previous = rival) {
     if (rival === previous) {
       // The rival may wait at the gate for the entries that follow this call.
-      if (gate.isBlocked) break;
+      if (gate.isBlocked || (!rival.turn && run.log.path.divergence({ action: "run", call: rival }))) break;
       if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
       await run.nextChange(LATE_POLL_MS);
       run.check();

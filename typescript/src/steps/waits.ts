@@ -49,9 +49,10 @@ export class Waits {
     return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);
-      call.endedAt = () => log.endOfWait(call.name, signals, end);
+      // A wait that has ended before a deploy put it into `ctx.race` keeps its place.
+      if (!end || end.in_race) call.endedAt = () => log.endOfWait(call.name, signals, end);
       end ??= await this.#awaitSignal(call, signals, ms, options.valueType);
-      if (!found) await this.#recordEnd(call, end, "default" in options);
+      if (!found) await this.#recordEnd(call, call.branch ? { ...end, in_race: true } : end, "default" in options);
       await calls.takeTurn(call, log.endOf("wait", call.name));
       if (!("signal" in end)) {
         if ("default" in options) return options.default;

@@ -200,7 +200,9 @@ class Steps:
             call = await self._ask("wait", name)
             found = self._replay.find("wait", call.name)
             ended = json.loads(found.value) if found else {}
-            if racing := self._races.current:
+            racing = self._races.current
+            # A wait that has ended before a deploy put it into `ctx.race` keeps its place.
+            if racing and (not found or ended.get("in_race")):
                 racing.ended_at = lambda: self._replay.end_of_wait(call.name, signals, ended)
             try:
                 if not found:
@@ -208,7 +210,7 @@ class Steps:
                     # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
                     await self._branches.take_turn(self._replay.end_of_read())
                     ended = await self._waits.await_signal(call, signals, timeout_ms, kind)
-                    await self._waits.record_end(call, ended, may_time_out)
+                    await self._waits.record_end(call, {**ended, "in_race": True} if racing else ended, may_time_out)
                 await self._races.take_turn(call, self._replay.end_of("wait", call.name))
             except asyncio.CancelledError:
                 if self.returns_signals:

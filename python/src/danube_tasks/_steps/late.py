@@ -33,6 +33,7 @@ class LateBranches:
         self._path = path
         self._store = store
         self._given_up_before = 0
+        self._awaited_entries = 0
         self._timeouts = 0
         # The polls since the run last got further, and how far that was.
         self._polls = 0
@@ -60,8 +61,11 @@ class LateBranches:
         missing = self.missing(entries)
         if not self.busy and (missing is None or self.confirmation(missing).is_set()):
             self.give_up(entries)
-            self._polls = 0
+            # The turns of a blocked gate come in between, and must not restart the wait.
+            if entries >= self._awaited_entries:
+                self._polls = 0
             return False
+        self._awaited_entries = entries
         if not self._polls or self._calls != self._path.calls:
             self._polls = 0
             self._calls = self._path.calls
