@@ -315,6 +315,20 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
             self.assertIsNone(await self.deploy(handler))
         self.assertEqual(self.effects, ["a", "b", "crashed"])
 
+    async def test_a_new_call_waits_for_the_patch_of_another_thread(self):
+        def handler(ctx):
+            def patched():
+                ctx.patched("p")
+                ctx.sleep("a", 0)
+
+            with ThreadPoolExecutor(2) as pool:
+                pool.submit(ctx.step, "new", self.effect("new"))
+                pool.submit(patched)
+
+        await self.deploy(lambda ctx: ctx.sleep("a", 0))
+        with quiet_for(1):
+            self.assertIsNone(await self.deploy(handler))
+
     async def test_a_spawn_that_records_nothing_does_not_hold(self):
         def handler(ctx):
             ctx.spawn_many("none", "other", [])

@@ -238,7 +238,8 @@ class Steps:
             if entry := self._replay.find("patch", name):
                 return json.loads(entry.value) is True
             call = Call("patch", name, self._gate.mark())
-            answer = not await self._gate.has_passed(call.mark)
+            with self._gate.patching():
+                answer = not await self._gate.has_passed(call.mark)
             # A replay answers at once, so no other branch may get ahead in this run either.
             with self._branches.holding_turns():
                 with self._lock:

@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import math
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -48,6 +47,7 @@ class Gate:
         # A worker's calls that have gone on without a decision.
         self._undecided: dict[Call, None] = {}
         self._has_warned = False
+        self._open_patches = 0
 
     def mark(self) -> int:
         """Returns the mark for a call that begins in the current branch."""
@@ -77,6 +77,17 @@ class Gate:
             with self._lock:
                 self._path.abandon(call, self._branches.entries_passed)
             raise
+
+    @contextmanager
+    def patching(self) -> Iterator[None]:
+        """Keeps other branches from giving up on this one while it waits for the answer of `patched`."""
+        with self._lock:
+            self._open_patches += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._open_patches -= 1
 
     async def admit(self, call: Call, may_insert: bool = False) -> None:
         """Returns if the call may have its effect. Raises `Held` otherwise."""
@@ -189,9 +200,9 @@ class Gate:
                 await self._branches.take_turn(self._replay.end_of_read())
             quiet_s = 0 if self._is_confirmed(call) else self._quiet_s()
             self._store.allow(quiet_s)
-            for _ in range(math.ceil(quiet_s / POLL_S)):
-                if self._path.replayed != replayed:
-                    break
+            polls = 0
+            while self._path.replayed == replayed and polls * POLL_S < quiet_s:
+                polls = 0 if self._open_patches else polls + 1
                 await pause(POLL_S)
             self._rested_at = replayed
 
