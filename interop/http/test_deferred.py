@@ -27,9 +27,14 @@ class WorkflowCase(BrokerCase):
         self.assertEqual(refused["type"], "Invalid")
         return refused["message"]
 
-    def retry(self, parent: Parent, *flags: str, kept: int = 0) -> None:
-        parent.id = self.broker.ctl_json("tasks", "retry", parent.id, *flags)["new_task"]
-        parent.recorded = kept
+    def submit_retry(self, parent: Parent, *flags: str) -> Any:
+        retried = self.broker.ctl_json("tasks", "retry", parent.id, *flags)
+        parent.id = retried["new_task"]
+        return retried["steps"]
+
+    def retry(self, parent: Parent, *flags: str) -> None:
+        self.submit_retry(parent, *flags)
+        parent.recorded = len(parent.entries("step") + parent.entries("spawn"))
         parent.receive()
 
 
@@ -123,6 +128,9 @@ class Deferred(WorkflowCase):
         hold_up(self.api, self.target)
         settle(self.api, record=[self.deferring(parent, "done", "done")], ack=[parent.message["receipt"]])
         wait_until(lambda: "cannot be published yet" in self.api.task(parent.id)["detail"])
+        self.assertIn("on done: pending", self.broker.ctl("tasks", "get", parent.id))
+        for command in (["overview"], ["topics", "why", self.topic]):
+            self.assertIn(f"`{parent.id}`: its children cannot be published yet", self.broker.ctl(*command))
         self.broker.restart()
         release(self.api, self.target)
         self.expect(parent, "done", "done", "only before")
@@ -166,6 +174,90 @@ class Deferred(WorkflowCase):
         self.assertEqual(fail_again(), second)
         self.assert_no_more()
 
+    def compensated(self, headers: dict[str, str] | None = None) -> Parent:
+        parent = Parent(self.api, self.topic, headers)
+        settle(self.api, record=[self.deferring(parent, "refund", *ANY)])
+        orphan(parent)
+        self.expect(parent, "dead_lettered", "refund")
+        return parent
+
+    def test_it_runs_again_only_for_a_retry_that_was_delivered(self) -> None:
+        job = {f"Danube-Attr-{DEDUP_KEY}": "job"}
+        duplicate, cancelled, delivered = self.compensated(job), self.compensated(), self.compensated()
+        echo(self.api, [Parent(self.api, self.topic, job).message])
+        self.retry(delivered, "--from-step", "handler")
+        delivered.park(0)
+        self.broker.restart()
+        self.submit_retry(duplicate, "--from-step", "handler")
+        self.submit_retry(cancelled, "--from-step", "handler")
+        self.broker.restart()
+        for parent, shown in ((cancelled, "not needed"), (delivered, "started")):
+            self.api.call(f"/tasks{parent.id}:cancel")
+            wait_until(lambda parent=parent: self.api.task(parent.id)["state"] == "cancelled")
+            self.assertIn(f"cancelled: {shown}", self.broker.ctl("tasks", "get", parent.id))
+        wait_until(lambda: not self.api.pull(self.topic, wait_ms=100) and self.api.task(duplicate.id)["state"] == "duplicate")
+        self.expect(delivered, "cancelled", "refund")
+        self.assert_no_more()
+
+    def test_one_that_has_not_run_outlasts_retries_that_cut_its_entry(self) -> None:
+        parent = Parent(self.api, self.topic)
+        settle(self.api, record=[self.deferring(parent, name, "cancelled") for name in ("once", "twice")])
+        orphan(parent)
+        self.retry(parent, "--from-start")
+        settle(self.api, record=[self.deferring(parent, "twice", "cancelled")])
+        orphan(parent)
+        self.submit_retry(parent)
+        self.api.call(f"/tasks{parent.id}:cancel")
+        self.expect(parent, "cancelled", "once", "twice")
+        self.assert_no_more()
+
+    def test_other_data_under_one_name_has_another_key(self) -> None:
+        parent = Parent(self.api, self.topic)
+        settle(self.api, record=[self.deferring(parent, "vm-1", "done") | {"name": "destroy"}])
+        self.seek("earliest")
+        parent.receive()
+        parent.recorded = 0
+        settle(self.api, record=[self.deferring(parent, "vm-2", "done") | {"name": "destroy"}], ack=[parent.message["receipt"]])
+        self.assertEqual(len({task["idempotency_key"] for task in self.expect(parent, "done", "vm-1", "vm-2")}), 2)
+
+    def test_each_copy_of_a_retry_and_each_of_their_retries_has_its_own_key(self) -> None:
+        parent = self.compensated()
+        dead = parent.id
+        keys = set()
+        for _ in range(3):
+            parent.id = dead
+            for flags in (["--again"], []):
+                self.retry(parent, "--from-step", "handler", *flags)
+                orphan(parent)
+                keys.add(self.expect(parent, "dead_lettered", "refund")[0]["idempotency_key"])
+        self.assertEqual(len(keys), 6)
+
+    def test_a_restored_copy_can_be_dropped_without_effects(self) -> None:
+        self.parent().park(0)
+        location = Path(self.enterContext(tempfile.TemporaryDirectory())).as_uri()
+        self.broker.ctl("cluster", "backup", "--to", location)
+        copy = f"{self.topic}-copy"
+        self.assertIn(
+            "--drop-deferred", str(self.broker.ctl_json("topics", "restore", self.topic, "--from", location, "--as", copy))
+        )
+        self.assertEqual(self.broker.ctl_json("topics", "purge", copy, "--dry-run")["deferring_tasks"], 1)
+        with self.assertRaisesRegex(AssertionError, "--drop-deferred"):
+            self.broker.ctl("topics", "delete", copy, "--yes")
+        self.broker.ctl("topics", "delete", copy, "--drop-deferred", "--yes")
+        self.assertNotIn(copy, self.broker.ctl("topics", "list", "--namespace", "default"))
+        self.assertEqual(self.api.depth(self.target)["ready"], 0)
+
+    def test_an_expiry_is_refused_and_a_retry_warns_of_a_dedup_key(self) -> None:
+        parent = Parent(self.api, self.topic)
+        entry = self.deferring(parent, "refund", "failed")
+        [task] = entry["spawn"]["messages"]
+        task["attributes"] = {"x-danube-expires-at-ms": "4000000000000"}
+        self.assertIn("could expire", self.refusal(entry))
+        task["attributes"] = {DEDUP_KEY: "order"}
+        settle(self.api, record=[entry])
+        orphan(parent)
+        self.assertRegex(self.submit_retry(parent, "--from-step", "handler")["warnings"][0], "dedup key.*`refund`")
+
     def test_a_wrong_end_is_refused(self) -> None:
         parent = Parent(self.api, self.topic)
         self.assertIn("`on` has `faild`", self.refusal(self.deferring(parent, "refund", "faild")))
@@ -191,7 +283,7 @@ class ChildrenOfWorkflows(WorkflowCase):
         first = run()
         self.retry(parent, "--from-start")
         self.assertEqual(run(), first)
-        self.retry(parent, "--from-start", "--new-key", "ask", kept=1)
+        self.retry(parent, "--from-start", "--new-key", "ask")
         self.assertEqual(len({*first.values(), *run().values(), "chosen"}), 5)
 
     def test_a_plain_workers_child_inherits_nothing(self) -> None:

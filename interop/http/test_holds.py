@@ -52,6 +52,14 @@ class Holding(StepsCase):
         apply(self.api, record=[step(take(self.api, self.topic), 1)])
         self.assertNotIn("held_since", self.api.task(lease["id"]))
 
+    def test_the_rechecks_of_a_busy_key_delay_no_other(self) -> None:
+        self.api.call(f"/topics{self.topic}:batch", messages=[{"text": "q", "key": key} for key in ["busy"] * 321 + ["quiet"]])
+        _running, *busy, quiet = sorted(self.api.pull_all(self.topic, 322), key=lambda lease: lease["key"])
+        self.broker.ctl("topics", "configure", self.topic, "--queue", "concurrency_per_key=1")
+        hold(self.api, busy)
+        hold(self.api, [quiet])
+        self.assertEqual(take(self.api, self.topic)["id"], quiet["id"])
+
     def test_a_change_is_accepted_during_a_recheck(self) -> None:
         hold(self.api, [self.start()])
         lease = take(self.api, self.topic)

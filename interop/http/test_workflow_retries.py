@@ -38,7 +38,7 @@ class WorkflowRetries(BrokerCase):
     def record(self, lease: Any, *entries: Any) -> None:
         common = {"receipt": lease["receipt"], "is_workflow": True}
         numbered = enumerate(entries, len(self.calls(lease["id"])))
-        settle(self.api, record=[entry | common | {"index": index} for index, entry in numbered])
+        settle(self.api, record=[common | entry | {"index": index} for index, entry in numbered])
 
     def finish(self, lease: Any, *entries: Any) -> str:
         self.record(lease, *entries)
@@ -85,7 +85,8 @@ class WorkflowRetries(BrokerCase):
 
         retried = self.retry(task)
         self.assertEqual((retried["steps"]["repeated"], retried["steps"]["kept_failures"]), (["ship"], ["join:ask"]))
-        self.assertEqual(self.log(retried["new_task"]), self.log(task)[:5])
+        self.assertEqual(self.log(retried["new_task"])[:5], self.log(task)[:5])
+        self.assertEqual(self.calls(retried["new_task"])[3:], ["void ", "again ship"])
 
     def check_a_refund_needs_options(self) -> None:
         task = self.failed(*REFUNDED)
@@ -93,8 +94,9 @@ class WorkflowRetries(BrokerCase):
         self.assert_refused("no recorded step `pey`", "tasks", "retry", task, "--from-start", "--new-key", "pey")
         retried = self.retry(task, "--from-step", "pay", "--new-key", "pay")
         self.assertEqual(retried["steps"]["repeated"], ["pay", "ship", "refund"])
-        [key] = self.log(retried["new_task"])
-        self.assertEqual((key["tag"], key["name"]), ("key", "pay"))
+        self.assertRegex(retried["steps"]["warnings"][0], "keeps its key.*`ship`, `refund`")
+        self.assertEqual(self.calls(retried["new_task"]), ["again pay", "again ship", "key pay"])
+        key = self.log(retried["new_task"])[-1]
 
         [kept] = self.log(self.retry(self.finish(self.take(), *PLAIN), "--from-start")["new_task"])
         self.assertEqual(kept["value"], key["value"])
@@ -126,7 +128,7 @@ class WorkflowRetries(BrokerCase):
         self.failed(*PLAIN)
         for _ in range(2):
             self.assert_refused("1 dead letters .* offset 0: it recorded `refund`", "topics", "replay-dlq", self.topic)
-        self.assertEqual(self.calls(self.take()["id"]), ["step pay"])
+        self.assertEqual(self.calls(self.take()["id"]), ["step pay", "again ship"])
         [letter] = self.broker.ctl_json("topics", "replay-dlq", self.topic, "--from-start", "--dry-run")["letters"]
         self.assertEqual(letter["task"], refused)
         replay = self.broker.ctl_json("topics", "replay-dlq", self.topic, "--from-step", "ship")
@@ -139,6 +141,32 @@ class WorkflowRetries(BrokerCase):
         replay = ["topics", "replay-dlq", self.topic, "--to", other]
         self.assert_refused("all steps would run again.*--from-start", *replay)
         self.assertEqual(self.broker.ctl_json(*replay, "--from-start")["replayed"], 1)
+        self.topic = other
+        self.assertEqual(self.retry(self.finish(self.take(), *PLAIN))["new_task"], f"{other}@1")
+
+    def test_each_copy_gets_a_new_key_of_its_own(self) -> None:
+        task = self.failed(*PLAIN)
+        copies = [self.retry(task, "--from-start", "--new-key", "pay", "--again")["new_task"] for _ in range(3)]
+        self.assertEqual(len({self.log(copy)[0]["value"]["text"] for copy in copies}), 3)
+
+    def test_the_tags_of_a_plain_worker_are_free_text(self) -> None:
+        tags = ["key", "void", "again", "failed", "race", "begin", "try", "patch"]
+        entries = [*(entry(tag, tag) for tag in tags), failure("ship"), entry("patch", "late")]
+        task = self.failed(*(each | {"is_workflow": False} for each in entries))
+        self.assertEqual(self.log(self.retry(task)["new_task"]), self.log(task)[: len(tags)])
+        timeline = self.broker.ctl("tasks", "get", task)
+        for tag in tags:
+            self.assertRegex(timeline, f"step +{tag} ")
+
+    def test_a_repeated_wait_needs_a_new_signal(self) -> None:
+        task = self.api.publish(self.topic)
+        for signal_id in ("kept", "used", "used", "unused"):
+            self.api.call(f"/tasks{task}:signal", name="ok", id=signal_id)
+        first, second = (entry("wait", name, {"signal": "ok", "number": number}) for number, name in enumerate(("ok", "ok#2"), 1))
+        self.finish(self.take(), first, entry("step", "quote"), second, *PLAIN)
+        retried = self.retry(task, "--from-step", "quote")
+        self.assertEqual(retried["steps"]["warnings"], ["needs its signal again: `ok`"])
+        self.assertEqual([each["id"] for each in self.log(retried["new_task"]) if each["kind"] == "signal"], ["kept", "unused"])
 
     def test_a_workflow_whose_log_has_expired_is_refused(self) -> None:
         self.failed(*PLAIN)
@@ -173,5 +201,5 @@ class WorkflowRetries(BrokerCase):
         wait_until(lambda: self.sqs("ListMessageMoveTasks", **source)["Results"][0]["Status"] != "RUNNING")
         [move] = self.sqs("ListMessageMoveTasks", **source)["Results"]
         self.assertEqual((move["FailureReason"], move["ApproximateNumberOfMessagesMoved"]), ("RetryNeedsFromStep", 1))
-        self.assertEqual(self.calls(self.take()["id"]), ["step pay"])
+        self.assertEqual(self.calls(self.take()["id"]), ["step pay", "again ship"])
         self.assertEqual(len(self.sqs("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=20)["Messages"]), 1)

@@ -7,7 +7,7 @@ use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_catalog::change::DeleteTopic;
 use danube_core::{Fault, TopicName};
-use danube_wire::proto::danube_admin as proto;
+use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 
 /// Dead-letter topics that are remembered after they were deleted along with their topic.
@@ -22,9 +22,28 @@ pub(super) async fn call(
     if was_deleted_with_source(deps, &name) {
         return Ok(proto::TopicResponse { success: true });
     }
-    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
     let mut deletion = Deletion::default();
     deletion.prepare(deps, &name, None).await?;
+    delete(deps, caller, name, deletion).await
+}
+
+/// Deletes a topic with the deferred tasks and children that it has not published.
+pub(super) async fn force(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::ForceDeleteTopicRequest,
+) -> Result<control::ForceDeleteTopicResponse, Fault> {
+    delete(deps, caller, TopicName::parse(&request.name)?, Deletion::default()).await?;
+    Ok(control::ForceDeleteTopicResponse {})
+}
+
+async fn delete(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    name: TopicName,
+    deletion: Deletion,
+) -> Result<proto::TopicResponse, Fault> {
+    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
     let change = DeleteTopic { name: name.clone() };
     // After the commit the topic cannot be loaded again, and its owner unloads it.
     let command = deps.access.command_of(change, &caller)?.by(caller.attribution(""));

@@ -70,6 +70,7 @@ async fn check_none_deferred(
         if subscription.is_some() { "seek the subscription to its end" } else { "purge the queue" };
     Err(Fault::precondition(format!(
         "the deferred tasks of {count} unfinished task{plural} of `{topic}` would be lost; \
-         {remedy} first, which publishes those that are deferred on `cancelled`"
+         {remedy} first, which publishes those that are deferred on `cancelled`. To delete the \
+         queue and publish none, as for a restored copy, use topics delete --drop-deferred"
     )))
 }

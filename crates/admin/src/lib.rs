@@ -515,6 +515,12 @@ impl Control for Admin {
         control::SeekSubscriptionRequest => control::SeekSubscriptionResponse
     );
     adapter!(purge_topic, control::PurgeTopicRequest => control::PurgeTopicResponse);
+    unary_with_caller!(
+        "Control",
+        force_delete_topic,
+        delete_topic::force,
+        control::ForceDeleteTopicRequest => control::ForceDeleteTopicResponse
+    );
     scatter_gather!(
         "Control",
         list_topics,

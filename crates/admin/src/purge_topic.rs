@@ -15,6 +15,8 @@ pub(super) async fn call(
     let name = TopicName::parse(&request.name)?;
     let position = request.position.as_deref().map(Position::parse).transpose()?;
     let position = position.unwrap_or(Position::Latest);
+    // A partition that does not respond reports its error below.
+    let deferring_tasks = deps.partitions.count_deferring(&name, None).await.unwrap_or(0);
     let mut partitions = Vec::new();
     for (partition, offsets) in deps.partitions.locate(&name, position).await? {
         let start = Offset(offsets.start);
@@ -34,5 +36,5 @@ pub(super) async fn call(
         }
         partitions.push(purged);
     }
-    Ok(control::PurgeTopicResponse { partitions })
+    Ok(control::PurgeTopicResponse { partitions, deferring_tasks })
 }

@@ -215,6 +215,7 @@ impl ReplayPlan {
             from_start: request.from_start,
             from_step: request.from_step,
             new_keys: request.new_keys,
+            is_repeat: false,
         };
         retry.check()?;
         if retry.names_steps() {

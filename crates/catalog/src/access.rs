@@ -287,6 +287,7 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/PeekMessages", ReadPayload, Topic, Read),
     row("/danube.control.v1.Control/SeekSubscription", ManageTopic, Topic, Destructive),
     row("/danube.control.v1.Control/PurgeTopic", ManageTopic, Topic, Destructive),
+    row("/danube.control.v1.Control/ForceDeleteTopic", ManageTopic, Topic, Destructive),
     row("/danube.control.v1.Control/ListTopics", Lookup, Each, Read),
     row("/danube.control.v1.Control/ExplainFailurePolicy", ManageTopic, Topic, Read),
     row("/danube.control.v1.Control/ReplayDeadLetters", ManageTopic, Topic, Destructive),

@@ -150,6 +150,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Held",
             "Roll back or fix the workflow's code, or accept the change on the Tasks page.",
         ),
+        "publish_failing" => (
+            StatusLevel::Bad,
+            "Cannot publish",
+            "Children or deferred tasks wait until their queue accepts them.",
+        ),
         "deferred_full" => (
             StatusLevel::Warn,
             "Too many delayed messages",

@@ -783,6 +783,8 @@ pub(crate) struct DeferredTask {
     pub(crate) topic: String,
     pub(crate) on: Vec<String>,
     pub(crate) is_started: Option<bool>,
+    #[serde(default)]
+    pub(crate) is_pending: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -41,12 +41,13 @@ pub(crate) struct RetriedSteps {
     kept_failures: Vec<String>,
     /// Deferred tasks that have run, and can run again when the retry ends.
     deferred_again: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl From<RetryPlan> for RetriedSteps {
     fn from(plan: RetryPlan) -> RetriedSteps {
-        let RetryPlan { repeated, repeated_count, kept_failures, deferred_again } = plan;
-        RetriedSteps { repeated, repeated_count, kept_failures, deferred_again }
+        let RetryPlan { repeated, repeated_count, kept_failures, deferred_again, warnings } = plan;
+        RetriedSteps { repeated, repeated_count, kept_failures, deferred_again, warnings }
     }
 }
 
@@ -65,6 +66,7 @@ impl RetriedSteps {
         if !self.deferred_again.is_empty() {
             lines.push(format!("deferred again: {}", list(&self.deferred_again)));
         }
+        lines.extend(self.warnings.iter().map(|warning| one_line(warning)));
         lines
     }
 }

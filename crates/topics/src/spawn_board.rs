@@ -9,6 +9,7 @@ use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 use tokio::sync::Notify;
 
 /// A change to a queue that may not be durable yet.
@@ -91,6 +92,22 @@ impl SpawnBoard {
         if obstacles.is_empty() {
             all.remove(&queue);
         }
+    }
+
+    /// Returns the first task of `queue` among `tasks` whose children or deferred tasks cannot be
+    /// published, with the reason.
+    pub fn failing_publish(
+        &self,
+        queue: TopicId,
+        tasks: impl RangeBounds<Offset> + Clone,
+    ) -> Option<(Offset, String)> {
+        let all = self.obstacles.lock();
+        let publishes =
+            all.get(&queue)?.iter().filter(|(work, _)| matches!(work, Obstructed::Publish { .. }));
+        let firsts = publishes.filter_map(|(_, obstacle)| {
+            Some((*obstacle.tasks.range(tasks.clone()).next()?, obstacle.reason.clone()))
+        });
+        firsts.min()
     }
 
     /// Returns why the children of a task are held up, if they are.

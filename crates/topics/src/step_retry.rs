@@ -5,7 +5,9 @@
 
 mod cut;
 mod entries;
+mod report;
 mod rewrite;
+mod signals;
 #[cfg(test)]
 mod tests;
 

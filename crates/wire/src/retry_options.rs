@@ -21,6 +21,9 @@ pub struct RetryOptions {
     pub from_step: Option<String>,
     #[prost(string, repeated, tag = "3")]
     pub new_keys: Vec<String>,
+    /// Whether the dead letter may have an earlier retry, whose new keys this one must not share.
+    #[prost(bool, tag = "4")]
+    pub is_repeat: bool,
 }
 
 impl RetryOptions {
@@ -71,7 +74,12 @@ mod tests {
     #[test]
     fn the_stored_form_is_pinned() {
         let new_keys = vec!["b".to_owned()];
-        let options = RetryOptions { from_start: true, from_step: Some("a".into()), new_keys };
+        let options = RetryOptions {
+            from_start: true,
+            from_step: Some("a".into()),
+            new_keys,
+            is_repeat: false,
+        };
         assert_eq!(options.to_attribute(), "CAESAWEaAWI=");
         assert!(options.check().is_err());
     }
@@ -79,7 +87,7 @@ mod tests {
     proptest! {
         #[test]
         fn options_round_trip(from_start: bool, from_step: Option<String>, new_keys: Vec<String>) {
-            let options = RetryOptions { from_start, from_step, new_keys };
+            let options = RetryOptions { from_start, from_step, new_keys, is_repeat: true };
             prop_assert_eq!(RetryOptions::parse(&options.to_attribute()), Some(options));
         }
     }

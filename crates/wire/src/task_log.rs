@@ -27,6 +27,8 @@ pub mod kind {
 
 /// The values of [`StepEntry::tag`] that retries and timelines know. See `docs/design/steps.md`.
 pub mod tag {
+    use super::{StepEntry, kind};
+
     pub const STEP: &str = "step";
     pub const TRY: &str = "try";
     pub const SLEEP: &str = "sleep";
@@ -41,6 +43,26 @@ pub mod tag {
     pub const KEY: &str = "key";
     pub const VOID: &str = "void";
     pub const ACCEPT: &str = "accept";
+    pub const AGAIN: &str = "again";
+    pub const RACE: &str = "race";
+
+    /// Returns the tag by which to treat an entry. Tags are free text, so a plain worker's entry
+    /// with a tag of workflows or of the broker is an ordinary step.
+    pub fn of(entry: &StepEntry) -> &str {
+        let has_meaning = match entry.tag.as_str() {
+            KEY | VOID => is_from_retry(entry),
+            AGAIN => entry.is_workflow,
+            FAILED | BEGIN | RACE => entry.is_workflow,
+            PATCH => entry.is_workflow || entry.is_inserted,
+            _ => true,
+        };
+        if has_meaning { &entry.tag } else { STEP }
+    }
+
+    /// Returns whether the broker has written the entry for a retry. A worker's has an attempt.
+    pub fn is_from_retry(entry: &StepEntry) -> bool {
+        entry.kind == kind::STEP && entry.attempt == 0
+    }
 }
 
 /// An entry of a step log.

@@ -21,12 +21,13 @@ use danube_wire::proto::{
 use std::fmt;
 
 /// RPCs that permanently remove messages and are therefore denied on audit topics.
-const MESSAGE_REMOVING_RPCS: [&str; 5] = [
+const MESSAGE_REMOVING_RPCS: [&str; 6] = [
     "/danube.ConsumerService/CancelTaskTree",
     "/danube.task.v1.Tasks/CancelTasks",
     "/danube.task.v1.Tasks/ParkTask",
     "/danube_admin.TopicAdmin/DeleteTopic",
     "/danube.control.v1.Control/PurgeTopic",
+    "/danube.control.v1.Control/ForceDeleteTopic",
 ];
 
 /// The resource on which a caller needs a permission.
@@ -480,6 +481,7 @@ resources! {
     control::PeekMessagesRequest: |req, _| topic(&req.name);
     control::SeekSubscriptionRequest: |req, _| topic(&req.name);
     control::PurgeTopicRequest: |req, _| topic(&req.name);
+    control::ForceDeleteTopicRequest: |req, _| topic(&req.name);
     control::ListTopicsRequest: |req, _| listing(&req.namespace);
     control::OverviewRequest: |req, _| listing(&req.namespace);
     control::ListWorkersRequest: |_req, _| Ok(AuthResource::Unknown);

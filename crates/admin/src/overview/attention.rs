@@ -47,6 +47,7 @@ pub(super) async fn collect(
             }
         }
         items.extend(held_tasks(part));
+        items.extend(failing_publish(deps, part));
         items.extend(parked_tasks(part));
         items.extend(without_first_worker(part));
         items.extend(stalled_webhooks(deps, &view, part));
@@ -117,6 +118,15 @@ fn held_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
         part.base
     ));
     Some(Attention { next, ..attention_item("held", part, &why, count) })
+}
+
+/// Returns an item if children or deferred tasks cannot be published.
+fn failing_publish(deps: &AdminDeps, part: &PartitionSnapshot<'_>) -> Option<Attention> {
+    let (offset, reason) = deps.topics.spawn_board().failing_publish(part.topic.id, ..)?;
+    let task = format!("{}@{offset}", part.name);
+    let why = format!("task `{task}`: {reason}");
+    let next = Some(format!("danube ctl tasks get {task}"));
+    Some(Attention { next, ..attention_item("publish_failing", part, &why, 0) })
 }
 
 /// Returns an item if tasks are ready in a queue to which no worker has subscribed.
@@ -253,7 +263,7 @@ fn rank(code: &str) -> Option<u8> {
     Some(match code {
         "damaged" => 0,
         "stalled" | "read_failing" => 1,
-        "dead_letter_failing" => 2,
+        "dead_letter_failing" | "publish_failing" => 2,
         "key_blocked" | "blocked" | "webhook_paused" | "webhook_suspended" => 3,
         "held" | "failing" | "webhook_backing_off" => 4,
         "no_consumer" | "no_consumer_for_key" | "no_worker" => 5,

@@ -1,6 +1,6 @@
 //! Turns one dead letter into its retry, or finds the reason why it cannot be replayed.
 
-use super::ReplayPlan;
+use super::{REPLAY, ReplayPlan};
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
@@ -26,7 +26,14 @@ impl ReplayPlan {
     fn matches(&self, record: &Record) -> bool {
         let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
         let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
-        self.origin.as_ref().is_none_or(|filter| origin().is_some_and(|of| of.base() == *filter))
+        // A task that was replayed to another queue keeps its first origin.
+        let returns_to = |queue: &TopicName| {
+            self.to.as_ref().zip(record.failed_task()).is_some_and(|(to, failed)| {
+                failed.topic.base() == *queue && to.contains(&failed.topic)
+            })
+        };
+        let is_from = |queue: &TopicName| origin().is_some_and(|of| of.base() == *queue);
+        self.origin.as_ref().is_none_or(|queue| is_from(queue) || returns_to(queue))
             && self.subscription.as_ref().is_none_or(|filter| from == Some(filter.as_str()))
             && self.filters.iter().all(|(key, value)| {
                 let cause = || record.attribute(header::FAILURE_REASON).map(failure_cause::of);
@@ -193,8 +200,13 @@ impl ReplayCandidate {
         if !may_be_refused && (plan.dry_run || !retry::has_steps(attributes)) {
             return;
         }
-        if plan.retry != RetryOptions::default() {
-            attributes.insert(header::RETRY_OPTIONS.to_owned(), plan.retry.to_attribute());
+        let is_repeat = plan.again
+            || plan.log.read_subscription(REPLAY, Offset(0), |replayed| {
+                replayed.is_finished(Offset(self.report.offset))
+            });
+        let options = RetryOptions { is_repeat, ..plan.retry.clone() };
+        if options != RetryOptions::default() {
+            attributes.insert(header::RETRY_OPTIONS.to_owned(), options.to_attribute());
         }
         match deps.partitions.plan_retry(to, retry::steps_only(attributes)).await {
             Ok(planned) => self.report.plan = planned,

@@ -95,6 +95,8 @@ pub(super) async fn rows(
         {
             let separator = if row.detail.is_empty() { "" } else { "; " };
             row.detail = format!("{}{separator}{obstacle}", row.detail);
+            let failing = deps.topics.spawn_board().failing_publish(topic.id, offset..=offset);
+            row.is_publish_failing = failing.is_some();
         }
         let queued = if row.retry_of.is_empty() && messages.contains_key(&offset) {
             log.stored_at(offset, WallMs(row.published))

@@ -168,7 +168,8 @@ async fn attack_20_every_rpc_requires_its_permission() {
             );
         }
         let needs_none = row.resource == Resource::Caller;
-        let lacks = if row.call.ends_with("/ReadSteps") { "either" } else { permission };
+        let reads_steps = row.call.ends_with("/ReadSteps") || row.call.ends_with("/ExportTasks");
+        let lacks = if reads_steps { "either" } else { permission };
         for who in ["nobody", &format!("without-{lacks}")].into_iter().filter(|_| !needs_none) {
             let code = code_for(Some(&fixture.bearer(who, LONG_MS))).await;
             assert_eq!(code, Some(Code::PermissionDenied), "{} as {who}", row.call);

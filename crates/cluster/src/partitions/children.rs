@@ -73,7 +73,9 @@ impl Partitions {
                 return Ok(());
             }
             Err(Fault::precondition(format!(
-                "{remaining}; try again later, or cancel those tasks to drop their children"
+                "{remaining}; try again later, or cancel those tasks to drop their children. \
+                 Deferred tasks stay until they are published, or until topics delete \
+                 --drop-deferred"
             )))
         };
         let calls = stream::iter(partitions).map(drain).buffered(CONCURRENT_PARTITIONS_MAX);

@@ -30,6 +30,13 @@ impl Partitions {
                 let mut described = describe::partition(topics, name, topic).await?;
                 for subscription in &mut described.subscriptions {
                     describe::add_webhook(subscription, &view, name, &self.push_policy);
+                    if subscription.backlog == 0
+                        && let Some((task, why)) =
+                            topics.spawn_board().failing_publish(topic.id, ..)
+                    {
+                        subscription.why = format!("task `{name}@{task}`: {why}");
+                        "publish_failing".clone_into(&mut subscription.why_code);
+                    }
                 }
                 described.encode_to_vec()
             }

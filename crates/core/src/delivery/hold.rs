@@ -22,7 +22,8 @@ pub(super) const RECHECK_OVERDUE_MS: u64 = 60_000;
 const BATCH_LEN: usize = 16;
 /// The number of deliveries after which a busy subscription takes the next batch.
 const DELIVERIES_PER_BATCH: u32 = 64;
-/// How long a batch that waits for the limits of its keys delays the next one, in milliseconds.
+/// How long a batch that waits for the limits of its keys delays the next one once half of the
+/// look-ahead is used, in milliseconds.
 const BATCH_TIMEOUT_MS: u64 = 10_000;
 
 impl Hold {
@@ -120,7 +121,10 @@ impl DeliveryEngine {
             let is_ready = |task: &Offset| {
                 self.slots.find(*task).is_some_and(|id| self.slots.get(id).is_ready())
             };
-            if now < timeout && rechecks.last_batch.iter().any(is_ready) {
+            // Nothing can be delivered, so a ready recheck waits for the limit of its key. Those of
+            // other keys pass it, but must leave room for new tasks.
+            let is_crowded = self.lookahead_capacity() <= self.config.lookahead_max / 2;
+            if is_crowded && now < timeout && rechecks.last_batch.iter().any(is_ready) {
                 self.deferred.timer = Tick::earlier(self.deferred.timer, Some(timeout));
                 return;
             }

@@ -622,10 +622,11 @@ impl DeliveryEngine {
                 return;
             }
             let decision = self.dispatcher.next(&self.slots, &mut self.members, &self.streams);
-            if matches!(decision, DispatchDecision::Send(..))
-                && let Some(deferred) = self.deferred.allocated_mut()
-            {
-                deferred.rechecks.count_delivery();
+            if let DispatchDecision::Send(id, _) = decision {
+                self.resume_deferrals(id, out);
+                if let Some(deferred) = self.deferred.allocated_mut() {
+                    deferred.rechecks.count_delivery();
+                }
             }
             match decision {
                 DispatchDecision::Send(id, ConsumerId::PULL) => self.deliver_pulled(now, id, out),

@@ -5,7 +5,8 @@
 //! not get as far a second time.
 
 use super::event::EventOutcome;
-use super::records::TaskStep;
+use super::records::{EndReason, TaskStep};
+use super::slot::SlotId;
 use super::task_log::{Deferral, DeferralId, Deferrals, LogDraft, LogRewrite, ParentEnd, SpawnId};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::Offset;
@@ -56,6 +57,36 @@ impl DeliveryEngine {
                 .find(|(_, old)| old.spawn.is_detached && old.terms.digest == terms.digest);
             if let Some((id, _)) = replaced {
                 self.record_deferral(id, None, out);
+            }
+        }
+    }
+
+    /// Suspends the deferrals in the `steps` of a rewrite that the failure of a retried task has
+    /// published. Until the retry is delivered, it has nothing for them to undo.
+    pub(super) fn suspend_deferrals(&self, rewrite: &LogRewrite, steps: &mut [TaskStep]) {
+        let is_new_retry = rewrite.is_inherited() && self.lease(rewrite.task()).is_none();
+        for step in steps {
+            let TaskStep::Deferring(id, Some(deferral)) = step else { continue };
+            let on = &mut deferral.terms.on;
+            let is_suspended = match self.deferrals().get(*id) {
+                Some(known) => known.terms.on.is_suspended(),
+                None => is_new_retry && on.contains(ParentEnd::Unacked(EndReason::DeadLettered)),
+            };
+            on.set_suspended(is_suspended);
+        }
+    }
+
+    /// Resumes the suspended deferrals of a task that is being delivered.
+    #[inline]
+    pub(super) fn resume_deferrals(&mut self, slot: SlotId, out: &mut Vec<EngineEffect>) {
+        if self.deferrals().is_empty() {
+            return;
+        }
+        let task = self.slots.get(slot).offset;
+        for (id, mut deferral) in Vec::from_iter(self.deferrals().armed_in(task, task.next())) {
+            if deferral.terms.on.is_suspended() {
+                deferral.terms.on.set_suspended(false);
+                self.record_deferral(id, Some(deferral), out);
             }
         }
     }

@@ -116,6 +116,7 @@ impl DeliveryEngine {
         let Some(mut steps) = rewrite.commit(self.task_log(task)).filter(|_| !is_in_use) else {
             return EventOutcome::Unchanged;
         };
+        self.suspend_deferrals(rewrite, &mut steps);
         if rewrite.is_cut() {
             let spawns = self.progress.tasks().logs.spawns();
             let cut = spawns.filter(|(id, spawn)| spawn.task == task && !rewrite.has_pending(*id));

@@ -50,7 +50,11 @@ impl Operation for Accept {
             Some(task) => format!("`{task}`"),
             None => format!("all tasks of `{}` with that reason", self.topic.as_ref()?),
         };
-        Some(format!("{tasks} will run the changed code; a renamed step has its effect again"))
+        Some(format!(
+            "{tasks} will run the changed code; a renamed step has its effect again, a renamed \
+             defer runs under both names, and a task that would fail does so and starts its \
+             deferred tasks"
+        ))
     }
 
     async fn run(self, session: &Session) -> Result<Accepted, OpError> {

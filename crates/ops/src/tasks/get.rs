@@ -105,7 +105,11 @@ impl Output for TaskDetails {
 }
 
 fn hold_advice(task: &Task) -> String {
-    format!("roll back or fix its code, or run danube ctl tasks accept {}", task.id)
+    format!(
+        "roll back or fix its code, or run danube ctl tasks accept {} to let it do that, with all \
+         effects; a failure starts its deferred tasks",
+        task.id
+    )
 }
 
 fn signal_command(task: &Task) -> String {

@@ -80,8 +80,14 @@ impl Operation for Retry {
             task.is_expired || matches!(task.state.as_str(), "dead_lettered" | "done")
         };
         for task in tasks.iter().filter(may_be_dead) {
-            let request = dead_letters_of(&id, task);
-            let Some(offset) = find_dead_letter(session, &id, &request).await? else { continue };
+            let mut request = dead_letters_of(&id, task);
+            let mut offset = find_dead_letter(session, &id, &request).await?;
+            if offset.is_none() && task.state == "dead_lettered" {
+                // A replay may have brought the task from another queue.
+                request.to = Some(request.name.clone());
+                offset = find_dead_letter(session, &id, &request).await?;
+            }
+            let Some(offset) = offset else { continue };
             let request = ReplayDeadLettersRequest {
                 offset: Some(offset),
                 once: !self.again,

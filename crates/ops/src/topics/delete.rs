@@ -8,7 +8,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
-use danube_wire::proto::control::DescribeTopicResponse;
+use danube_wire::proto::control::{DescribeTopicResponse, ForceDeleteTopicRequest};
 use danube_wire::proto::danube_admin::TopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -18,6 +18,9 @@ use serde::Serialize;
 pub struct Delete {
     #[command(flatten)]
     topic: TopicArg,
+    /// Drop its deferred tasks and unpublished children, which otherwise prevent the deletion
+    #[arg(long)]
+    drop_deferred: bool,
 }
 
 /// The topic that was deleted.
@@ -40,14 +43,23 @@ impl Operation for Delete {
 
     fn warning(&self) -> Option<String> {
         let topic = self.topic.name().ok()?;
-        Some(format!("topic `{topic}` will be deleted, with all its messages and subscriptions"))
+        let dropped = if self.drop_deferred { ", and its deferred tasks will not run" } else { "" };
+        Some(format!(
+            "topic `{topic}` will be deleted, with all its messages and subscriptions{dropped}"
+        ))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
         let topic = self.topic.name()?;
-        let mut topics = session.topics().await?;
-        let request = TopicRequest { name: topic.to_string() };
-        call(topics.delete_topic(session.request(request))).await.map_err(|status| {
+        let name = topic.to_string();
+        let deleted = if self.drop_deferred {
+            let request = session.request(ForceDeleteTopicRequest { name });
+            call(session.control().await?.force_delete_topic(request)).await.map(drop)
+        } else {
+            let request = session.request(TopicRequest { name });
+            call(session.topics().await?.delete_topic(request)).await.map(drop)
+        };
+        deleted.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be deleted"), &status)
         })?;
         // Ignore errors: the dead-letter topic may not exist.

@@ -35,6 +35,9 @@ pub struct Purge {
 pub struct Purged {
     dry_run: bool,
     partitions: Vec<PartitionPurge>,
+    /// Number of the topic's unfinished tasks that had deferred tasks, if any had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deferring_tasks: Option<u64>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -86,7 +89,9 @@ impl Operation for Purge {
             new_start: wire.new_start,
             error: wire.error,
         });
-        let purged = Purged { dry_run: self.dry_run, partitions: partitions.collect() };
+        let deferring_tasks = Some(response.deferring_tasks).filter(|count| *count > 0);
+        let purged =
+            Purged { dry_run: self.dry_run, deferring_tasks, partitions: partitions.collect() };
         match purged.failed().first() {
             Some(first) if purged.failed().len() == purged.partitions.len() => {
                 Err(OpError::refused(format!("{context}: {first}")))
@@ -115,6 +120,15 @@ impl Output for Purged {
         lines.collect::<Vec<_>>().join("\n")
     }
 
+    fn notes(&self) -> Vec<String> {
+        Vec::from_iter(self.deferring_tasks.map(|count| {
+            format!(
+                "tasks with deferred tasks: {count}. Purging one publishes those that are \
+                 deferred on `cancelled` or `purged`; topics delete --drop-deferred does not"
+            )
+        }))
+    }
+
     fn partial(&self) -> Option<String> {
         let failed = self.failed();
         let first = failed.first()?;
@@ -137,8 +151,11 @@ mod tests {
             error: error.map(str::to_owned),
         };
         let partitions = [(0, 80, None), (1, 7, None), (2, 9, Some("it is being unloaded"))];
-        let purged =
-            Purged { dry_run: false, partitions: partitions.into_iter().map(partition).collect() };
+        let purged = Purged {
+            dry_run: false,
+            deferring_tasks: None,
+            partitions: partitions.into_iter().map(partition).collect(),
+        };
         expect![[r#"
             removed offsets 7 to 79 of /default/t-part-0
             removed nothing of /default/t-part-1"#]]

@@ -115,6 +115,9 @@ pub struct ReplayReport {
     /// For up to 50 recorded steps, the number of tasks that run them again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     repeated_steps: BTreeMap<String, u64>,
+    /// Up to 50 different warnings about the steps of the retries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
 }
@@ -281,6 +284,11 @@ impl ReplayReport {
         self.later = response.later;
         let published = response.letters.iter().filter(|letter| letter.error.is_none());
         let plans = published.clone().filter_map(|letter| letter.plan.as_ref());
+        for warning in plans.clone().flat_map(|plan| &plan.warnings) {
+            if self.warnings.len() < NAMED_LEN && !self.warnings.contains(warning) {
+                self.warnings.push(warning.clone());
+            }
+        }
         for name in plans.flat_map(|plan| &plan.repeated) {
             if self.repeated_steps.len() < NAMED_LEN || self.repeated_steps.contains_key(name) {
                 *self.repeated_steps.entry(name.clone()).or_default() += 1;
@@ -370,6 +378,7 @@ impl Output for ReplayReport {
             let steps = self.repeated_steps.iter().map(|(name, tasks)| format!("{name} ({tasks})"));
             notes.push(format!("runs again: {}", one_line(&Vec::from_iter(steps).join(", "))));
         }
+        notes.extend(self.warnings.iter().map(|warning| one_line(warning)));
         if self.failed > 1 && !self.dry_run {
             notes.push(format!("{} dead letters stay pending; --dry-run lists them", self.failed));
         }

@@ -3,15 +3,13 @@
 use super::entries::{Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure};
 use danube_core::Fault;
 use danube_core::text::shell_word;
-use danube_wire::proto::task::{RetryPlan, StepEntry};
+use danube_wire::proto::task::StepEntry;
 use danube_wire::record::Record;
 use danube_wire::record::header::{NEEDS_STEPS, ORIGINAL_DEFERRED};
 use danube_wire::retry_options::RetryOptions;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use std::collections::BTreeSet;
 
-/// Maximum number of names in each list of a retry's report.
-const REPORTED_STEPS_MAX: usize = 50;
 /// Number of names that a refusal lists.
 const NAMES_IN_ADVICE: usize = 10;
 /// The place after all recorded steps, unless a step has this name.
@@ -32,6 +30,8 @@ pub(crate) struct Cut {
     pub(super) dropped: BTreeSet<u32>,
     pub(super) new_keys: BTreeSet<String>,
     pub(super) from_start: bool,
+    pub(super) is_repeat: bool,
+    ending: Ending,
 }
 
 impl Cut {
@@ -71,7 +71,13 @@ impl Cut {
         } else {
             from_failure(log, ending)?
         };
-        let mut cut = Cut { dropped, new_keys: BTreeSet::new(), from_start: options.from_start };
+        let mut cut = Cut {
+            dropped,
+            new_keys: BTreeSet::new(),
+            from_start: options.from_start,
+            is_repeat: options.is_repeat,
+            ending,
+        };
         for name in &options.new_keys {
             cut.add_key(log, name)?;
         }
@@ -90,7 +96,13 @@ impl Cut {
             ));
         }
         let new_keys = options.new_keys.iter().cloned().collect();
-        Ok(Cut { dropped: BTreeSet::new(), new_keys, from_start: true })
+        Ok(Cut {
+            dropped: BTreeSet::new(),
+            new_keys,
+            from_start: true,
+            is_repeat: options.is_repeat,
+            ending: Ending::DeadLettered,
+        })
     }
 
     fn add_key(&mut self, log: &[StoredStep], name: &str) -> Result<(), Fault> {
@@ -99,7 +111,8 @@ impl Cut {
         };
         let named = calls(log).filter(|(call, entry)| call.has_key() && is_named(entry));
         let entries: Vec<&StepEntry> = named.map(|(_, entry)| entry).collect();
-        let has_key = log.iter().any(|step| step.entry.tag == tag::KEY && step.entry.name == name);
+        let has_key =
+            log.iter().any(|step| tag::of(&step.entry) == tag::KEY && step.entry.name == name);
         if entries.is_empty() && !has_key {
             let known = calls(log).map(|(call, _)| call).filter(|call| call.has_key());
             return Err(unknown_step("--new-key", name, known));
@@ -120,24 +133,9 @@ impl Cut {
         self.dropped.contains(&entry.index)
     }
 
-    /// Describes the retry to its operator.
-    pub(crate) fn report(&self, log: &[StoredStep], ending: Ending) -> RetryPlan {
-        let kept = || calls(log).filter(|(_, entry)| !self.drops(entry));
-        let ended: BTreeSet<Call<'_>> =
-            kept().filter(|(_, entry)| entry.tag != tag::TRY).map(|(call, _)| call).collect();
-        let repeated =
-            calls(log).filter(|(call, entry)| self.drops(entry) || !ended.contains(call));
-        let repeated = labels(repeated.map(|(call, _)| call));
-        let failures = kept().filter(|(_, entry)| entry.is_failure).map(|(call, _)| call.label());
-        let deferred = kept()
-            .filter(|(_, entry)| ending == Ending::DeadLettered && runs_on_failure(entry))
-            .map(|(call, _)| call.name.to_owned());
-        RetryPlan {
-            repeated_count: repeated.len() as u32,
-            repeated: repeated.into_iter().take(REPORTED_STEPS_MAX).collect(),
-            kept_failures: failures.take(REPORTED_STEPS_MAX).collect(),
-            deferred_again: deferred.take(REPORTED_STEPS_MAX).collect(),
-        }
+    /// Returns whether the task's failure has published what the entry defers.
+    pub(super) fn has_run(&self, entry: &StepEntry) -> bool {
+        self.ending == Ending::DeadLettered && runs_on_failure(entry)
     }
 }
 
@@ -154,7 +152,7 @@ fn whole_calls(log: &[StoredStep], selects: impl Fn(&StepEntry) -> bool) -> BTre
 }
 
 fn ends_call(entry: &StepEntry) -> bool {
-    ![tag::TRY, tag::TIMER, tag::BEGIN].contains(&entry.tag.as_str())
+    ![tag::TRY, tag::TIMER, tag::BEGIN].contains(&tag::of(entry))
 }
 
 /// Drops the cause and the failures of the calls that ran beside it, and keeps their results.
@@ -220,8 +218,8 @@ fn may_be_undone(why: &str, failure: Option<Call<'_>>) -> Fault {
     let place = failure.map_or_else(|| HANDLER.to_owned(), Call::label);
     Fault::precondition(format!(
         "{why}, so earlier steps may have been undone; retry it with --from-step NAME or \
-         --from-start, and with --new-key NAME for each step that was undone; if none was, use \
-         --from-step {}",
+         --from-start, and with --new-key NAME for each step that was undone and each that undid \
+         one; if none was, use --from-step {}",
         shell_word(&place)
     ))
 }
@@ -231,13 +229,13 @@ fn unknown_step<'a>(flag: &str, name: &str, known: impl Iterator<Item = Call<'a>
     Fault::precondition(format!("it has no recorded step `{name}` for {flag}; it has {known}"))
 }
 
-/// Returns the label of each call once, in order.
-fn labels<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<String> {
+/// Returns the label of each call once, in order. A race is only the sum of its calls.
+pub(super) fn labels<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    calls.filter(|call| seen.insert(*call)).map(Call::label).collect()
+    calls.filter(|call| call.tag != tag::RACE && seen.insert(*call)).map(Call::label).collect()
 }
 
-fn listed(names: &[String]) -> String {
+pub(super) fn listed(names: &[String]) -> String {
     let shown = Vec::from_iter(names.iter().take(NAMES_IN_ADVICE).map(|name| format!("`{name}`")));
     match names.len() - shown.len() {
         0 if shown.is_empty() => "none".to_owned(),

@@ -15,8 +15,8 @@ pub(super) struct Call<'a> {
 impl<'a> Call<'a> {
     /// Returns `None` for an entry that no replay has to reach.
     pub(super) fn of(entry: &'a StepEntry) -> Option<Call<'a>> {
-        let tag = match entry.tag.as_str() {
-            tag::FAILED | tag::KEY | tag::VOID | tag::PATCH => return None,
+        let tag = match tag::of(entry) {
+            tag::FAILED | tag::KEY | tag::VOID | tag::AGAIN | tag::PATCH => return None,
             tag::TRY => tag::STEP,
             tag::TIMER | tag::BEGIN => tag::WAIT,
             "" => &entry.kind,
@@ -26,7 +26,7 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn has_key(self) -> bool {
-        ![tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER].contains(&self.tag)
+        ![tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER, tag::RACE].contains(&self.tag)
     }
 
     /// Returns the name under which an operator sees the call. A join has the name of its spawn.
@@ -75,12 +75,13 @@ pub(super) struct Cause<'a> {
 
 impl<'a> Cause<'a> {
     pub(super) fn of(log: &'a [StoredStep]) -> Option<Cause<'a>> {
-        let end = &log.iter().rfind(|step| step.entry.tag == tag::FAILED)?.entry;
+        let end = &log.iter().rfind(|step| tag::of(&step.entry) == tag::FAILED)?.entry;
         let value: Value = serde_json::from_slice(&end.value).ok()?;
         let (call, failure) = calls(log).rfind(|(call, entry)| {
             entry.is_failure && call.name == end.name && value["tag"] == call.tag
         })?;
-        let has_call_after = |index| calls(log).any(|(_, entry)| entry.index > index);
+        let has_call_after =
+            |index| calls(log).any(|(call, entry)| call.tag != tag::RACE && entry.index > index);
         // The joins of one spawn share an entry, so an earlier one may have tolerated a child.
         let is_shared = call.tag == tag::JOIN && failed_children(log, call.name) > 1;
         let is_continued = value["is_continued"] == true

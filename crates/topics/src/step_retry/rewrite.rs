@@ -5,25 +5,39 @@
 use super::cut::Cut;
 use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
 use super::is_watched_again;
+use super::signals::UsedSignals;
+use danube_core::Offset;
 use danube_core::delivery::task_log::LogHead;
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{RetryWait, StoredStep, kind, tag};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
+const JSON: &str = "application/json";
+
 impl Cut {
-    /// Turns the failed task's `log`, which ends at `head`, into that of its retry. Its length
-    /// changes if any of its entries does, because that is how the engine tells a cut from a copy.
-    pub(crate) fn apply(&self, log: &mut Vec<StoredStep>, head: LogHead, wait: RetryWait) {
+    /// Turns the failed task's `log`, which ends at `head`, into that of its retry `task`. Its
+    /// length changes if any of its entries does, which is how the engine tells a cut from a copy.
+    pub(crate) fn apply(
+        &self,
+        log: &mut Vec<StoredStep>,
+        head: LogHead,
+        task: Offset,
+        wait: RetryWait,
+    ) {
         let is_workflow = is_workflow(log);
         let joins = FailedJoins::of(log, self);
-        let keys = self.keys(log, head);
-        let is_kept = |entry: &StepEntry| {
-            let is_spent = [tag::FAILED, tag::KEY, tag::VOID].contains(&entry.tag.as_str());
-            !self.from_start && !is_spent && !self.drops(entry)
+        let keys = self.keys(log, head, task);
+        let mut remains = self.remains(log);
+        UsedSignals::of(log, self).remove_from(log);
+        let is_kept = |entry: &StepEntry| match tag::of(entry) {
+            tag::FAILED | tag::KEY | tag::VOID | tag::AGAIN => false,
+            tag::PATCH if is_workflow => true,
+            _ => !self.from_start && !self.drops(entry),
         };
         let last = log.iter().rfind(|step| has_own_index(&step.entry) && is_kept(&step.entry));
-        let next_index = last.map_or(0, |step| step.entry.index + 1);
+        let last = last.map(|step| step.entry.index).max(remains.keys().next_back().copied());
+        let next_index = last.map_or(0, |index| index + 1);
         let mut has_written = !keys.is_empty();
         let mut recorded = 0;
         log.retain_mut(|step| match step.entry.kind.as_str() {
@@ -44,7 +58,9 @@ impl Cut {
                 let StepEntry { index, at, .. } = step.entry;
                 recorded = index + 1;
                 if index < next_index && !is_kept(&step.entry) {
-                    *step = StoredStep::of(StepEntry { index, at, ..broker_entry(tag::VOID) });
+                    let void =
+                        || StoredStep::of(StepEntry { index, at, ..broker_entry(tag::VOID) });
+                    *step = remains.remove(&index).unwrap_or_else(void);
                     has_written = true;
                 }
                 index < next_index
@@ -63,18 +79,92 @@ impl Cut {
         }
     }
 
+    /// Returns what takes the place of dropped entries, by their index: markers, and the deferred
+    /// tasks that have not run. The retry may end before it defers those again.
+    fn remains(&self, log: &[StoredStep]) -> BTreeMap<u32, StoredStep> {
+        let mut markers = self.markers(log);
+        let mut remains = BTreeMap::new();
+        for step in log.iter().filter(|step| has_own_index(&step.entry)) {
+            let old = &step.entry;
+            let is_cut = self.drops(old) || tag::is_from_retry(old);
+            let is_owed = is_cut && step.defers() && !self.has_run(old);
+            let marker = markers.remove(&old.index);
+            if marker.is_none() && !is_owed {
+                continue;
+            }
+            let mut entry = StepEntry {
+                index: old.index,
+                at: old.at,
+                name: old.name.clone(),
+                fingerprint: old.fingerprint.clone(),
+                is_workflow: old.is_workflow,
+                is_inserted: old.is_inserted,
+                ..broker_entry(tag::VOID)
+            };
+            if let Some(value) = marker {
+                tag::AGAIN.clone_into(&mut entry.tag);
+                JSON.clone_into(&mut entry.content_type);
+                entry.value = value;
+                entry.is_workflow = true;
+            }
+            let remaining = if is_owed {
+                let StepEntry { topic, count, on, principal, .. } = old.clone();
+                StoredStep {
+                    entry: StepEntry { topic, count, on, principal, ..entry },
+                    ..step.clone()
+                }
+            } else {
+                StoredStep::of(entry)
+            };
+            remains.insert(old.index, remaining);
+        }
+        remains
+    }
+
+    /// Returns the values of a workflow's `again` entries by their index. A dropped call may have
+    /// had its effect, so changed code that no longer reaches it must be held.
+    fn markers(&self, log: &[StoredStep]) -> BTreeMap<u32, Vec<u8>> {
+        const MARKED: [&str; 5] = [tag::STEP, kind::SPAWN, tag::WAIT, tag::SLEEP, tag::DEFER];
+        if self.from_start || !is_workflow(log) {
+            return BTreeMap::new();
+        }
+        let dropped = || calls(log).filter(|(_, entry)| self.drops(entry));
+        // A retry that succeeds does not reach the calls that have reacted to the failure.
+        let last = match Cause::of(log) {
+            Some(cause) => cause.is_continued.then_some(cause.index),
+            None => dropped().rfind(|(_, entry)| entry.is_failure).map(|(_, entry)| entry.index),
+        };
+        let is_reached = |entry: &StepEntry| last.is_none_or(|last| entry.index <= last);
+        let mut indexes = BTreeMap::new();
+        for (call, entry) in dropped() {
+            if MARKED.contains(&call.tag) && is_reached(entry) {
+                let value = json!({"tag": call.tag}).to_string().into_bytes();
+                indexes.insert((&entry.name, value), entry.index);
+            }
+        }
+        // The first marker of a call counts. A worker that shuts down writes them too.
+        for entry in log.iter().rev().map(|step| &step.entry) {
+            if tag::of(entry) == tag::AGAIN && is_reached(entry) {
+                indexes.insert((&entry.name, entry.value.clone()), entry.index);
+            }
+        }
+        indexes.into_iter().map(|((_, value), index)| (index, value)).collect()
+    }
+
     /// Returns the `key` entries of earlier retries and of this one.
-    fn keys(&self, log: &[StoredStep], head: LogHead) -> Vec<StepEntry> {
-        let earlier = log.iter().map(|step| &step.entry).filter(|entry| entry.tag == tag::KEY);
+    fn keys(&self, log: &[StoredStep], head: LogHead, task: Offset) -> Vec<StepEntry> {
+        let earlier = log.iter().map(|step| &step.entry).filter(|entry| tag::of(entry) == tag::KEY);
         let mut keys: BTreeMap<&str, StepEntry> =
             earlier.map(|entry| (entry.name.as_str(), entry.clone())).collect();
-        // Each failure has a salt of its own, and a retry that is published twice has only one.
-        let value = json!({"salt": head.to_string()}).to_string();
+        // Each failure has a salt of its own, and a retry that is published twice has only one,
+        // unless the operator has asked for another copy.
+        let salt = if self.is_repeat { format!("{head}@{task}") } else { head.to_string() };
+        let value = json!({"salt": salt}).to_string();
         for name in &self.new_keys {
             let key = StepEntry {
                 name: name.clone(),
                 value: value.clone().into_bytes(),
-                content_type: "application/json".to_owned(),
+                content_type: JSON.to_owned(),
                 ..broker_entry(tag::KEY)
             };
             keys.insert(name, key);

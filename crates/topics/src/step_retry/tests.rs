@@ -38,6 +38,7 @@ fn record(log: &mut Vec<StoredStep>, entries: &str, is_workflow: bool) {
                 entry.tag = tag.to_owned();
                 entry.value = cause.to_string().into_bytes();
                 entry.is_workflow = is_workflow;
+                entry.attempt = 1;
                 entry.on.extend((tag == "defer").then(|| words[2].to_owned()));
             }
         }
@@ -72,9 +73,9 @@ fn options(text: &str) -> RetryOptions {
 
 fn retry(log: &mut Vec<StoredStep>, how: &str) -> Result<RetryPlan, Fault> {
     let cut = Cut::decide(log, &options(how), Ending::DeadLettered)?;
-    let plan = cut.report(log, Ending::DeadLettered);
+    let plan = cut.report(log);
     let head = LogHead { last: Offset(7), len: log.len() as u32 };
-    cut.apply(log, head, RetryWait { from: WallMs(1), until: WallMs(2) });
+    cut.apply(log, head, Offset(1), RetryWait { from: WallMs(1), until: WallMs(2) });
     let indexed = log.iter().filter(|step| entries::has_own_index(&step.entry));
     assert!(indexed.zip(0..).all(|(step, index)| step.entry.index == index), "{log:?}");
     Ok(plan)
@@ -116,11 +117,14 @@ fn a_worker_watches_failed_children_again_and_forgets_later_spawns() {
 #[test]
 fn a_workflow_continues_at_the_failure_that_ended_it() {
     let mut log = workflow("step extra !, step mail, try pay, step pay !, failed pay step");
-    assert_eq!(kept(log.clone(), ""), "step extra !, step mail");
+    assert_eq!(kept(log.clone(), ""), "step extra !, step mail, void, again pay");
     let plan = retry(&mut log, "").unwrap();
     assert_eq!(plan.repeated, ["pay"]);
     assert_eq!(plan.kept_failures, ["extra"]);
-    assert_eq!(kept(workflow("step a, timer w, timer w, wait w !, failed w wait"), ""), "step a");
+    assert_eq!(
+        kept(workflow("step a, timer w, timer w, wait w !, failed w wait"), ""),
+        "step a, void, void, again w"
+    );
 }
 
 #[test]
@@ -133,8 +137,8 @@ fn without_a_cause_a_workflow_keeps_every_failure() {
 #[test]
 fn concurrent_steps_keep_their_results_and_repeat_their_failures() {
     let log = workflow("try c, step a !, step b, step c !, failed a step");
-    assert_eq!(kept(log.clone(), ""), "void, void, step b");
-    assert_eq!(kept(log, "a"), "void, void, step b");
+    assert_eq!(kept(log.clone(), ""), "void, again a, step b, again c");
+    assert_eq!(kept(log, "a"), "void, again a, step b, again c");
 }
 
 #[test]
@@ -147,7 +151,7 @@ fn a_workflow_waits_only_for_the_children_that_ended_it() {
     );
     assert_eq!(
         kept(workflow(&format!("{log}, step c !, failed c step")), ""),
-        format!("{tolerated}, spawn b, spawned b")
+        format!("{tolerated}, spawn b, spawned b, again c")
     );
     let one_join = "spawn a, spawn b, outcome a !, outcome b !, join a !";
     assert_eq!(kept(workflow(&format!("{one_join}, failed handler")), ""), one_join);
@@ -157,8 +161,8 @@ fn a_workflow_waits_only_for_the_children_that_ended_it() {
 fn steps_after_the_failure_need_the_operators_decision() {
     let log = workflow("step pay, step ship !, step refund, failed ship step continued");
     assert!(refusal(log.clone(), "").starts_with("it recorded `refund` after `ship` had failed"));
-    assert_eq!(kept(log.clone(), "ship"), "step pay");
-    assert_eq!(kept(log, "pay +pay"), "key pay");
+    assert_eq!(kept(log.clone(), "ship"), "step pay, again ship");
+    assert_eq!(kept(log, "pay +pay"), "again pay, again ship, key pay");
     assert!(refusal(workflow("step a !, failed a step, step b"), "").ends_with("--from-step a"));
     let log = workflow("spawn a, outcome a !, join a !, step mail, outcome a !, failed a join");
     assert!(refusal(log.clone(), "").ends_with("--from-step join:a"));
@@ -179,21 +183,44 @@ fn a_deferred_task_that_has_run_needs_the_operators_decision() {
 #[test]
 fn the_answer_to_a_patch_outlasts_an_earlier_step() {
     let log = workflow("step a, patch p, signal s, step b");
-    assert_eq!(kept(log.clone(), "a"), "void, patch p, signal s");
-    assert_eq!(kept(log, "start"), "");
+    assert_eq!(kept(log.clone(), "a"), "again a, patch p, signal s, again b, void");
+    assert_eq!(kept(log, "start"), "void, patch p");
 }
 
 #[test]
 fn a_new_key_lasts_until_the_step_gets_another() {
     let mut log = workflow("step a, step b");
     retry(&mut log, "start +a").unwrap();
-    let keyed = log.clone();
+    let salt = |log: &[StoredStep]| {
+        log.iter().rfind(|step| step.entry.tag == "key").map(|step| step.entry.value.clone())
+    };
+    let first = salt(&log);
     for how in ["", "a", "start", "a +a"] {
         record(&mut log, "step a !, failed a step", true);
         retry(&mut log, how).unwrap();
-        assert_eq!(log == keyed, how != "a +a", "{how}");
+        assert_eq!(salt(&log) == first, how != "a +a", "{how}");
     }
-    assert_eq!(kept(workflow("spawn a, spawn a/2, step b"), "a +a"), "key a, key a/2");
+    assert_eq!(
+        kept(workflow("spawn a, spawn a/2, step b"), "a +a"),
+        "again a, again a/2, again b, key a, key a/2"
+    );
+}
+
+#[test]
+fn a_call_keeps_its_first_marker_through_later_retries() {
+    let mut log = workflow("step a, step b !, failed b step");
+    retry(&mut log, "a").unwrap();
+    record(&mut log, "step a !, failed a step", true);
+    assert_eq!(kept(log.clone(), ""), "again a, again b");
+    assert_eq!(kept(log, "start"), "");
+}
+
+#[test]
+fn a_race_is_decided_again_only_after_an_earlier_step() {
+    let mut log = workflow("step a, race race, step b !, failed b step");
+    assert_eq!(kept(log.clone(), ""), "step a, race race, again b");
+    assert_eq!(kept(log.clone(), "a"), "again a, void, again b");
+    assert_eq!(retry(&mut log, "a").unwrap().repeated, ["a", "b"]);
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl TopicHandle {
                 self.read_salts(head, &mut parent).await?;
             }
             for step in steps {
-                step.inherited = Some(parent.pass_on(&step.entry));
+                step.inherited = Some(parent.pass_on(step));
             }
         }
         Ok(())
@@ -61,7 +61,7 @@ impl TopicHandle {
         let Some(mut parent) = self.read_parent(task).await? else { return Ok(()) };
         log.iter().for_each(|step| parent.note(&step.entry));
         for step in log.iter_mut().filter(|step| step.defers()) {
-            step.inherited = Some(parent.pass_on(&step.entry));
+            step.inherited = Some(parent.pass_on(step));
         }
         Ok(())
     }
@@ -79,7 +79,7 @@ impl TopicHandle {
         let batch = scan::read_within(log, task, limit, &self.namespace_budget()).await?;
         let found = batch.records.into_iter().find(|(offset, _)| *offset == task);
         let message = found.and_then(|(_, stored)| Record::parse(stored).ok());
-        Ok(message.map(|message| Parent::new(seed.key_of_record(task, &message), &message)))
+        Ok(message.map(|message| Parent::new(seed.key_of_record(task, &message), task, &message)))
     }
 
     /// Returns the head of a log to which a retry may have added salts.

@@ -6,7 +6,7 @@ use danube_core::delivery::task_log::{
     ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, EndSet, FINGERPRINT_LEN_MAX,
     LogRefusal, OUTPUT_RECORD_BYTES_MAX, RefusalKind, SPAWN_CHILDREN_MAX,
 };
-use danube_core::task::attribute::DEDUP_KEY;
+use danube_core::task::attribute::{DEDUP_KEY, EXPIRES_AT};
 use danube_core::text::truncate;
 use danube_wire::proto::stream::{Output, Spawn, Step};
 use danube_wire::proto::task::StepEntry;
@@ -111,6 +111,12 @@ pub(super) fn signal(entry: StepEntry) -> Result<StoredStep, Fault> {
 
 fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
     EndSet::parse(&spawn.on)?;
+    let expires = spawn.messages.iter().any(|task| task.attributes.contains_key(EXPIRES_AT));
+    if expires && !spawn.on.is_empty() {
+        return Err(Fault::invalid(format!(
+            "a deferred task could expire before its parent ends; remove `{EXPIRES_AT}`"
+        )));
+    }
     // A plain worker's duplicates have the outcome of their original.
     if !is_workflow && spawn.on.is_empty() {
         return Ok(());

@@ -21,7 +21,7 @@ use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::PendingAppends;
 use danube_wire::proto::task::StepEntry;
-use danube_wire::task_log::{LogRecord, StoredStep, kind};
+use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
 use danube_wire::unary::Message;
 use tokio::sync::oneshot;
 
@@ -274,15 +274,15 @@ impl TopicHandle {
                 bytes += encoded.len();
                 if let Some(terms) = step.deferral() {
                     let position = links.first + roles.len() as u32;
-                    deferring.push((step.spawn_id(), terms, step.entry.index, position));
+                    deferring.push((step.spawn_id(), terms, step.entry.clone(), position));
                 }
                 roles.push((step.role(), encoded.len() as u32));
                 record.entries.push(encoded);
             }
             let offset = self.write_step_record(record).await?;
             rewrite.add_record(offset, &roles);
-            for (id, terms, index, position) in deferring {
-                rewrite.add_deferral(id, terms, index, position);
+            for (id, terms, entry, position) in deferring {
+                rewrite.add_deferral(id, terms, entry.index, position, tag::is_from_retry(&entry));
             }
             last = Some(offset);
         }

@@ -72,7 +72,7 @@ impl Topics {
         let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
         let log = self.read_failed_log(identity.id, dead, &options).await?;
         let cut = Cut::of_retry(log.as_deref(), &message, &options)?;
-        Ok(log.map(|log| cut.report(&log, Ending::DeadLettered)))
+        Ok(log.map(|log| cut.report(&log)))
     }
 
     /// Gives a task the steps of the task that it retries, unless it has them. That normally
@@ -156,7 +156,7 @@ impl Topics {
         if is_due() {
             let cut = Cut::of_retry(log.as_deref(), message, options)?;
             let mut log = log.unwrap_or_default();
-            cut.apply(&mut log, dead.head, retry_wait(topic, Clock::wall()));
+            cut.apply(&mut log, dead.head, task, retry_wait(topic, Clock::wall()));
             queue.replace_steps(subscription.id, task, None, log).await?;
         }
         Ok(if is_complete { Inheritance::Complete } else { Inheritance::Expired })
@@ -236,9 +236,9 @@ impl Topics {
             None => Cut::without_log(options, true)
                 .map_err(|_| steps_lost(&TaskId { topic: identity.name.clone(), offset: task }))?,
         };
-        let plan = log.as_ref().map(|log| cut.report(log, Ending::Blocked));
+        let plan = log.as_ref().map(|log| cut.report(log));
         let mut log = log.unwrap_or_default();
-        cut.apply(&mut log, head, retry_wait(topic, Clock::wall()));
+        cut.apply(&mut log, head, task, retry_wait(topic, Clock::wall()));
         let is_changed = log.len() != head.len as usize;
         if is_changed && !queue.replace_steps(subscription, task, Some(head), log).await? {
             return Err(Fault::retry("the task's step log has just changed; try again"));

@@ -4,12 +4,14 @@
 //! It is stored with their entry, because the parent's message may be deleted before they are
 //! published.
 
-use super::tag;
+use super::{StoredStep, tag};
 use crate::proto::stream::Message;
 use crate::proto::task::StepEntry;
 use crate::record::Record;
 use crate::record::header::{ORIGINAL_IDEMPOTENCY_KEY, REPLAY_COUNT, REPLAYED_AS};
 use crate::record::idempotency::hash_fields;
+use crate::retry_options::RetryOptions;
+use danube_core::Offset;
 use danube_core::task::attribute::{FAIRNESS_KEY, PRIORITY};
 use std::collections::BTreeMap;
 
@@ -50,29 +52,31 @@ pub struct Parent {
 }
 
 impl Parent {
-    pub fn new(key: String, message: &Record) -> Parent {
+    pub fn new(key: String, task: Offset, message: &Record) -> Parent {
         let priority = message.attribute(PRIORITY).unwrap_or_default().to_owned();
         let fairness_key = message.fairness_key().to_owned();
-        // A retry through SQS has no count.
-        let run = message.attribute(REPLAY_COUNT).or(message.attribute(REPLAYED_AS));
+        let count = message.attribute(REPLAY_COUNT).unwrap_or_default();
+        let failed = message.attribute(REPLAYED_AS).unwrap_or_default();
+        let repeat = RetryOptions::of(message).is_repeat.then(|| task.to_string());
         Parent {
             own: Inherited { key, priority, fairness_key },
-            run: run.unwrap_or_default().to_owned(),
+            run: format!("{count} {failed} {}", repeat.unwrap_or_default()),
             salts: BTreeMap::new(),
         }
     }
 
     /// Takes the next entry of the parent's log.
     pub fn note(&mut self, entry: &StepEntry) {
-        if entry.tag == tag::KEY {
+        if tag::of(entry) == tag::KEY {
             self.salts.insert(entry.name.clone(), entry.value.clone());
         }
     }
 
-    /// Returns what the children of `entry` inherit.
-    pub fn pass_on(&self, entry: &StepEntry) -> Inherited {
-        // A deferred task that has run must not suppress that of a retry.
-        let run = if entry.on.is_empty() { "" } else { &self.run };
+    /// Returns what the children of `step` inherit.
+    pub fn pass_on(&self, step: &StoredStep) -> Inherited {
+        let entry = &step.entry;
+        // A deferred task must not suppress that of a retry, or one with other data.
+        let run = step.deferral().map(|terms| [self.run.as_bytes(), &terms.digest.0].concat());
         // Only a workflow's names are unique.
         let index = if entry.is_workflow { String::new() } else { entry.index.to_string() };
         let key = derive_key(&[
@@ -80,7 +84,7 @@ impl Parent {
             entry.tag.as_bytes(),
             entry.name.as_bytes(),
             self.salts.get(&entry.name).map_or(&[], Vec::as_slice),
-            run.as_bytes(),
+            &run.unwrap_or_default(),
             index.as_bytes(),
         ]);
         if entry.is_workflow {
@@ -109,7 +113,7 @@ mod tests {
             ..StreamMessage::default()
         };
         let record = Record::parse(encode_trusted(ProducerId(1), &message)).unwrap();
-        Parent::new("k".to_owned(), &record)
+        Parent::new("k".to_owned(), Offset(0), &record)
     }
 
     fn entry(tag: &str, name: &str) -> StepEntry {
@@ -118,7 +122,9 @@ mod tests {
 
     fn key(parent: &Parent, entry: &StepEntry) -> String {
         let mut child = Message::default();
-        parent.pass_on(entry).add_to(0, &mut child);
+        let step =
+            StoredStep { messages: vec![bytes::Bytes::new()], ..StoredStep::of(entry.clone()) };
+        parent.pass_on(&step).add_to(0, &mut child);
         child.attributes[ORIGINAL_IDEMPOTENCY_KEY].clone()
     }
 
@@ -138,7 +144,11 @@ mod tests {
     fn a_salt_renews_the_keys_of_one_spawn() {
         let plain = parent((PRIORITY, "urgent"));
         let mut salted = parent((PRIORITY, "urgent"));
-        salted.note(&StepEntry { value: b"salt".to_vec(), ..entry(tag::KEY, "pay") });
+        salted.note(&StepEntry {
+            kind: "step".into(),
+            value: b"salt".to_vec(),
+            ..entry(tag::KEY, "pay")
+        });
         for (name, is_new) in [("pay", true), ("pay#2", false)] {
             let spawn = entry("spawn", name);
             assert_eq!(key(&plain, &spawn) != key(&salted, &spawn), is_new, "{name}");
@@ -147,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_child_keeps_the_priority_and_the_key_that_it_names() {
-        let inherited = parent((PRIORITY, "urgent")).pass_on(&entry("spawn", "pay"));
+        let inherited =
+            parent((PRIORITY, "urgent")).pass_on(&StoredStep::of(entry("spawn", "pay")));
         let mut child = Message::default();
         inherited.add_to(0, &mut child);
         assert_eq!(child.attributes[PRIORITY], "urgent");

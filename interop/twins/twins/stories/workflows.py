@@ -10,7 +10,7 @@ from urllib.parse import quote
 from ..side import Side
 from ..story import Skip, operation
 from .families import Families
-from .topics import UNFINISHED, Lease, TopicStory
+from .topics import UNFINISHED, Lease, Subscription, TopicStory
 
 #: The end that each state is. Only a purge or a seek discards a task of these stories.
 ENDS = {"done": "done", "dead_lettered": "failed", "dropped": "failed", "cancelled": "cancelled", "discarded": "cancelled"}
@@ -38,6 +38,12 @@ class Workflows(Families):
         self.cleanups = f"/{self.name}/cleanups"
         self.post(f"/topics{self.cleanups}:create")
         self.ledgers: dict[Side, Ledger] = {}
+        self.delivered: set[str] = set()
+
+    def lease(self, subscription: Subscription, count: int | None = None) -> list[Lease]:
+        leases = super().lease(subscription, count)
+        self.delivered.update(lease.task for lease in leases)
+        return leases
 
     def poison_policy(self) -> str:
         return self.one_of("dead_letter", "dead_letter", "block", "drop")
@@ -61,7 +67,11 @@ class Workflows(Families):
         for parent in ledger.armed.keys() - {task["id"] for task in unfinished}:
             state = side.get(f"/tasks{parent}")["state"]
             if state not in UNFINISHED:
-                ledger.due.update((name, parent, state) for name, on in ledger.armed.pop(parent).items() if ENDS[state] in on)
+                was_delivered = parent in map(side.localize, self.delivered)
+                for name, on in ledger.armed.pop(parent).items():
+                    # What a failure has published is not published again for a retry that never ran.
+                    if ENDS[state] in on and (was_delivered or "failed" not in on):
+                        ledger.due[name, parent, state] += 1
         published = Counter(map(identity, side.stored(self.cleanups)))
         if published != ledger.due:
             yield f"deferred tasks are missing: {ledger.due - published}; others are not due: {published - ledger.due}"

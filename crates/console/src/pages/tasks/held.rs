@@ -23,7 +23,9 @@ pub(super) fn advice() -> Markup {
     html! {
         p.hint {
             "A held task continues by itself after a rollback or a fix. Accepting the change runs \
-             the new code as it is, so a renamed step has its effect a second time."
+             the new code as it is, so a renamed step has its effect a second time, and a \
+             renamed defer runs under both names. A task that would fail does so, and starts its \
+             deferred tasks."
         }
     }
 }

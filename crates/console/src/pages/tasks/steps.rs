@@ -50,6 +50,7 @@ fn deferred(task: &DeferredTask) -> Markup {
     html! {
         p {
             "A task on " (links::topic(&task.topic)) ", if this one ends as " (task.on.join(" or "))
+            @if task.is_pending { " " (chip(StatusLevel::Warn, "pending")) }
             @match task.is_started {
                 Some(true) => { " " (chip(StatusLevel::Good, "started")) }
                 Some(false) => { " " (chip(StatusLevel::Info, "not needed")) }

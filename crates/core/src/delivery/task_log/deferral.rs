@@ -43,6 +43,7 @@ const FAILED: u8 = 2;
 const CANCELLED: u8 = 4;
 const EXPIRED: u8 = 8;
 const PURGED: u8 = 16;
+const SUSPENDED: u8 = 32;
 
 impl EndSet {
     /// Parses the `on` of a deferred task.
@@ -69,8 +70,20 @@ impl EndSet {
         Ok(EndSet(bits))
     }
 
+    /// Returns whether the set contains no end until its task is delivered.
+    pub(in crate::delivery) fn is_suspended(self) -> bool {
+        self.0 & SUSPENDED != 0
+    }
+
+    pub(in crate::delivery) fn set_suspended(&mut self, is_suspended: bool) {
+        self.0 = if is_suspended { self.0 | SUSPENDED } else { self.0 & !SUSPENDED };
+    }
+
     /// Every end is exactly one of `done`, `failed` and `cancelled`.
     pub fn contains(self, end: ParentEnd) -> bool {
+        if self.is_suspended() {
+            return false;
+        }
         let ParentEnd::Unacked(reason) = end else { return self.0 & DONE != 0 };
         let bits = match reason {
             EndReason::DeadLettered | EndReason::Replayed | EndReason::Dropped => FAILED,

@@ -5,6 +5,7 @@ use super::deferral::{Deferral, DeferralId, DeferralTerms};
 use super::{Chain, EntryRole, LogHead, PendingSpawn, RecordLinks, SpawnId, StepCounts, TaskLog};
 use crate::delivery::records::TaskStep;
 use crate::ids::Offset;
+use crate::task::KeyHash;
 use std::collections::BTreeMap;
 
 /// A step log whose records are being written. It changes nothing until it is committed.
@@ -18,6 +19,8 @@ pub struct LogRewrite {
     /// The spawns without a `spawned` entry, by their index.
     unconfirmed: BTreeMap<u32, (SpawnId, PendingSpawn)>,
     deferrals: BTreeMap<DeferralId, Deferral>,
+    /// Those of `deferrals` that are detached, by their digest.
+    detached: BTreeMap<KeyHash, DeferralId>,
 }
 
 impl LogRewrite {
@@ -29,6 +32,7 @@ impl LogRewrite {
             counts: StepCounts::default(),
             unconfirmed: BTreeMap::new(),
             deferrals: BTreeMap::new(),
+            detached: BTreeMap::new(),
         }
     }
 
@@ -65,11 +69,27 @@ impl LogRewrite {
         self.chain = Some(Chain::extended(self.chain.as_ref(), record, len, total_bytes));
     }
 
-    /// Notes that an entry of the record which was added last defers tasks.
-    pub fn add_deferral(&mut self, id: SpawnId, terms: DeferralTerms, index: u32, position: u32) {
+    /// Notes that an entry of the record which was added last defers tasks. One that a retry has
+    /// cut `is_detached`, and gives way to a later equal.
+    pub fn add_deferral(
+        &mut self,
+        id: SpawnId,
+        terms: DeferralTerms,
+        index: u32,
+        position: u32,
+        is_detached: bool,
+    ) {
         let Some(chain) = self.chain else { return };
         let spawn = PendingSpawn::at(self.task, index, position, chain.last.record);
-        self.deferrals.insert(DeferralId { task: self.task, entry: id }, Deferral { terms, spawn });
+        let spawn = PendingSpawn { is_detached, ..spawn };
+        if let Some(replaced) = self.detached.remove(&terms.digest) {
+            self.deferrals.remove(&replaced);
+        }
+        let id = DeferralId { task: self.task, entry: id };
+        if is_detached {
+            self.detached.insert(terms.digest, id);
+        }
+        self.deferrals.insert(id, Deferral { terms, spawn });
     }
 
     pub fn deferral_ids(&self) -> impl Iterator<Item = DeferralId> {
@@ -78,6 +98,11 @@ impl LogRewrite {
 
     pub(in crate::delivery) fn has_deferral(&self, id: DeferralId) -> bool {
         self.deferrals.contains_key(&id)
+    }
+
+    /// Returns whether the new log comes from a dead task.
+    pub(in crate::delivery) fn is_inherited(&self) -> bool {
+        self.expected.is_none()
     }
 
     /// Returns whether the new log is no mere copy of the one that it replaces.

@@ -12,31 +12,47 @@ pub(super) struct Deferred {
     pub(super) topic: String,
     /// The ends of the task that start it.
     pub(super) on: Vec<String>,
-    /// Null until the task has ended.
+    /// Null until the task has ended, and while it is pending.
     pub(super) is_started: Option<bool>,
+    /// Whether it is due, while the publishing of what this task has deferred is failing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_pending: bool,
 }
 
 impl Deferred {
     /// Notes whether the end of `parent` has started it.
     pub(super) fn conclude(&mut self, parent: &Task) {
         let ends = EndSet::parse(&self.on).ok();
-        self.is_started = ends.zip(end_of(parent)).map(|(ends, end)| ends.contains(end));
+        let has_run =
+            ends.is_some_and(|ends| ends.contains(ParentEnd::Unacked(EndReason::DeadLettered)));
+        let is_suspended = has_run && is_undelivered_retry(parent);
+        let is_due =
+            ends.zip(end_of(parent)).map(|(ends, end)| ends.contains(end) && !is_suspended);
+        self.is_pending = is_due == Some(true) && parent.is_publish_failing;
+        self.is_started = is_due.filter(|_| !self.is_pending);
     }
 
     pub(super) fn summary(&self) -> String {
         let state = match self.is_started {
             Some(true) => ": started",
             Some(false) => ": not needed",
+            None if self.is_pending => ": pending",
             None => "",
         };
         format!("to {} on {}{state}", self.topic, self.on.join(", "))
     }
 }
 
+fn is_undelivered_retry(task: &Task) -> bool {
+    let has_worker = task.events.iter().any(|event| event.started > 0);
+    !task.retry_of.is_empty() && task.attempts == 0 && task.history.is_empty() && !has_worker
+}
+
 fn end_of(task: &Task) -> Option<ParentEnd> {
     let discard =
         task.error.as_ref().and_then(|error| DiscardReason::from_error_type(&error.r#type));
-    let reasons = [EndReason::DeadLettered, EndReason::Dropped, EndReason::Cancelled];
+    let reasons =
+        [EndReason::DeadLettered, EndReason::Dropped, EndReason::Cancelled, EndReason::Duplicate];
     let unacked =
         reasons.into_iter().chain(discard.map(EndReason::Discarded)).map(ParentEnd::Unacked);
     unacked.chain([ParentEnd::Done]).find(|end| end.state() == task.state)

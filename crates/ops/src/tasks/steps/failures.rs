@@ -11,7 +11,7 @@ use std::collections::HashSet;
 pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) {
     let has_failed = FAILED_STATES.contains(&task.state.as_str());
     let cause = find_cause(rows, task, end).filter(|_| has_failed);
-    let is_call = |row: &Step| row.kind != kind::SIGNAL && row.kind != tag::ACCEPT;
+    let is_call = |row: &Step| ![kind::SIGNAL, tag::ACCEPT, tag::RACE].contains(&row.kind.as_str());
     // A recorded failure is permanent, and a client need not say which one it has passed on.
     let may_be_any = has_failed
         && task.error.as_ref().is_none_or(|error| error.is_permanent && error.step.is_empty());

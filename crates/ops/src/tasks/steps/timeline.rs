@@ -20,8 +20,17 @@ const LISTED_CHILDREN_MAX: usize = 5;
 const ERROR_LEN: usize = 200;
 const TRACEBACK_LEN: usize = 2_000;
 /// The tags with which the worker libraries record something other than a plain step or spawn.
-const TAGS: [&str; 8] =
-    [tag::SLEEP, tag::TIMER, tag::WAIT, tag::JOIN, tag::SUBMIT, tag::TRY, tag::PATCH, tag::KEY];
+const TAGS: [&str; 9] = [
+    tag::SLEEP,
+    tag::TIMER,
+    tag::WAIT,
+    tag::JOIN,
+    tag::SUBMIT,
+    tag::TRY,
+    tag::PATCH,
+    tag::KEY,
+    tag::RACE,
+];
 /// The state of a child whose outcome the log does not have.
 const PENDING: &str = "pending";
 /// The state of a child whose outcome may be among the entries that were not read.
@@ -44,7 +53,7 @@ pub(in crate::tasks) struct Steps {
 pub(super) struct Step {
     /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
     /// (of a failed child), submit (children published with the ack), try (a failed one that is
-    /// repeated), defer, patch, accept (of changed code) or key (a new one, from a retry).
+    /// repeated), defer, patch, race, accept (of changed code) or key (a new one, from a retry).
     pub(super) kind: String,
     pub(super) name: String,
     /// When it was recorded.
@@ -145,9 +154,8 @@ impl Timeline {
                         *child = Child::ended(entry);
                     }
                 }
-                _ if entry.is_workflow && entry.tag == tag::FAILED => self.end = Some(entry),
-                _ if entry.is_workflow && entry.tag == tag::BEGIN => {}
-                _ if entry.name.is_empty() && entry.tag == tag::VOID => {}
+                _ if tag::of(&entry) == tag::FAILED => self.end = Some(entry),
+                _ if [tag::BEGIN, tag::VOID, tag::AGAIN].contains(&tag::of(&entry)) => {}
                 _ => self.rows.push(Step::from(entry)),
             }
         }
@@ -220,14 +228,15 @@ impl From<StepEntry> for Step {
     fn from(mut entry: StepEntry) -> Step {
         let is_signal = entry.kind == kind::SIGNAL;
         let tags = if is_signal { &[tag::ACCEPT] } else { TAGS.as_slice() };
+        let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let is_free_text = entry.tag == tag::TRY && !json["try"].is_u64();
         let kind = if !entry.on.is_empty() {
             tag::DEFER.to_owned()
-        } else if tags.contains(&entry.tag.as_str()) {
+        } else if tags.contains(&tag::of(&entry)) && !is_free_text {
             entry.tag.clone()
         } else {
             entry.kind.clone()
         };
-        let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
         let has_error = entry.is_failure || kind == tag::TRY;
         let failure = if has_error { &json } else { &Value::Null };
         let length_ms = json["ms"].as_u64().filter(|_| kind == tag::SLEEP || kind == tag::TIMER);
@@ -242,6 +251,10 @@ impl From<StepEntry> for Step {
             }
             tag::PATCH if json == true => Some("takes the new code".to_owned()),
             tag::PATCH => Some("stays with the old code".to_owned()),
+            tag::RACE => Some(match json["won"].as_str() {
+                Some(call) => format!("won by {call}"),
+                None => format!("won by branch {}", json["index"]),
+            }),
             tag::KEY => Some("has a new idempotency key".to_owned()),
             tag::ACCEPT => Some(String::from_utf8_lossy(&entry.value).into_owned()),
             _ => length_ms.map(|ms| format!("until {}", time(entry.at.saturating_add(ms)))),
@@ -259,6 +272,7 @@ impl From<StepEntry> for Step {
                 topic: entry.topic,
                 on: entry.on,
                 is_started: None,
+                is_pending: false,
             }),
             kind,
             name: entry.name,

@@ -1,0 +1,73 @@
+//! Tells an operator what a retry does.
+
+use super::cut::{Cut, labels, listed};
+use super::entries::{Call, calls, is_workflow};
+use super::signals::UsedSignals;
+use danube_core::task::attribute::DEDUP_KEY;
+use danube_wire::proto::stream::Message;
+use danube_wire::proto::task::RetryPlan;
+use danube_wire::task_log::{StoredStep, tag};
+use danube_wire::unary::Message as _;
+use std::collections::BTreeSet;
+
+/// Maximum number of names in each list of a retry's report.
+const REPORTED_STEPS_MAX: usize = 50;
+
+impl Cut {
+    /// Describes the retry to its operator.
+    pub(crate) fn report(&self, log: &[StoredStep]) -> RetryPlan {
+        let kept = || calls(log).filter(|(_, entry)| !self.drops(entry));
+        let ended: BTreeSet<Call<'_>> =
+            kept().filter(|(_, entry)| entry.tag != tag::TRY).map(|(call, _)| call).collect();
+        let repeated =
+            calls(log).filter(|(call, entry)| self.drops(entry) || !ended.contains(call));
+        let repeated = labels(repeated.map(|(call, _)| call));
+        let failures = kept().filter(|(_, entry)| entry.is_failure).map(|(call, _)| call.label());
+        let deferred =
+            kept().filter(|(_, entry)| self.has_run(entry)).map(|(call, _)| call.name.to_owned());
+        RetryPlan {
+            warnings: self.warnings(log),
+            repeated_count: repeated.len() as u32,
+            repeated: repeated.into_iter().take(REPORTED_STEPS_MAX).collect(),
+            kept_failures: failures.take(REPORTED_STEPS_MAX).collect(),
+            deferred_again: deferred.take(REPORTED_STEPS_MAX).collect(),
+        }
+    }
+
+    fn warnings(&self, log: &[StoredStep]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut warn = |names: Vec<String>, text: &str| {
+            if !names.is_empty() {
+                warnings.push(format!("{text}: {}", listed(&names)));
+            }
+        };
+        if !self.new_keys.is_empty() {
+            let repeated = calls(log).filter(|(_, entry)| self.drops(entry)).map(|(call, _)| call);
+            let unchanged =
+                repeated.filter(|call| call.has_key() && !self.new_keys.contains(call.name));
+            warn(labels(unchanged), "keeps its key, so its provider may ignore the repeat");
+        }
+        warn(UsedSignals::of(log, self).names(), "needs its signal again");
+        let deduplicated =
+            log.iter().filter(|step| self.has_run(&step.entry) && has_dedup_key(step));
+        warn(
+            deduplicated.map(|step| step.entry.name.clone()).collect(),
+            "has a dedup key, and does not run again within that key's window",
+        );
+        if self.from_start && is_workflow(log) {
+            warnings.push(
+                "--from-start holds no changed code, so a renamed step has its effect again"
+                    .to_owned(),
+            );
+        }
+        if self.is_repeat && is_workflow(log) {
+            warnings.push("this copy lacks the steps and new keys of earlier retries".to_owned());
+        }
+        warnings
+    }
+}
+
+fn has_dedup_key(step: &StoredStep) -> bool {
+    let mut tasks = step.messages.iter().cloned().flat_map(Message::decode);
+    tasks.any(|task| task.attributes.contains_key(DEDUP_KEY))
+}
