@@ -144,8 +144,8 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
 
 
 def _name(node: Node, scope: Scope) -> str:
-    # The libraries refuse a name that concurrent branches share.
-    name = f"{node.name}{node.id}" if node.name in SHARED_NAMES and scope.is_concurrent else node.name
+    # The libraries refuse a name that concurrent branches share. A rename keeps the end of a name.
+    name = f"{node.name}{node.id}" if node.name.endswith(SHARED_NAMES) and scope.is_concurrent else node.name
     return name + scope.items if scope.names_items else name
 
 
