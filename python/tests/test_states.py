@@ -66,3 +66,15 @@ class Doubts(Case):
         with mock.patch.object(self.client, "_call", with_gap), self.assertLogs("danube_tasks", "WARNING") as logs:
             self.assertEqual((await self.client.get(task)).state, "waiting")
         self.assertIn("it may have failed over", logs.output[0])
+
+    async def test_cancel_reaches_a_task_whose_broker_did_not_respond_to_the_search(self) -> None:
+        task = await self.client.submit("unfound")
+        call = self.client._call
+
+        async def with_gap(method: str, **fields: Any) -> Any:
+            response = await call(method, **fields)
+            return type(response)(gaps=["a broker did not respond"]) if method == "ListTasks" else response
+
+        with mock.patch.object(self.client, "_call", with_gap), self.assertLogs("danube_tasks", "WARNING"):
+            await self.client.cancel(task)
+        self.assertEqual((await self.client.get(task)).state, "cancelled")

@@ -339,3 +339,15 @@ test("get warns of a state that the broker doubts", async (t) => {
   assert.equal((await connect(t, broker, { fetch: withGap, logger }).get(task)).state, "waiting");
   assert.match(warnings.join(), /it may have failed over/);
 });
+
+test("cancel reaches a task whose broker did not respond to the search", async (t) => {
+  const client = connect(t, broker);
+  const task = await client.submit("unfound");
+  const withGap = async (url, init) => {
+    if (!String(url).includes("/v1/tasks?")) return fetch(url, init);
+    return Response.json({ tasks: [], topics: [], gaps: ["a broker did not respond"] });
+  };
+  const logger = { info: () => {}, warn: () => {}, error: assert.fail };
+  await connect(t, broker, { fetch: withGap, logger }).cancel(task);
+  assert.equal((await client.get(task)).state, "cancelled");
+});

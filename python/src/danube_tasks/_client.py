@@ -361,7 +361,11 @@ class Client:
         found = await self._call("ListTasks", root=root, limit=1)
         for gap in found.gaps:
             log.warning("%r may go on elsewhere: %s", root, gap)
-        return [PARTITION.sub("", partition) for partition in found.topics]
+        partitions = list(found.topics)
+        if found.gaps and re.fullmatch(r"/[^/]+/.+@[0-9]+", root):
+            # The broker that did not respond may be the owner of the task itself.
+            partitions.append(root.rpartition("@")[0])
+        return [PARTITION.sub("", partition) for partition in partitions]
 
     def _backend(self) -> Backend:
         io = io_thread()

@@ -54,5 +54,7 @@ export async function cancelTree(
 async function topicsOf(transport: Transport, root: string): Promise<string[]> {
   const { topics, gaps } = await listTasks(transport, { root, limit: "1" });
   for (const gap of gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
+  // The broker that did not respond may be the owner of the task itself.
+  if (gaps.length && /^\/[^/]+\/.+@\d{1,15}$/.test(root)) topics.push(parseTaskId(root).partition);
   return topics.map(baseName);
 }
