@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 import unittest
 from contextlib import suppress
 from unittest import mock
@@ -55,6 +56,26 @@ class Races(unittest.IsolatedAsyncioTestCase):
         self.ctx = TestContext(signals={"reject": 1, "approve": 2})
         await self.deliver(handler)
         self.assertEqual(self.ctx._store.entries.pop().tag, "race")
+        self.assertEqual(await self.deliver(handler), 1)
+
+    async def test_a_step_lets_an_earlier_signal_pass_on_a_busy_event_loop(self):
+        async def keep_busy():
+            while True:
+                time.sleep(0.003)
+                await asyncio.sleep(0)
+
+        async def work():
+            self.ctx.signal("stop")
+
+        async def only_works(ctx):
+            await ctx.step("work", work)
+
+        async def handler(ctx):
+            return (await ctx.race(ctx.step("work", work), ctx.wait("stop"))).index
+
+        # This is the log of a run that has crashed before the wait recorded anything.
+        await self.deliver(only_works)
+        self.addCleanup(asyncio.create_task(keep_busy()).cancel)
         self.assertEqual(await self.deliver(handler), 1)
 
     async def test_a_late_winner_wins_again_in_any_place(self):

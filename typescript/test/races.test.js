@@ -159,3 +159,17 @@ describe("races", { concurrency: true }, () => {
     });
   }
 });
+
+test("a step lets an earlier signal pass on a busy event loop", async (t) => {
+  const task = taskWith([
+    { kind: "signal", name: "stop", value: true },
+    { tag: "step", name: "work", value: 1, index: 0, at: 1 },
+  ]);
+  let busy = setImmediate(function keepBusy() {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30);
+    busy = setImmediate(keepBusy);
+  });
+  t.after(() => clearImmediate(busy));
+  const { index } = await run(task, (ctx) => ctx.race([ctx.step("work", prompt), ctx.wait("stop")]));
+  assert.equal(index, 1);
+});

@@ -43,6 +43,8 @@ export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Mo
       if (gate.isBlocked || (!rival.turn && run.log.path.divergence({ action: "run", call: rival }))) break;
       if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
       await run.nextChange(LATE_POLL_MS);
+      // On a busy event loop no turn may pass during the pause, and this call would be first again for ever.
+      await run.takeTurnAfterReplay();
       run.check();
       if (run.hasEnded) throw new Abandoned();
     }

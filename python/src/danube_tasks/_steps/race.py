@@ -288,6 +288,8 @@ class Races:
                 if self._branches.is_restarting:
                     await self._branches.until(lambda: Need("race"))
                 await pause(POLL_S)
+                # On a busy event loop no turn passes during the pause, and this call would be first again for ever.
+                await self._branches.take_turn(self._replay.end_of_read())
                 self._branches.check_open()
             previous = rival
             await self._branches.take_turn(rival.turn or self._replay.end_of_replay())
