@@ -86,6 +86,24 @@ def _renew_retries(context: "weakref.ref[Context[Any]]") -> None:
         ctx.is_last_attempt = False
 
 
+class _GuardedClient:
+    """The attribute `Context.client`. A held handler that reads it gets its park again, and so cannot act through it."""
+
+    def __get__(self, context: "Context[Any] | None", owner: type) -> "Client":
+        if context is None or "client" not in vars(context):
+            raise AttributeError("client")
+        if context._steps:
+            context._steps.check_not_held()
+        client: Client = vars(context)["client"]
+        return client
+
+    def __set__(self, context: "Context[Any]", client: "Client") -> None:
+        vars(context)["client"] = client
+
+    def __delete__(self, context: "Context[Any]") -> None:
+        del vars(context)["client"]
+
+
 class Context(Generic[T]):
     """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
 
@@ -103,6 +121,8 @@ class Context(Generic[T]):
     # The asyncio task or the thread in which the handler was called.
     _main_branch = 0
 
+    client = _GuardedClient()
+
     def __init__(self, client: "Client", lease: Lease) -> None:
         self.client, self._lease = client, lease
         self.id = f"{lease.topic}@{lease.offset}"
@@ -113,18 +133,6 @@ class Context(Generic[T]):
         """Whether a failure now ends the task. It does for a request, which is never retried."""
         self.payload: bytes = lease.message.payload
         self.attributes: Mapping[str, str] = lease.message.attributes
-
-    @property
-    def client(self) -> "Client":
-        """The worker's client."""
-        if self._steps:
-            self._steps.check_not_held()
-        client: Client = vars(self)["client"]
-        return client
-
-    @client.setter
-    def client(self, client: "Client") -> None:
-        vars(self)["client"] = client
 
     @cached_property
     def data(self) -> T:
