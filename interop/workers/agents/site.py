@@ -174,7 +174,7 @@ class Site:
         variables = {"DANUBE_SERVICE_ADDR": broker.url, "DANUBE_HTTP_ADDR": broker.http_url}
         variables |= {"QUEUE": QUEUE, "RUN_DIRECTORY": str(self.directory)}
         variables |= {"RELEASE": str(self.release), "RENAMED": json.dumps(self._renamed)}
-        handlers = package.home / f"agents{package.extension}"
+        handlers = package.home / f"soak_agents{package.extension}"
         worker.spawn([package.interpreter, *package.command, "worker", handlers], {**os.environ, **variables})
 
     def _kill(self, process: Process, counted_as: str) -> None:
