@@ -125,6 +125,7 @@ class McpTest(BrokerTest):
             templates = "templates: [{pattern: /default/agents/**, intent: task_queue}]"
             await self.call(session, "apply_desired_state", {"manifest": templates})
             await self.call(session, "publish_message", {"topic": "/default/t", "message": "m"})
+            await self.call(session, "signal_task", {"task": "/default/t@0", "name": "go", "value": "true"})
             known = {
                 "task": "/default/t@0", "root": "run-7",
                 "pattern": "/default/agents/**",
