@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
-from ..side import Side
+from ..side import Side, topic_of
 from ..story import HOURS_MS, Skip, operation
 from .tasks import QueueStory
 from .topics import UNFINISHED, Lease, encoded
@@ -25,6 +25,7 @@ class Families(QueueStory):
     def begin(self) -> None:
         super().begin()
         self.has_spawned = False
+        self.salts: dict[tuple[Side, str], dict[str, int]] = {}
         self.with_logs: set[str] = set()
         for topic in [self.topic, f"/{self.name}/tools"][: self.one_of(1, 2)]:
             self.create(topic)
@@ -62,6 +63,11 @@ class Families(QueueStory):
     def steps(self, task: str) -> list[Any]:
         def read(side: Side) -> Any:
             response = side.get(side.localize(f"/tasks{task}:steps"))
+            for entry in response["entries"]:
+                if entry.get("tag") == "key":
+                    # Allowed.OFFSETS: a salt consists of offsets. Equal ones get equal numbers.
+                    salts = self.salts.setdefault((side, topic_of(task)), {})
+                    entry["value"]["text"] = f"salt {salts.setdefault(entry['value']['text'], len(salts))}"
             entries = []
             for kind, group in itertools.groupby(response["entries"], lambda entry: entry["kind"]):
                 run = list(group)
