@@ -1,4 +1,4 @@
-"""The short form of the property test for workflows."""
+"""The short form of the property test for workflows. Its cases are fixed, and the long form looks for new ones."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from pathlib import Path
 
 class Replays(unittest.TestCase):
     def play(self, *options):
-        command = [sys.executable, "-m", "replays", *options]
+        command = [sys.executable, "-m", "replays", "--seed=5", *options]
         played = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True)
         self.assertEqual(played.returncode, 0, played.stdout + played.stderr)
 

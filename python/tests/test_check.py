@@ -62,6 +62,11 @@ class Check(unittest.IsolatedAsyncioTestCase):
                 found = await findings(self.waiting, order(value_type=int), state)
             self.assertEqual(found, [(kind, "a signal `go` does not fit its type")])
 
+    async def test_a_removed_step_without_a_fingerprint_fails_the_check(self):
+        self.waiting._store.entries[0].fingerprint = ""
+        found = await findings(self.waiting, lambda ctx: ctx.wait("go"))
+        self.assertEqual(found, [(Kind.HELD_LATER, "would continue, but has not reached its recorded `charge`")])
+
     async def test_a_new_question_before_the_recorded_calls_is_reported(self):
         found = await findings(self.waiting, lambda ctx: ctx.park("charge?"))
         self.assertEqual(found, [(Kind.HELD_LATER, "would continue, but has not reached its recorded `charge`")])

@@ -1,9 +1,12 @@
-"""The fingerprints of arguments that are not plain JSON data."""
+"""The fingerprints of arguments that are not plain JSON data, and of functions."""
 
 import unittest
 from dataclasses import dataclass
+from functools import cache, partial
 
+from danube_tasks import step
 from danube_tasks._steps.fingerprint import fingerprint_of
+from danube_tasks._steps.targets import target_of
 from pydantic import BaseModel, HttpUrl
 from sqlalchemy import create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
@@ -83,3 +86,15 @@ class Arguments(unittest.TestCase):
             session.add(row)
             session.commit()
         self.assertEqual(fingerprint_of([row]), fingerprint_of([[7]]))
+
+
+class Targets(unittest.TestCase):
+    def test_a_lambda_counts_by_the_words_in_its_code(self):
+        names = []
+        target = target_of(lambda: [Node(name.strip("-"), links=1) for name in names])
+        self.assertEqual(target, "['-', 'Node', 'links', 'names', 'strip']")
+
+    def test_wrappers_do_not_count(self):
+        for function in (with_a_cycle, lambda: Person("a")):
+            wrapped = cache(partial(step(retries=1)(function)))
+            self.assertEqual(target_of(wrapped), target_of(function))

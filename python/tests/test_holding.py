@@ -1,6 +1,7 @@
 """A workflow that leaves its recorded path is held before it has an effect, and unchanged code never is."""
 
 import asyncio
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -31,6 +32,7 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.enterContext(quiet_for(0.02))
         self.ctx = TestContext()
         self.effects = []
+        self.has_own_functions = False
 
     def script(self, text):
         """Returns a handler. A word is a step or `step:argument`, `?signal` a wait, `+step` a patched step, and `!` a crash."""
@@ -51,6 +53,8 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         async def run(*arguments):
             self.effects.append(word)
 
+        if self.has_own_functions:
+            run.__qualname__ = word.partition(":")[0]
         return run
 
     def together(self, *scripts):
@@ -78,6 +82,7 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.effects, ["charge", "ship"])
 
     async def test_which_edits_hold(self):
+        self.has_own_functions = True
         edits = {
             "a b new ?go": skipping("new", "go"),
             "a b ?other": skipping("other", "go"),
@@ -211,6 +216,45 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.assertIsNone(await self.deploy("pack pay:ann ship"))
         self.assertEqual(self.effects, ["charge:ann", "pack", "pay:ann", "ship"])
 
+    async def test_a_moved_step_is_held_unless_the_log_shows_another_call(self):
+        many = ":".join("abcdef")
+        held = skipping("pay", "charge")
+        for old, new, reason in (
+            ("charge", "pay", held),
+            ("charge", "pay:ann", held),
+            ("charge:ann:5", "pay:ann:6", held),
+            (f"charge:{many}:ann", "pay:ann", held),
+            ("charge:ann", "pay:bob", None),
+        ):
+            with self.subTest(old=old, new=new):
+                self.ctx = TestContext()
+                await self.deploy(f"{old} pack !")
+                self.assertEqual(await self.deploy(f"pack {new}"), reason)
+
+    async def test_one_acceptance_settles_a_removed_step_without_a_fingerprint(self):
+        self.has_own_functions = True
+        await self.deploy("notify notify pack !")
+        for entry in self.ctx._store.entries:
+            entry.fingerprint = ""
+        self.assertEqual(await self.deploy("pack ship"), skipping("ship", "notify"))
+        self.ctx.accept(skipping("ship", "notify"))
+        for edited in ("pack ship bill !", "pack ship bill mail"):
+            self.assertIsNone(await self.deploy(edited))
+        self.assertEqual(self.effects[3:], ["ship", "bill", "mail"])
+
+    async def test_one_acceptance_settles_a_removed_wait(self):
+        await self.deploy("a ?go")
+        self.ctx.accept(await self.deploy("a b c"))
+        self.assertIsNone(await self.deploy("a b c"))
+        self.assertEqual(self.effects, ["a", "b", "c"])
+
+    async def test_a_step_after_changed_arguments_warns_once(self):
+        await self.deploy("pay:ann pay:bob !")
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            self.assertIsNone(await self.deploy("pay:cy pay:di mail ship"))
+        (warning,) = logs.output
+        self.assertIn("runs `mail` after `pay` took an entry with other arguments", warning)
+
     async def test_a_removed_step_only_warns(self):
         def mail(person):
             self.effects.append("mail")
@@ -257,7 +301,33 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
 
         return handler
 
+    async def test_a_wait_that_ends_beside_a_late_branch_hides_no_rename(self):
+        async def handler(ctx):
+            branch = asyncio.create_task(self.beside("pay", "")(ctx))
+            await ctx.wait("go")
+            await branch
+
+        self.has_own_functions = True
+        await self.deploy("charge ?go")
+        self.ctx.signal("go")
+        with quiet_for(0.2):
+            self.assertEqual(await self.deploy(handler), skipping("pay", "charge"))
+
+    async def test_a_stall_does_not_use_up_the_wait_for_a_late_branch(self):
+        async def stalling(ctx):
+            await asyncio.sleep(0.02)
+            time.sleep(0.4)
+            await self.beside("late", "")(ctx)
+
+        async def handler(ctx):
+            await asyncio.gather(self.script("crashed")(ctx), stalling(ctx))
+
+        await self.deploy("late !")
+        with quiet_for(0.3):
+            self.assertIsNone(await self.deploy(handler))
+
     async def test_a_late_branch_hides_no_rename(self):
+        self.has_own_functions = True
         await self.deploy("charge pack !")
         with quiet_for(0.2):
             self.assertEqual(await self.deploy(self.beside("pay", "pack")), skipping("pay", "charge"))

@@ -408,6 +408,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /** @internal */
+  mayHaveLostStep(): boolean {
+    return this.#ownSteps().run.log.mayHaveLostStep(this.attempt);
+  }
+
+  /** @internal */
   changedArguments(): string[] {
     return this.#steps?.run.log.path.changedArguments ?? [];
   }
@@ -448,6 +453,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     if (this.#steps) return this.#steps;
     const run = new StepRun(this.#delivery.host ?? brokerHost(this.client, this.#delivery, this.#subscription ?? ""), {
       id: this.id,
+      attempt: this.attempt,
       isOldBroker: !!this.#delivery.message.isFromOldBroker,
       workflow: () => this.workflow,
       allowTime: (ms) => {

@@ -120,6 +120,57 @@ describe("holds", { concurrency: true }, () => {
     assert.equal(await deploy(last(mail)), "ann");
   });
 
+  for (const [old, moved, reason] of [
+    ["charge", "pay", runs("pay", "charge")],
+    ["charge", "pay ann", runs("pay", "charge")],
+    ["charge ann 5", "pay ann 6", runs("pay", "charge")],
+    ["charge a b c d e f ann", "pay ann", runs("pay", "charge")],
+    ["charge ann", "pay bob", WAITING],
+  ]) {
+    test(`"${old}" is removed, and "${moved}" comes later: ${reason}`, async () => {
+      const { deploy } = newTask();
+      await deploy(sequence(old, "pack"), worker);
+      assert.equal(await deploy(sequence("pack", moved)), reason);
+    });
+  }
+
+  test("an anonymous function counts by its code, however that is formatted", async () => {
+    const { deploy } = newTask();
+    await deploy((ctx, step) =>
+      ctx.step("charge", new Function('return () => String("a")')()).then(() => step("pack")),
+    );
+    const last = (code) => (ctx, step) => step("pack").then(() => ctx.step("new", new Function(`return ${code}`)()));
+    assert.equal(await deploy(last("()=>String(\n'a',\n)")), runs("new", "charge"));
+    assert.equal(await deploy(last('() => String("b")')), "b");
+  });
+
+  test("one acceptance settles a removed step", async () => {
+    const { task, ran, deploy } = newTask();
+    await deploy(sequence("notify", "notify", "pack"), worker);
+    task.accept(runs("ship", "notify"));
+    assert.equal(await deploy(sequence("pack", "ship", "bill")), WAITING);
+    assert.deepEqual(ran.slice(3), ["ship", "bill"]);
+  });
+
+  test("one acceptance settles a removed wait", async () => {
+    const { task, deploy } = newTask();
+    await deploy(sequence());
+    task.accept(runs("a", "end"));
+    assert.equal(await deploy((ctx, step) => step("a").then(() => step("b"))), 2);
+  });
+
+  test("a stall does not use up the wait for a late branch", async () => {
+    const { deploy } = newTask();
+    const stalling = async (step) => {
+      await sleep(50);
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_100);
+      await sleep(50);
+      return step("late");
+    };
+    await deploy((ctx, step) => step("late"));
+    assert.deepEqual(await deploy((ctx, step) => Promise.all([step("crashed"), stalling(step)])), [2, 1]);
+  });
+
   test("an added argument hides no change of order", async () => {
     const { deploy } = newTask();
     await deploy((ctx, step) => step("pay", "bob"));
@@ -129,7 +180,8 @@ describe("holds", { concurrency: true }, () => {
 
   test("a rename holds the task while the branch beside it ends a wait", async () => {
     const { task, deploy } = newTask();
-    const both = (name) => (ctx, step) => Promise.all([sleep(20).then(() => step(name)), ctx.wait("end")]);
+    // Its function differs too, so only its place shows the rename.
+    const both = (name) => (ctx) => Promise.all([sleep(200).then(() => ctx.step(name, Date.now)), ctx.wait("end")]);
     await deploy(sequence("old"));
     task.sendSignal("end");
     assert.equal(await deploy(both("new")), runs("new", "old"));

@@ -74,6 +74,12 @@ describe("races", { concurrency: true }, () => {
     assert.deepEqual(await run(retry, order("charge")), [false, "charge"]);
   });
 
+  test("a skipped entry without a fingerprint holds any new step", async () => {
+    const task = taskWith(["charge", "pack"].map((name) => ({ tag: "step", name, value: 1 })));
+    const moved = (ctx) => ctx.step("pack", prompt).then(() => ctx.step("pay", prompt));
+    await assert.rejects(run(task, moved), { reason: /would run `pay`.* recorded `charge`/ });
+  });
+
   test("the first signal wins, and the other stays", async () => {
     const handler = async (ctx) => {
       const { value } = await ctx.race([ctx.wait("approve"), ctx.wait("reject")]);

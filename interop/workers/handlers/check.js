@@ -101,6 +101,17 @@ const flows = {
     await ctx.step("ship", effect);
   },
 
+  async interrupted(ctx) {
+    await ctx.step("quote", effect, { args: [IS_NEW ? "new" : "old"] });
+    await ctx.step(IS_NEW ? "charge_card" : "charge", async () => {
+      record("charging");
+      if (!IS_NEW) await new Promise(() => undefined);
+    });
+    await ctx.sleep("nap", "1s");
+    await ctx.step("ship", effect);
+    record("shipped");
+  },
+
   async misbehaves() {
     if (FAULT === "hangs") await new Promise(() => undefined);
     if (FAULT === "exits") process.exit(0);

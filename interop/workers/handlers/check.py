@@ -113,6 +113,19 @@ async def sends(ctx):
     await ctx.step("ship", effect)
 
 
+async def interrupted(ctx):
+    async def charge():
+        record("charging")
+        if not IS_NEW:
+            await asyncio.Event().wait()
+
+    await ctx.step("quote", effect, "new" if IS_NEW else "old")
+    await ctx.step("charge_card" if IS_NEW else "charge", charge)
+    await ctx.sleep("nap", "1s")
+    await ctx.step("ship", effect)
+    record("shipped")
+
+
 async def misbehaves(ctx):
     match os.environ["FAULT"]:
         case "hangs":

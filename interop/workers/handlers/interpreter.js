@@ -12,6 +12,12 @@ export function isRecordedFailure(error) {
   return [StepFailed, WaitTimeout, ChildFailed].some((type) => error instanceof type);
 }
 
+/** Gives a step's function its name, or wraps it in an arrow function that calls it by that name. */
+function asWritten({ function: name = "effect", is_anonymous }, run) {
+  if (is_anonymous) return new Function(name, `return (...args) => ${name}(...args)`)(run);
+  return Object.defineProperty(run, "name", { value: name });
+}
+
 export class Interpreter {
   /** `duration` is that of each sleep and timeout. */
   constructor(ctx, world, duration) {
@@ -47,8 +53,7 @@ export class Interpreter {
       if (node.mode === "fails_permanently") throw new PermanentError(effect.token);
       return effect.token;
     };
-    Object.defineProperty(run, "name", { value: `effect_${node.call}` });
-    return this.observe(node, this.ctx.step(node.name, run, node.args.length ? { args: node.args } : {}));
+    return this.observe(node, this.ctx.step(node.name, asWritten(node, run), node.args.length ? { args: node.args } : {}));
   }
 
   sleep(node) {

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -32,6 +32,12 @@ def end_step(node: Node, effect: dict[str, Any]) -> Any:
     if node["mode"] == "fails_permanently":
         raise PermanentError(effect["token"])
     return effect["token"]
+
+
+def as_written(node: Node, function: Callable[..., Any]) -> Any:
+    """Gives a step's function its name, or wraps it in a `lambda` that calls it by that name."""
+    name = function.__qualname__ = node.get("function", "effect")
+    return eval(f"lambda *args: {name}(*args)", {name: function}) if node.get("is_anonymous") else function
 
 
 class Interpreter:
@@ -71,8 +77,7 @@ class Interpreter:
             await asyncio.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)
 
-        function.__qualname__ = f"effect_{node['call']}"
-        await self.observe(node, "step", node["name"], function, *node["args"])
+        await self.observe(node, "step", node["name"], as_written(node, function), *node["args"])
 
     async def run_sleep(self, node: Node) -> None:
         await self.call("sleep", node["name"], self.duration)
@@ -150,8 +155,7 @@ class BlockingInterpreter(Interpreter):
             time.sleep(effect["pause_ms"] / 1000)
             return end_step(node, effect)
 
-        function.__qualname__ = f"effect_{node['call']}"
-        await self.observe(node, "step", node["name"], function, *node["args"])
+        await self.observe(node, "step", node["name"], as_written(node, function), *node["args"])
 
     async def run_gather(self, node: Node) -> None:
         with ThreadPoolExecutor(len(node["blocks"])) as pool:

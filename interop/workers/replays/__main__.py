@@ -36,9 +36,8 @@ def summary(results: list[Played]) -> str:
     for played in results:
         if played.findings.keys() & {REPEATED, SKIPPED}:
             counts["an effect twice or skipped"] += 1
-        if played.case.renames_and_moves_a_call:
+        if "rename_and_move" in played.case.edits:
             counts["renamed and moved"] += 1
-            counts.update(f"renamed and moved, and {kind}" for kind in played.findings.keys() & {REPEATED, WRONG_VALUE})
         if played.case.family == "harmless edits" and HELD in played.findings:
             counts.update(f"held after {kind}" for kind in played.case.edits)
     deliveries = sum(len(played.story) for played in results)

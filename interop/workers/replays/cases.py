@@ -1,6 +1,5 @@
 """Generates the cases of each family: a workflow, and the edits of its deploys."""
 
-import itertools
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -8,7 +7,7 @@ from dataclasses import dataclass, replace
 from .programs import Block, Generator, Node, walk
 
 FAMILIES = ("unchanged", "unordered sets", "own names", "repeated names", "harmless edits", "nested branches")
-RANDOM_EDITS = ("add", "remove", "rename", "reorder")
+RANDOM_EDITS = ("add", "remove", "rename", "reorder", "rename_and_move")
 #: These may hold no task.
 SAFE_EDITS = ("append", "change_argument", "add_patched")
 HARMLESS_EDITS = (*SAFE_EDITS, "remove", "reorder")
@@ -19,6 +18,7 @@ class Edit:
     kind: str
     target: int
     new: Block = ()
+    distance: int = 1
 
     def apply(self, block: Block) -> Block:
         if self.kind == "append":
@@ -31,6 +31,9 @@ class Edit:
             del nodes[at]
         elif self.kind == "rename":
             nodes[at] = replace(nodes[at], name=f"new_{nodes[at].name}")
+        elif self.kind == "rename_and_move":
+            moved = nodes.pop(at)
+            nodes.insert(0 if at == len(nodes) else at + self.distance, replace(moved, name=f"new_{moved.name}"))
         elif self.kind == "change_argument":
             nodes[at] = replace(nodes[at], argument=f"new {nodes[at].argument}")
         elif self.kind == "reorder":
@@ -54,18 +57,6 @@ class Case:
     def edits(self) -> set[str]:
         return {edit.kind for deploy in self.deploys for edit in deploy}
 
-    @property
-    def renames_and_moves_a_call(self) -> bool:
-        """Counts only a step without arguments. No replay can tell that from one step removed and another added."""
-        renamed = {edit.target for deploy in self.deploys for edit in deploy if edit.kind == "rename"}
-        renamed &= {node.id for version in self.versions() for node in walk(version) if node.kind == "step" and not node.argument}
-        orders = [[node.id for node in walk(version)] for version in self.versions()]
-        for one, other in itertools.permutations(orders, 2):
-            for call in renamed.intersection(one, other):
-                if set(one[one.index(call) :]) & set(other[: other.index(call)]):
-                    return True
-        return False
-
     def versions(self) -> list[Block]:
         versions = [self.program]
         for deploy in self.deploys:
@@ -77,7 +68,9 @@ class Case:
 
 def generate(family: str, seed: str) -> Case:
     dice = random.Random(f"{family} {seed}")
-    generator = Generator(dice, shares_names=family in ("unchanged", "repeated names"))
+    accepts = family == "own names" and dice.random() < 0.3
+    # An acceptance gives up a recorded step for all calls that look the same, but the oracle excuses only the one that it names.
+    generator = Generator(dice, shares_names=family in ("unchanged", "repeated names"), shares_functions=not accepts)
     case = Case(family, seed, generator.program())
     if family == "unchanged":
         return case
@@ -91,7 +84,7 @@ def generate(family: str, seed: str) -> Case:
     for _ in range(dice.choice([1, 1, 2])):
         edits = tuple(_edit(generator, case.versions()[-1], RANDOM_EDITS) for _ in range(dice.choice([1, 1, 2])))
         case = replace(case, deploys=(*case.deploys, edits))
-    return replace(case, accepts=family == "own names" and dice.random() < 0.3)
+    return replace(case, accepts=accepts)
 
 
 def _edit(generator: Generator, program: Block, kinds: tuple[str, ...]) -> Edit:
@@ -103,13 +96,15 @@ def _edit(generator: Generator, program: Block, kinds: tuple[str, ...]) -> Edit:
     targets = _targets(program, kind)
     if not targets:
         return Edit("append", 0, (new,))
-    return Edit(kind, generator.dice.choice(targets).id, (new,))
+    return Edit(kind, generator.dice.choice(targets).id, (new,), distance=generator.dice.randint(1, 3))
 
 
 def _targets(program: Block, kind: str) -> list[Node]:
     nodes = list(walk(program))
     if kind == "rename":
         return [node for node in nodes if node.kind in ("step", "child", "defer")]
+    if kind == "rename_and_move":
+        return [node for node in _targets(program, "rename") if node in _targets(program, "reorder")]
     if kind == "change_argument":
         return [node for node in nodes if node.kind == "step"]
     # A longer or shorter contestant makes another race, which may rightly have another winner.

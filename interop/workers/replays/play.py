@@ -51,13 +51,13 @@ def allowed(case: Case) -> set[str]:
         return {HELD, HELD_BY_OWN_CODE, ACTED_ON, CHANGED_KEY}
     if case.edits <= set(SAFE_EDITS):
         return set()
-    if case.family == "repeated names" or case.renames_and_moves_a_call:
+    if case.family == "repeated names":
         return {HELD, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
     found = {HELD}
-    if "rename" in case.edits:
+    if case.edits & {"rename", "rename_and_move"}:
         # A run that has left no record is unknown to the next worker.
         found.add(CHANGED_KEY)
-    if case.accepts or "reorder" in case.edits:
+    if case.accepts or case.edits & {"reorder", "rename_and_move"}:
         found.add(IN_THE_PAST)
     return found
 

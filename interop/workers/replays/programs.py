@@ -14,6 +14,7 @@ ITEMS = ("a", "b", "c")
 SHARED_NAMES = ("x", "y")
 CALL_WEIGHTS = {"step": 12, "sleep": 2, "wait": 3, "child": 2, "defer": 1}
 LATENESS_WEIGHTS = {"": 6, "progress": 1, "pause": 1}
+FUNCTION_WEIGHTS = {"named": 2, "anonymous": 2}
 LATE_MS = (0, 2, 20)
 STRUCTURE_WEIGHTS = {"loop": 3, "recorded_set": 1, "gather": 4, "race": 3, "try": 3}
 
@@ -28,6 +29,8 @@ class Node:
     """How a call fails, or which construct of the language runs the branches."""
     argument: str = ""
     """A step's argument, in which `{}` stands for the call. Empty if it has none."""
+    function: str = ""
+    """A step has a `named` or an `anonymous` function of its own, or one that is `shared` with other steps."""
     lateness: str = ""
     """What a concurrent branch awaits before this call: `progress`, or a `pause` whose length differs in each delivery."""
     blocks: tuple[Block, ...] = ()
@@ -35,9 +38,10 @@ class Node:
 
 
 class Generator:
-    def __init__(self, dice: random.Random, shares_names: bool = False) -> None:
+    def __init__(self, dice: random.Random, shares_names: bool = False, shares_functions: bool = True) -> None:
         self.dice = dice
         self._shares_names = shares_names
+        self._functions = {**FUNCTION_WEIGHTS, "shared": int(shares_functions)}
         self._ids = itertools.count(1)
 
     def new_id(self) -> int:
@@ -68,7 +72,8 @@ class Generator:
         if kind == "step":
             mode = self._choose({"fails_always": 1, "fails_permanently": 1} if fails else {"": 7, "fails_once": 1})
             name = self.dice.choice([node.name, *SHARED_NAMES]) if self._shares_names else node.name
-            return replace(node, name=name, mode=mode, argument=self._choose({"{}": 3, "constant": 1, "": 1}))
+            argument = self._choose({"{}": 3, "constant": 1, "": 2})
+            return replace(node, name=name, mode=mode, argument=argument, function=self._choose(self._functions))
         if kind == "wait":
             return replace(node, mode="timeout" if fails else self.dice.choice(["", "", "default"]))
         if kind == "child" and fails:
@@ -134,6 +139,8 @@ def unroll(block: Block, dice: random.Random, scope: Scope) -> list[Json]:
                 "name": _name(node, scope),
                 "mode": node.mode,
                 "args": [node.argument.format(call)] if node.argument else [],
+                "function": "effect" if node.function == "shared" else f"effect_{node.id}",
+                "is_anonymous": node.function == "anonymous",
                 "is_concurrent": scope.is_concurrent,
                 "reports": scope.is_concurrent and node.lateness == "progress",
                 "late_ms": dice.choice(LATE_MS) if scope.is_concurrent and scope.may_pause and node.lateness == "pause" else 0,
@@ -182,6 +189,8 @@ def _show_node(node: Node) -> str:
     words = [node.name or node.kind]
     if node.argument:
         words[0] += f"({node.argument.format(node.id)})"
+    if node.function:
+        words.append(node.function)
     if node.lateness:
         words.append(f"after {node.lateness}")
     if node.mode:

@@ -7,7 +7,9 @@ from urllib.request import urlopen
 
 from danube_tasks import Refused, worker, workflow
 from danube_tasks.testing import local_broker
-from lab import PATIENCE_S, POLL_S
+from lab import PATIENCE_S
+
+from scenarios.steps import _entry
 
 NOTICE = "No step runs, and ctx sends nothing. All other code of the modules, middleware and handlers does run."
 RENAMED = "would run `charge_card`, but has not reached its recorded `charge`"
@@ -58,6 +60,7 @@ async def a_check_groups_what_would_be_held_now_or_after_a_wait(lab):
         "  1 not checked: the handler needs a response from the broker outside a step",
         f"    {tasks[9]}",
         "  1 with a warning: does not reach its recorded `notify`",
+        "    it is held at any new call that may be this one under another name",
         f"    {tasks[10]}",
         "  1 with a warning: calls `pay` with other arguments than it has recorded",
         f"    {tasks[13]}",
@@ -88,12 +91,28 @@ async def a_check_finds_values_that_do_not_fit_even_if_the_handler_catches_that_
         return await ctx.wait("go") if ctx.data == "never" else ctx.data
 
     _, parent = await _waiting(lab, ["retyped", "retyped_child"])
-    async with lab.client.working(part), asyncio.timeout(PATIENCE_S):
-        while not any(entry.kind == "outcome" for entry in await lab.client.steps(parent)):
-            await asyncio.sleep(POLL_S)
+    async with lab.client.working(part):
+        await _entry(lab, parent, "outcome")
     lines = await _check(lab, 1, DEPLOY="new")
     lab.test.assertIn("  1 cannot read a recorded value: the value of step `quote` does not fit its type", lines)
     lab.test.assertIn("  1 cannot read a recorded value: a result of `ask` does not fit its type", lines)
+
+
+async def a_step_that_was_killed_without_a_record_causes_warnings(lab):
+    await lab.create_queue_with_short_leases(lab.queue, 20)
+    task = await lab.client.submit(lab.queue, "interrupted")
+    old = await lab.worker("check")
+    await lab.recorded("charging")
+    unknown = "1 with a warning: is running or was interrupted, so its current step is unknown"
+    lab.test.assertIn(unknown, (await _check(lab, 0))[1])
+    await old.kill()
+    await lab.reaches(task, "waiting", "retrying")
+    lab.test.assertIn(unknown, (await _check(lab, 0))[1])
+    new = await lab.worker("check", DEPLOY="new")
+    await new.prints("runs `charge_card` after `quote` took an entry with other arguments")
+    await new.prints("runs `charge_card` after an attempt that ended without a record")
+    await lab.recorded("shipped")
+    lab.test.assertNotIn("runs `ship` after an attempt", new.output)
 
 
 async def a_check_has_no_effect_through_the_context_or_its_client(lab):
@@ -118,6 +137,7 @@ async def a_check_reads_every_partition_of_a_pattern_and_the_whole_of_a_long_log
 
 
 async def a_check_fails_if_it_cannot_replay_a_task(lab):
+    lab.is_repeated_after_stall = True
     missing = await _check(lab, 1)
     lab.test.assertRegex(missing[1], f"^  incomplete: .*{lab.queue}")
     lab.test.assertEqual(missing[2], "failed: 0 of 0 tasks; the check of 1 worker is incomplete")
@@ -157,8 +177,9 @@ async def a_test_context_continues_a_saved_log_and_refuses_a_part_of_one(lab):
 
     async with lab.client.working(order):
         task, renamed = [await lab.client.submit(lab.queue, name) for name in ("charge", "bill")]
-        await lab.reaches(task, "parked")
-        await lab.reaches(renamed, "parked")
+        for parent in (task, renamed):
+            await lab.reaches(parent, "parked")
+            await _entry(lab, parent, "spawned")
     export = json.loads(await lab.broker.ctl("tasks", "export", task, "--output", "json"))
     listing = await asyncio.to_thread(get, f"topics{lab.queue}:unfinished")
     steps = await asyncio.to_thread(get, f"tasks{task}:steps")

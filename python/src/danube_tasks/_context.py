@@ -37,6 +37,7 @@ from ._step_errors import ChildFailed
 from ._step_types import Child, ParentEnd, Returned, Signal, Winner
 from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
+from ._steps.fingerprint import hash_in
 from ._steps.function import call_step_function, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
@@ -272,7 +273,7 @@ class Context(Generic[T]):
         kind = return_type(fn)
         call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_step_function, fn, args, kwargs)
         fingerprint = fingerprint_for(fn, args, kwargs)
-        if (args or kwargs) and not fingerprint:
+        if (args or kwargs) and not hash_in(fingerprint):
             steps.note_opaque_arguments(name)
         value: R = await steps.step(name, kind, call, fingerprint, policy_for(fn, self._policy))
         return value
@@ -424,7 +425,8 @@ class Context(Generic[T]):
         if self._steps:
             return self._steps
         # Without a cycle, a finished task's payload and log are freed at once.
-        created = Steps(self.id, self._step_store(), self._main_branch, partial(_renew_retries, weakref.ref(self)), self._policy)
+        on_record = partial(_renew_retries, weakref.ref(self))
+        created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy)
         # Threads of one handler may get here at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
         if self._is_shutting_down:

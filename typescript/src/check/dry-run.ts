@@ -4,6 +4,7 @@ import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from "../errors.js";
 import { handlerMiddleware } from "../middleware.js";
+import { hasEffect } from "../steps/path.js";
 import { Deferred } from "../transport/async.js";
 import type { IntegerReader } from "../values/json.js";
 import type { Worker } from "../worker.js";
@@ -14,6 +15,9 @@ import type { Finding } from "./report.js";
 import type { Unfinished } from "./unfinished.js";
 
 const NEEDS_BROKER = "the handler needs a response from the broker outside a step";
+const UNKNOWN_STEP =
+  "is running or was interrupted, so its current step is unknown; renamed, that would get another key";
+const HOLDS_LATER = "it is held at any new call that may be this one under another name";
 const SUBJECTS: Record<string, string> = {
   step: "the value of step",
   wait: "the signal for",
@@ -24,7 +28,7 @@ const SUBJECTS: Record<string, string> = {
 export async function replay(worker: Worker, task: Unfinished, readInteger: IntegerReader): Promise<Finding[]> {
   const run = new DryRun(worker, task, readInteger);
   await run.call();
-  return run.findings();
+  return [...run.findings(), ...run.unknownStep()];
 }
 
 class DryRun implements Observer {
@@ -85,13 +89,19 @@ class DryRun implements Observer {
     return [...misfits, ...this.#pathFindings()];
   }
 
+  unknownStep(): Finding[] {
+    const { state } = this.task;
+    const mayBeLost = state !== "parked" && this.#ctx.mayHaveLostStep();
+    return state === "running" || mayBeLost ? [{ kind: "warning", reason: UNKNOWN_STEP }] : [];
+  }
+
   #noteError(error: unknown): void {
     if (!this.#ctx.parked) this.#error ??= asError(error);
   }
 
   #pathFindings(): Finding[] {
     const failure = this.#error && failureOf(this.#error);
-    const unreached = this.#ctx.unreached().map(({ name }) => unnumbered(name));
+    const unreached = this.#ctx.unreached();
     const { isWorkflow } = this.worker;
     if (this.#divergences.length) {
       const detail = failure ? reasonOf(failure) : "";
@@ -103,11 +113,18 @@ class DryRun implements Observer {
     const reason = this.#ctx.laterHold();
     if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
     // Such a call was removed, or now comes later. No replay can tell whether it then has another name.
-    const warnings = unreached.map((name) => `does not reach its recorded \`${name}\``);
+    const warnings = unreached.map(({ tag, name }): Finding => ({
+      kind: "warning",
+      reason: `does not reach its recorded \`${unnumbered(name)}\``,
+      detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
+    }));
     // That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
     for (const name of this.#ctx.changedArguments())
-      warnings.push(`calls \`${unnumbered(name)}\` with other arguments than it has recorded`);
-    return warnings.map((warning) => ({ kind: "warning", reason: warning }));
+      warnings.push({
+        kind: "warning",
+        reason: `calls \`${unnumbered(name)}\` with other arguments than it has recorded`,
+      });
+    return warnings;
   }
 }
 

@@ -29,6 +29,7 @@ const REFUSAL_TYPES: Record<string, string> = {
 /** The context's side of a run. */
 export interface RunOwner {
   id: string;
+  attempt: number;
   signal: AbortSignal;
   /** Whether the broker refuses the fields that came with workflows. */
   isOldBroker: boolean;
@@ -143,7 +144,7 @@ export class StepRun {
 
   /** Blocks a call that has ended until those that have ended before it have returned. */
   async takeTurn(step: string, end: Moment): Promise<void> {
-    const isAlone = this.#running === 1 && !this.#waiters.size && !this.late.busy.size;
+    const isAlone = this.#running === 1 && !this.#waiters.size && !this.#mayHaveLateBranch(end[0]);
     if (isAlone && !this.log.hasRead(end[0])) return;
     await this.#turns.take(end).catch((error: unknown) => {
       throw this.#explain(step, error);
@@ -199,6 +200,20 @@ export class StepRun {
   nextChange(ms: number): Promise<void> {
     const seen = this.changes;
     return this.#changed.until(() => this.changes !== seen, ms);
+  }
+
+  /** Waits briefly for the next `notify`. Returns how long, without the time for which the process was stalled. */
+  async poll(): Promise<number> {
+    const began = performance.now();
+    await this.nextChange(LATE_POLL_MS);
+    return Math.min(LATE_POLL_MS, performance.now() - began);
+  }
+
+  /** Like `nextChange`, but a stall does not count towards `ms`. */
+  async nextChangeOrQuiet(ms: number): Promise<void> {
+    const seen = this.changes;
+    let waitedMs = 0;
+    while (waitedMs < ms && this.changes === seen) waitedMs += await this.poll();
   }
 
   /** Waits for the running steps, and sends the output. Throws if the log is in doubt, whatever the handler has caught. */
@@ -283,6 +298,10 @@ export class StepRun {
     return mayHaveEnded ? this.refresh() : this.#awaitLateBranch(at === AT_GATE ? 0 : entries);
   }
 
+  #mayHaveLateBranch(entries: number): boolean {
+    return this.late.busy.size > 0 || (!!this.owner.workflow() && !!this.late.missing(entries));
+  }
+
   /** Returns a short pause if a branch may still ask for one of that many entries, or end before them. */
   #awaitLateBranch(entries: number): Promise<void> | undefined {
     const workflow = this.owner.workflow();
@@ -290,9 +309,8 @@ export class StepRun {
     // Only a broker delivers a task again that was held by mistake.
     if (!this.late.shouldWait(entries, this.host.simulation ? undefined : workflow?.recentHolds)) return undefined;
     if (!this.late.waitedMs) this.owner.allowTime(QUIET_MS);
-    const began = performance.now();
-    return this.nextChange(LATE_POLL_MS).then(() => {
-      this.late.waitedMs += Math.min(LATE_POLL_MS, performance.now() - began);
+    return this.poll().then((ms) => {
+      this.late.waitedMs += ms;
     });
   }
 

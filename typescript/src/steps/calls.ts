@@ -112,7 +112,8 @@ export class Steps {
     // Any other call ends with a new entry, which no unused one follows.
     const resuming = [...this.calls.open].filter(({ kind }) => kind === "sleep" || kind === "join");
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
-    const [unreached] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
+    const unidentified = awaitsAnswer || this.calls.open.size ? path.unidentified() : undefined;
+    const [unreached = unidentified] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
     return unreached ? skipReason("continue", unreached) : path.confusion()?.reason;
   }
 

@@ -62,7 +62,7 @@ export class Children {
         const entry = part === 1 ? call.name : `${call.name}/${part}`;
         let size = log.find("spawn", entry)?.count;
         if (size === undefined && children.length >= items.length) break;
-        const piece = part === 1 ? call : this.#furtherPiece(call, entry);
+        const piece = part === 1 ? call : this.#furtherPiece(call, entry, topic);
         if (size === undefined) {
           if (!batches) {
             // A refusal comes before the gate, because a handler that catches it goes on without an entry.
@@ -151,17 +151,17 @@ export class Children {
 
   #warnOfOtherItems({ name, fingerprint }: Call): void {
     const { log, owner, host } = this.calls.run;
-    const recorded = log.find("spawn", name)?.fingerprint;
-    if (owner.workflow() && recorded && hashIn(recorded) !== hashIn(fingerprint))
+    const recorded = hashIn(log.find("spawn", name)?.fingerprint ?? "");
+    if (owner.workflow() && recorded && recorded !== hashIn(fingerprint))
       host.warn(`task ${owner.id} gives \`${name}\` other items than it has recorded, and gets the recorded children`);
   }
 
   /** Returns the call for a further entry of a large fan-out. */
-  #furtherPiece(call: Call, name: string): Call {
+  #furtherPiece(call: Call, name: string, topic: string): Call {
     if (this.calls.names.next("spawn", name) !== name)
       throw new StepRefused(call.name, "Invalid", `another spawn has the name ${JSON.stringify(name)}`);
     const { path } = this.calls.run.log;
-    const piece = { ...call, name, fingerprint: "" };
+    const piece = { ...call, name, fingerprint: fingerprintOfItems([], topic) };
     path.ask(piece);
     if (path.isInserted(call)) path.insert(piece);
     return piece;

@@ -1,6 +1,6 @@
 // Hashes the arguments of a call, so that a replay can tell the uses of one name apart.
 //
-// A stored fingerprint is `HASH@TARGET:PARTS`: the hashes of all arguments, of the name of the function or queue that
+// A stored fingerprint is `HASH@TARGET:PARTS`: the hashes of all arguments, of the function or queue that
 // gets them, and of each of the first arguments.
 
 import { encode } from "../values/codec.js";
@@ -10,8 +10,23 @@ const PART_DIGITS = 6;
 /** The broker's limit. */
 const STORED_LEN_MAX = 64;
 const DEPTH_MAX = 100;
+const TARGETS_MAX = 1_024;
 
-/** Returns text that is the same in every process, or "" if no argument can be encoded. */
+/** The hashes of the targets that were used lately. */
+const targets = new Map<string, string>();
+
+/** What a fingerprint shows of a call. A field is empty if that is unknown. */
+export interface Signature {
+  target: string;
+  parts: string[];
+}
+
+/** Returns the name of a function, or else its source. A bound anonymous function has neither. */
+export function targetOf(fn: () => unknown): string {
+  return fn.name ? fn.name.replace(/^(bound )+/, "") : Function.prototype.toString.call(fn);
+}
+
+/** Returns text that is the same in every process. It has only the target if no argument can be encoded. */
 export function fingerprintOf(args: readonly unknown[], target = ""): string {
   const texts = textsOf(args);
   return stored(hashOf(texts), target, texts);
@@ -27,8 +42,14 @@ export function hashIn(fingerprint: string): string {
   return fingerprint.replace(/@.*/, "");
 }
 
-export function hasTarget(fingerprint: string): boolean {
-  return /@\w/.test(fingerprint);
+export function signatureOf(fingerprint: string): Signature {
+  const mayHaveMore = fingerprint.length + PART_DIGITS > STORED_LEN_MAX;
+  return { target: /@(\w+)/.exec(fingerprint)?.[1] ?? "", parts: mayHaveMore ? [] : partsIn(fingerprint) };
+}
+
+export function areDifferent(a: Signature, b: Signature): boolean {
+  if (a.target && b.target && a.target !== b.target) return true;
+  return a.parts.length > 0 && b.parts.length > 0 && !a.parts.some((part) => b.parts.includes(part));
 }
 
 /** Whether two fan-outs have the same items in different orders, or one of their first items has moved. */
@@ -53,11 +74,22 @@ function partsIn(fingerprint: string): string[] {
 }
 
 function stored(hash: string, target: string, texts: string[]): string {
-  if (!hash) return "";
-  const head = `${hash}@${target && sha256(target).slice(0, TARGET_DIGITS)}:`;
+  if (!hash) return target && `@${hashOfTarget(target)}:`;
+  const head = `${hash}@${target && hashOfTarget(target)}:`;
   const room = Math.floor((STORED_LEN_MAX - head.length) / PART_DIGITS);
   const parts = texts.length === 1 ? [hash] : texts.slice(0, room).map((text) => hashOf([text]));
   return head + parts.map((part) => part.slice(0, PART_DIGITS)).join("");
+}
+
+function hashOfTarget(target: string): string {
+  let hash = targets.get(target);
+  if (hash) return hash;
+  // A formatter may change the spaces and the punctuation of source code.
+  const isSource = /[(=]/.test(target);
+  hash = sha256(isSource ? target.replace(/[^\p{L}\p{N}]+/gu, "") : target).slice(0, TARGET_DIGITS);
+  if (targets.size === TARGETS_MAX) targets.clear();
+  targets.set(target, hash);
+  return hash;
 }
 
 export function sha256(text: string): string {

@@ -9,7 +9,7 @@ import type { Duration } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
-import { fingerprintOf } from "./fingerprint.js";
+import { fingerprintOf, hashIn, targetOf } from "./fingerprint.js";
 import { fieldsOf } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
@@ -66,8 +66,8 @@ export class StepFunctions {
     const { calls } = this;
     const { log, owner } = calls.run;
     const policy = policyOf(options, owner.workflow()?.options);
-    return calls.named("step", name, fingerprintOf(args, fn.name), async (call) => {
-      if (args.length && !call.fingerprint && call.name !== name) this.#warnOfOpaqueArguments(name);
+    return calls.named("step", name, fingerprintOf(args, targetOf(fn)), async (call) => {
+      if (args.length && call.name !== name && !hashIn(call.fingerprint)) this.#warnOfOpaqueArguments(name);
       const found = log.find("step", call.name);
       const { entry, cause } = found ? { entry: found } : await this.#tryUntilEnd(call, () => fn(...args), policy);
       await calls.takeTurn(call, log.endOf("step", call.name));

@@ -40,7 +40,6 @@ export class Gate {
     this.#waiting++;
     try {
       await this.#passOrHold(move, workflow.recentHolds);
-      this.#warnOfSkipped(move);
     } finally {
       this.#waiting--;
       if (this.#blocked.delete(move)) this.run.notify();
@@ -56,19 +55,6 @@ export class Gate {
     if (this.#hasWarned) return;
     this.#hasWarned = true;
     host.warn(`task ${owner.id} has left its recorded path, and a workflow would be held: it ${divergence.reason}`);
-  }
-
-  /** No rule can tell a call that was renamed, moved and changed from one call removed and another added. */
-  #warnOfSkipped(move: Move): void {
-    const { log, host, owner } = this.run;
-    if (move.action !== "run" || this.#hasWarned || host.dryRun) return;
-    const skipped = log.path.maybeReplacedBy(move.call);
-    if (!skipped) return;
-    this.#hasWarned = true;
-    host.warn(
-      `task ${owner.id} runs \`${move.call.name}\` and has skipped its recorded \`${skipped.name}\`; ` +
-        "if that is the same call, it runs twice",
-    );
   }
 
   async #passOrHold(move: Move, recentHolds: RecentHolds): Promise<void> {
@@ -98,7 +84,7 @@ export class Gate {
         const isIdle = run.isIdle(this.#waiting);
         if (isIdle) run.owner.allowTime(QUIET_MS);
         changesSeen = run.changes;
-        await run.nextChange(isIdle && recentHolds.has(reason) ? SHORT_QUIET_MS : QUIET_MS);
+        await run.nextChangeOrQuiet(isIdle && recentHolds.has(reason) ? SHORT_QUIET_MS : QUIET_MS);
       }
     }
   }

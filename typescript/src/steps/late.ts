@@ -1,6 +1,6 @@
 // Decides how long a run waits for a branch that awaits something other than a durable call.
 
-import { type Path, quoted } from "./path.js";
+import { type Path, quoted, type RecordedCall } from "./path.js";
 import type { RecentHolds } from "./policy.js";
 
 /** How long such a branch gets to ask for a further entry. */
@@ -22,12 +22,17 @@ export class LateBranches {
 
   constructor(private readonly path: Path) {}
 
+  /** Returns a call among the first entries for which a branch may still ask. */
+  missing(entries: number): RecordedCall | undefined {
+    return this.path.unusedBetween(this.#givenUpBefore, entries);
+  }
+
   /** Whether to pause and ask again, before the run goes past that many entries. `recent` has the waits in vain. */
   shouldWait(entries: number, recent: RecentHolds | undefined): boolean {
     if (this.#timeouts === TIMEOUTS_MAX) return false;
     if (this.#calls !== this.path.calls) this.waitedMs = 0;
     this.#calls = this.path.calls;
-    const missing = this.path.unusedBetween(this.#givenUpBefore, entries);
+    const missing = this.missing(entries);
     if (this.busy.size || (missing && !recent?.has(quoted(missing)))) {
       this.#awaitedEntries = entries;
       if (this.waitedMs < QUIET_MS) return true;

@@ -2,7 +2,7 @@
 //
 // The rules and the texts of the reasons are those of the Python package.
 
-import { hashIn, hasTarget, isAlike, isReordered } from "./fingerprint.js";
+import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf } from "./fingerprint.js";
 
 /** How many entries of a name are compared with a call whose arguments have changed. */
 const COMPARED_MAX = 200;
@@ -40,10 +40,14 @@ export interface RecordedCall {
   name: string;
   firstIndex: number;
   lastIndex: number;
-  /** That of its last entry. */
+  /** That of its last entry with arguments. */
   fingerprint: string;
   /** Whether an `again` entry holds its place. `lastIndex` is then that entry's, so its result moves the mark no further. */
   hasMarker?: boolean;
+  endsWithMarker?: boolean;
+  /** The fingerprints of all its entries, and what they show once that was needed. */
+  fingerprints: string[];
+  signatures?: Signature[];
 }
 
 export interface Divergence {
@@ -69,10 +73,8 @@ export class Path {
   readonly #byArguments = new Map<string, Set<RecordedCall>>();
   /** The keys of `#byArguments` with which a call was made that did not get such an entry. */
   readonly #mismatches = new Set<string>();
-  /** By fingerprint, the calls that were given up for an accepted one with other arguments. */
-  readonly #doubtful = new Map<string, RecordedCall>();
-  /** The recorded calls by a fingerprint that has a target. */
-  readonly #byTarget = new Map<string, Set<RecordedCall>>();
+  /** The calls that were given up, by each fingerprint or hash in which the accepted call differed from them. */
+  readonly #doubtful = new Map<string, Set<RecordedCall>>();
   /** The unmatched fingerprints of each kind and name. */
   readonly #byName = new Map<string, Set<string>>();
   /** The fan-outs that now have fewer items than children. */
@@ -97,9 +99,17 @@ export class Path {
     const { index, fingerprint = "" } = entry;
     const key = keyOf({ kind, name });
     const earlier = this.#recorded.get(key);
-    const recorded: RecordedCall = earlier ?? { kind, name, firstIndex: index, lastIndex: index, fingerprint };
+    const recorded: RecordedCall = earlier ?? {
+      kind,
+      name,
+      firstIndex: index,
+      lastIndex: index,
+      fingerprint: "",
+      fingerprints: [],
+    };
     if (!recorded.hasMarker) recorded.lastIndex = index;
     recorded.hasMarker ||= isMarker;
+    recorded.endsWithMarker = isMarker;
     this.#recorded.set(key, recorded);
     if (this.#asked.has(key)) return;
 
@@ -107,11 +117,11 @@ export class Path {
     // Only these may have had an effect that a call with another name would repeat.
     if (!isMarker || kind === "step" || kind === "spawn") this.#unused.add(recorded);
     if (entry.is_inserted) this.#inserted.add(key);
-    if (!fingerprint) return;
+    if (fingerprint) recorded.fingerprints.push(fingerprint);
+    if (!hashIn(fingerprint)) return;
     // The arguments of earlier tries stay, because each may have had its effect.
     recorded.fingerprint = fingerprint;
     setIn(this.#byArguments, argumentsOf(recorded)).add(recorded);
-    if (hasTarget(fingerprint)) setIn(this.#byTarget, fingerprint).add(recorded);
     setIn(this.#byName, `${kind} ${quoted(recorded)}`).add(fingerprint);
   }
 
@@ -137,14 +147,14 @@ export class Path {
     const recorded = this.#recorded.get(keyOf(call));
     if (recorded) {
       this.#unused.delete(recorded);
-      if (call.fingerprint && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
+      if (hashIn(call.fingerprint) && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
         this.changedArguments.push(call.name);
       // A join would give each item the result of another.
       if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
         this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
     }
-    if (!call.fingerprint) return;
+    if (!this.#byArguments.size || !hashIn(call.fingerprint)) return;
     const key = this.#recordedArguments(call, recorded);
     const equals = this.#byArguments.get(key);
     if (!equals) return;
@@ -182,9 +192,13 @@ export class Path {
 
   /** Returns an unused call whose effect a new one could repeat. */
   maybeReplacedBy(call: PathCall): RecordedCall | undefined {
-    const hasEffect = call.kind !== "wait" && call.kind !== "sleep" && call.cancelledAt === undefined;
-    if (!hasEffect || this.hasEntries(call) || this.isInserted(call)) return undefined;
+    if (!this.#unused.size || this.hasEntries(call) || this.isInserted(call)) return undefined;
     return this.unused().find(({ kind }) => kind === call.kind);
+  }
+
+  /** Returns an unused call without a fingerprint, which will hold any new call of its kind. */
+  unidentified(): RecordedCall | undefined {
+    return this.unused().find((old) => hasEffect(old.kind) && !old.fingerprints.length && !old.endsWithMarker);
   }
 
   unused(): RecordedCall[] {
@@ -247,40 +261,73 @@ export class Path {
     // The end of a call that has begun would move the mark past the unused calls after its beginning.
     const begun = this.#recorded.get(keyOf(call));
     if (begun) return begun.hasMarker ? undefined : this.firstUnused(begun.lastIndex);
-    // The accepted call may have been an addition, and this one the rename.
-    const doubtful = this.#doubtful.get(hashIn(call.fingerprint));
-    const isSkipped = doubtful && doubtful.lastIndex > call.mark && !this.#asked.has(keyOf(doubtful));
-    if (isSkipped && !this.#mayReplace(call, doubtful)) return doubtful;
-    return this.firstUnused(call.mark) ?? this.#renamedTo(call, doubtful);
+    if (!this.#unused.size && !this.#doubtful.size) return undefined;
+    let accepted: RecordedCall | undefined;
+    for (const skipped of this.#obstaclesTo(call)) {
+      if (!this.#mayReplace(call, skipped)) return skipped;
+      accepted = skipped;
+    }
+    return accepted;
   }
 
-  /** Returns a skipped call with another name, but the same target and arguments. */
-  #renamedTo(call: PathCall, doubtful: RecordedCall | undefined): RecordedCall | undefined {
-    for (const recorded of this.#byTarget.get(call.fingerprint) ?? []) {
-      const isSkipped = this.#unused.has(recorded) || (recorded === doubtful && !this.#asked.has(keyOf(recorded)));
-      if (isSkipped && recorded.kind === call.kind && quoted(recorded) !== quoted(call)) return recorded;
-    }
-    return undefined;
+  /** Yields the recorded calls that each hold a new one until an operator accepts that. */
+  *#obstaclesTo(call: PathCall): Generator<RecordedCall> {
+    // The accepted call may have been an addition, and this one the rename.
+    yield* this.#doubtfulWith(call.fingerprint);
+    yield* this.#doubtfulWith(hashIn(call.fingerprint)).filter((old) => old.lastIndex > call.mark);
+    const ahead = this.firstUnused(call.mark);
+    if (ahead) yield ahead;
+    if (!hasEffect(call.kind)) return;
+    const signature = signatureOf(call.fingerprint);
+    yield* this.#passedBy(call).filter((old) => mayBeSame(call, signature, old));
+  }
+
+  #doubtfulWith(fingerprint: string): RecordedCall[] {
+    return [...(this.#doubtful.get(fingerprint) ?? [])].filter((old) => !this.#asked.has(keyOf(old)));
+  }
+
+  #passedBy(call: PathCall): RecordedCall[] {
+    return this.unused().filter((old) => old.lastIndex <= call.mark && old.kind === call.kind);
   }
 
   #mayReplace(call: PathCall, recorded: RecordedCall): boolean {
     return this.#isAccepted(runReason(call, recorded), recorded);
   }
 
-  /** The old entry of a renamed step must not hold each call after it. */
+  /** Gives up the calls that an accepted one may replace, which would otherwise hold every later call. */
   #giveUpReplaced(call: PathCall): void {
-    for (const recorded of this.#unused) {
-      if (recorded.lastIndex <= call.mark || recorded.kind !== call.kind || !this.#mayReplace(call, recorded)) continue;
-      this.#unused.delete(recorded);
-      const fingerprint = hashIn(recorded.fingerprint);
-      if (fingerprint && fingerprint !== hashIn(call.fingerprint)) this.#doubtful.set(fingerprint, recorded);
-      return;
+    const own = [call.fingerprint, hashIn(call.fingerprint)];
+    const isAccepted = (old: RecordedCall) => this.#mayReplace(call, old);
+    const giveUp = (old: RecordedCall, doubts: string[]) => {
+      this.#unused.delete(old);
+      for (const doubt of doubts) if (doubt && !own.includes(doubt)) setIn(this.#doubtful, doubt).add(old);
+    };
+    for (const fingerprint of own) {
+      for (const old of this.#doubtfulWith(fingerprint).filter(isAccepted))
+        this.#doubtful.get(fingerprint)?.delete(old);
     }
+    for (const old of this.#passedBy(call).filter(isAccepted)) giveUp(old, old.fingerprints);
+    const replaced = this.unused().find(
+      (old) => old.lastIndex > call.mark && (old.kind === call.kind || !hasEffect(old.kind)) && isAccepted(old),
+    );
+    if (replaced) giveUp(replaced, [...replaced.fingerprints, ...replaced.fingerprints.map(hashIn)]);
   }
 
   #isAccepted(reason: string, { firstIndex }: RecordedCall): boolean {
     return firstIndex < (this.#accepted.get(reason) ?? 0);
   }
+}
+
+export function hasEffect(kind: string): boolean {
+  return kind === "step" || kind === "spawn" || kind === "defer";
+}
+
+/** Whether a new call may be a recorded one that was renamed and moved. */
+function mayBeSame(call: PathCall, signature: Signature, old: RecordedCall): boolean {
+  // After a retry, unchanged code may reach a marker much later, or never.
+  if (old.endsWithMarker) return old.fingerprints.includes(call.fingerprint);
+  old.signatures ??= old.fingerprints.map(signatureOf);
+  return !old.signatures.length || old.signatures.some((known) => !areDifferent(known, signature));
 }
 
 export function skipReason(action: string, unreached: RecordedCall, kind = ""): string {

@@ -5,7 +5,7 @@ import type { TryOptions } from "./tries.js";
 const REMEMBERED_MS = 60_000;
 const REMEMBERED_MAX = 1_000;
 
-/** The reasons for which a worker has lately held a task after the full wait. */
+/** The reasons for which a worker has lately held a task after the full wait, or has warned. */
 export class RecentHolds {
   readonly #heldAt = new Map<string, number>();
 

@@ -155,14 +155,14 @@ export class Races {
 
   async #awaitLosers(contest: Contest, call: Call, entries: number): Promise<Moment> {
     const { run } = this.calls;
-    const deadline = performance.now() + LATE_LOSER_MS;
+    let waitedMs = 0;
     call.turn = [entries, 0, 0];
     for (;;) {
       await run.takeTurn(call.name, call.turn);
       throwIfCancelled(call);
-      if (run.hasEnded || !contest.hasLateLoser() || performance.now() > deadline) return call.turn;
+      if (run.hasEnded || !contest.hasLateLoser() || waitedMs >= LATE_LOSER_MS) return call.turn;
       run.owner.allowTime(LATE_POLL_MS);
-      await run.nextChange(LATE_POLL_MS);
+      waitedMs += await run.poll();
     }
   }
 

@@ -75,6 +75,7 @@ export class StepLog {
   /** The broker's time at the last read. */
   #now = 0;
   #children = 0;
+  #lastStepAttempt: number | undefined;
   readonly #recorded = new Map<string, Recorded>();
   readonly #signals = new Map<string, LogEntry[]>();
   readonly #signalIds = new Set<string>();
@@ -99,6 +100,7 @@ export class StepLog {
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
         this.#add(entry.tag ?? "", entry.name, entry as Recorded);
+        if (entry.tag === "step" || entry.tag === "try") this.#lastStepAttempt = entry.attempt;
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
     }
@@ -109,6 +111,11 @@ export class StepLog {
     if (index < this.nextIndex) return;
     const entry = { index, is_failure, ...(value && { value }) };
     this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
+  }
+
+  /** Whether an attempt has ended since the last recorded step. A park or a failed try ends none. */
+  mayHaveLostStep(attempt: number): boolean {
+    return attempt > 1 && attempt !== this.#lastStepAttempt;
   }
 
   find(tag: Tag, name: string): Recorded | undefined {

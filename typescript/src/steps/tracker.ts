@@ -9,6 +9,7 @@ import { checkText } from "../values/options.js";
 import type { StepRun } from "./branches.js";
 import { Abandoned, type Call, never, throwIfCancelled } from "./call.js";
 import { Branch, placesOf, register } from "./contest.js";
+import { Doubts } from "./doubts.js";
 import { Gate } from "./gate.js";
 import type { End } from "./path.js";
 import { type ChildPlace, type Moment, StepNames, type Tag } from "./replay.js";
@@ -34,6 +35,7 @@ export class CallTracker {
   hasRaced = false;
   readonly #joins = new StepNames();
   readonly #gate: Gate;
+  readonly #doubts: Doubts;
   /** The last call of each tag and name. */
   readonly #byName = new Map<string, Call>();
   /** The recorded failures that the handler has got, each with the number of the calls that had begun by then. */
@@ -56,6 +58,7 @@ export class CallTracker {
     readonly readInteger: IntegerReader,
   ) {
     this.#gate = new Gate(run);
+    this.#doubts = new Doubts(run);
   }
 
   /** The numbered name of the step whose function is running here. */
@@ -119,6 +122,7 @@ export class CallTracker {
     if (this.hasRaced) await this.run.takeTurnAfterReplay();
     await this.#gate.pass({ action: "run", call });
     throwIfCancelled(call);
+    this.#doubts.warnBefore(call);
   }
 
   /** Checks the handler's end against the log. Its other branches may replay meanwhile, but do nothing new. */

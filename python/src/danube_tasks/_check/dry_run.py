@@ -7,6 +7,7 @@ from .._errors import InvalidPayload
 from .._middleware import Chain, handler_middleware
 from .._step_errors import ChildFailed, StepFailed, WaitTimeout
 from .._steps.branches import current_branch
+from .._steps.path import KINDS_WITH_EFFECTS
 from .._steps.replay import Replay
 from .._transport.io import block, in_thread
 from .._worker import Worker
@@ -17,6 +18,8 @@ from .report import Finding, Kind
 from .unfinished import Unfinished
 
 _NEEDS_BROKER = "the handler needs a response from the broker outside a step"
+_UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; renamed, that would get another key"
+_HOLDS_LATER = "it is held at any new call that may be this one under another name"
 _SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
 # The errors by which a handler learns of a failure that is in the log. The old code gets them too.
 _RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
@@ -25,7 +28,7 @@ _RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
 async def replay(worker: Worker, task: Unfinished) -> list[Finding]:
     run = _DryRun(worker, task)
     error = await (in_thread(run.call_blocking) if worker.is_blocking else run.call())
-    return run.findings(error)
+    return [*run.findings(error), *run.unknown_step(task.exported.state)]
 
 
 class _Observer:
@@ -91,11 +94,15 @@ class _DryRun:
             return misfits
         return [*misfits, *self._path_findings(cause)]
 
+    def unknown_step(self, state: str) -> list[Finding]:
+        may_be_lost = state != "parked" and self._ctx._own_steps().log.replay.may_have_lost_step(self._ctx.attempt)
+        return [Finding(Kind.WARNING, _UNKNOWN_STEP)] if state == "running" or may_be_lost else []
+
     def _path_findings(self, error: BaseException | None) -> list[Finding]:
         log = self._ctx._own_steps().log.replay
         outcome = None if error is None or self._client.has_needed_broker else of_exception(error)
         failure = outcome if isinstance(outcome, Failure) else None
-        unreached = [log.path.describe(name) for _, name in log.path.unreached()]
+        unreached = log.path.unreached()
         is_workflow = self._worker.is_workflow
         if reasons := self._observer.divergences:
             kind = Kind.HELD if is_workflow else Kind.REPEATS
@@ -109,11 +116,17 @@ class _DryRun:
         if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
             return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
         # Such a call was removed, or now comes later. No replay can tell whether it then has another name.
-        warnings = [f"does not reach its recorded `{_unnumbered(name)}`" for name in unreached]
+        warnings = []
+        for call_kind, name in unreached:
+            reason = f"does not reach its recorded `{_unnumbered(log.path.describe(name))}`"
+            warnings.append(
+                Finding(Kind.WARNING, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else "")
+            )
         # That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
         for name in log.path.changed_arguments:
-            warnings.append(f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded")
-        return [Finding(Kind.WARNING, warning) for warning in warnings]
+            reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
+            warnings.append(Finding(Kind.WARNING, reason))
+        return warnings
 
 
 def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
@@ -125,8 +138,9 @@ def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
         elif need.wake_in_ms and not (need.signals or need.is_backoff):
             sleep = log.find("sleep", need.step)
             marks.append(log.path.mark if sleep.is_inserted else sleep.index)
-    for mark in marks:
-        if unused := log.path.next_unused(mark):
+    unidentified = log.path.unidentified() if marks or log.needs else None
+    for unused in (*map(log.path.next_unused, marks), unidentified):
+        if unused:
             return f"would continue, but has not reached its recorded `{_unnumbered(log.path.describe(unused.name))}`"
     return None
 

@@ -224,7 +224,7 @@ class Branches:
             if unused and unused.first < end.entries:
                 # So does one that has recorded an earlier entry, however deeply it is nested.
                 await let_branches_run()
-            self._look_for_others(_entries_due(end))
+        self._look_for_others(_entries_due(end))
         if self.has_others:
             loop = asyncio.get_running_loop()
             if loop not in self._turns:

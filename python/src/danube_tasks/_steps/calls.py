@@ -24,6 +24,7 @@ from .entries import check_name, failure_step, json_step
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .function import warn_of_opaque_arguments
 from .gate import Gate
+from .graph_nodes import GraphNodes
 from .late import LateBranches
 from .log import StepLog, check_size
 from .origins import Origin, Origins
@@ -48,18 +49,25 @@ class Steps:
     """`policy` has the defaults of a workflow's steps, and is None for a plain worker."""
 
     def __init__(
-        self, task: str, store: StepStore, main_branch: int, on_record: Callable[[], None], policy: StepPolicy | None
+        self,
+        task: str,
+        attempt: int,
+        store: StepStore,
+        main_branch: int,
+        on_record: Callable[[], None],
+        policy: StepPolicy | None,
     ) -> None:
         self.is_workflow = policy is not None
         self.log = StepLog(task, store, on_record, self.is_workflow)
         self.path = self.log.replay.path
+        self.nodes = GraphNodes(task, self.log.replay, self.is_workflow, is_quiet=bool(store.dry_run))
         self.returns_signals = self.is_workflow
         """Whether a cancelled wait leaves its signal to the next one."""
         self._task = task
         self._policy = policy
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
         self._branches = Branches(task, self.log, main_branch, LateBranches(task, self.path, store, self.is_workflow), store)
-        self._gate = Gate(task, self.log, self._branches, self.is_workflow, store)
+        self._gate = Gate(task, self.log, self._branches, self.is_workflow, store, attempt)
         self._tries = Tries(task, self.log, store)
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
         self._origins = Origins()
@@ -180,6 +188,7 @@ class Steps:
         self._branches.release("step", name)
         with self._lock:
             self._replay.release("step", name)
+            self.nodes.forget("step", name, is_replaced=True)
             self._tries.unrecorded.pop(name, None)
 
     async def sleep(self, name: str, duration_ms: int) -> None:
@@ -216,6 +225,7 @@ class Steps:
                 if self.returns_signals:
                     with self._lock:
                         self._replay.cancel_wait(call.name)
+                        self.nodes.forget("wait", call.name)
                 raise
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
@@ -228,6 +238,8 @@ class Steps:
     async def race(self, calls: Sequence[Awaitable[Any]]) -> Winner[Any]:
         self._check_supported("race")
         self.check_outside_step("race")
+        with self._lock:
+            self.nodes.check_race(calls)
         self.returns_signals = True
         return await self._races.race(calls)
 
@@ -271,7 +283,7 @@ class Steps:
                     break
                 pieces += 1
                 previous = piece
-                piece = await self._ask("spawn", f"{first.name}/{pieces}")
+                piece = await self._ask("spawn", f"{first.name}/{pieces}", fingerprint_of_items([], topic))
                 piece.is_inserted |= previous.is_inserted
             if len(children) > len(items):
                 with self._lock:
@@ -323,6 +335,8 @@ class Steps:
             (message,) = await build([data])
             check_size(Step(name=_WITH_ACK, spawn={"topic": topic, "messages": [message]}))
             with self._lock:
+                if self.nodes.is_repeat("submit", topic):
+                    return
                 if (total := self._with_ack_len + message.ByteSize()) > WITH_ACK_LEN_MAX:
                     reason = f"an ack carries at most {WITH_ACK_LEN_MAX} bytes of tasks; use `spawn_many`"
                     raise StepRefused(_WITH_ACK, "StepTooLarge", reason)
@@ -441,8 +455,10 @@ class Steps:
     async def _ask(self, kind: str, name: str, fingerprint: str = "", mark: int | None = None) -> Call:
         await self._load()
         with self._lock:
-            numbered = self._replay.number(kind, name)
+            numbered, is_repeat = self.nodes.name(kind, name, fingerprint, self._replay.number)
             mark = self._gate.mark() if mark is None else mark
+            if is_repeat and self._replay.find(kind, numbered):
+                return Call(kind, numbered, mark, hash_in(fingerprint), is_new=False, is_repeat=True)
         if racing := self._races.current:
             await self._races.enter(racing, kind, numbered, partial(self._replay.take_back, kind, name, numbered))
         with self._lock:

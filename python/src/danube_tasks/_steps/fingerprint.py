@@ -1,7 +1,7 @@
 """Hashes the arguments of a call, equally in every process.
 
 It calls no serializer and no property, which could consume an iterator or load a row. A stored fingerprint is
-`HASH@TARGET:PARTS`: the hashes of all arguments, of the name of the function or queue that gets them, and of each of the first.
+`HASH@TARGET:PARTS`: the hashes of all arguments, of the function or queue that gets them, and of each of the first.
 """
 
 import dataclasses
@@ -17,7 +17,7 @@ from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 from types import GetSetDescriptorType, MemberDescriptorType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from google.protobuf.message import Message as ProtobufMessage
@@ -39,17 +39,19 @@ _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
 def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None, target: str = "") -> str:
-    """Leaves out what cannot be encoded, such as a connection. Returns empty text if no argument remains.
+    """Leaves out what cannot be encoded, such as a connection. Only the target is stored if no argument remains.
 
     Objects of other classes count only if nothing else does, because the state of a client differs between processes.
     """
+    if not (arguments or named):
+        return _without_arguments(target)
     for encoded in (_encoded, _encoded_attributes):
         texts = [text for argument in arguments if (text := encoded(argument))]
         by_name = {name: text for name in sorted(named) if (text := encoded(named[name]))} if named else {}
         if texts or by_name:
             whole = _hashed([*texts, *(f"{name}={text}" for name, text in by_name.items())])
             return _stored(whole, target, [*texts, *by_name.values()])
-    return ""
+    return _without_arguments(target)
 
 
 def fingerprint_of_items(items: Iterable[Any], topic: str) -> str:
@@ -57,15 +59,36 @@ def fingerprint_of_items(items: Iterable[Any], topic: str) -> str:
     texts = [text for item in items if (text := _encoded(item))]
     if len(texts) > 1:
         return _stored(f"{_hashed(texts)}.{_hashed(sorted(texts))}", topic, texts)
-    return _stored(_hashed(texts), topic, texts) if texts else ""
+    return _stored(_hashed(texts), topic, texts) if texts else _without_arguments(topic)
 
 
 def hash_in(fingerprint: str) -> str:
     return fingerprint.partition("@")[0]
 
 
-def has_target(fingerprint: str) -> bool:
-    return "@" in fingerprint and "@:" not in fingerprint
+class Signature(NamedTuple):
+    """What a fingerprint shows of a call. A field is empty if that is unknown."""
+
+    target: str
+    arguments: frozenset[str]
+
+    def differs_from(self, other: "Signature") -> bool:
+        if self.target and other.target and self.target != other.target:
+            return True
+        return bool(self.arguments and other.arguments) and self.arguments.isdisjoint(other.arguments)
+
+
+def is_of_agent(fingerprint: str) -> bool:
+    """All steps of an agent's run have the fingerprint `run:RUN:PROMPT`."""
+    return fingerprint.startswith("run:")
+
+
+def signature_of(fingerprint: str) -> Signature:
+    if is_of_agent(fingerprint):
+        return Signature("agent", frozenset(fingerprint.split(":")[2:3]))
+    may_have_more = len(fingerprint) + _PART_DIGITS > _STORED_LEN_MAX
+    target = fingerprint.partition("@")[2].partition(":")[0]
+    return Signature(target, frozenset(() if may_have_more else _parts_in(fingerprint)))
 
 
 def is_reordered(one: str, other: str) -> bool:
@@ -90,8 +113,13 @@ def _parts_in(fingerprint: str) -> tuple[str, ...]:
     return tuple(digits[at : at + _PART_DIGITS] for at in range(0, len(digits), _PART_DIGITS))
 
 
+@lru_cache(maxsize=1024)
+def _without_arguments(target: str) -> str:
+    return target and f"@{hashlib.sha256(target.encode()).hexdigest()[:_TARGET_DIGITS]}:"
+
+
 def _stored(whole: str, target: str, texts: list[str]) -> str:
-    head = f"{whole}@{target and hashlib.sha256(target.encode()).hexdigest()[:_TARGET_DIGITS]}:"
+    head = whole + (_without_arguments(target) or "@:")
     room = (_STORED_LEN_MAX - len(head)) // _PART_DIGITS
     return head + "".join(_hashed([text])[:_PART_DIGITS] for text in texts[:room])
 

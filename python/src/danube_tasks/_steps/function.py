@@ -17,6 +17,7 @@ from .._transport.io import Promise, block, is_blocking, log, unblocked
 from .._values.hints import resolve
 from .fingerprint import fingerprint_of
 from .policy import StepPolicy
+from .targets import target_of
 
 # The threads for the `def` steps of an event loop. Its default executor has only four more than there are cores.
 STEP_THREADS = 1_024
@@ -57,10 +58,7 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
         return fingerprint_for(declared.function, arguments, named)
     if inspect.isfunction(function) and function.__defaults__ and function.__name__ == "<lambda>":
         arguments = (*arguments, *function.__defaults__)
-    if not (arguments or named):
-        return ""
-    target = str(getattr(function, "__qualname__", "")).rpartition("<locals>.")[2]
-    return fingerprint_of(arguments, named, "" if target == "<lambda>" else target)
+    return fingerprint_of(arguments, named, target_of(function))
 
 
 async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:

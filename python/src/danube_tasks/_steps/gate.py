@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, StepWait
 from .branches import Branches, pause, running_task
+from .doubts import Doubts
 from .late import POLL_S
 from .log import StepLog
 from .loop_tasks import has_other_tasks
@@ -25,13 +26,14 @@ _THREAD_START_S = 0.03
 
 
 class Gate:
-    def __init__(self, task: str, step_log: StepLog, branches: Branches, holds: bool, store: StepStore) -> None:
+    def __init__(self, task: str, step_log: StepLog, branches: Branches, holds: bool, store: StepStore, attempt: int) -> None:
         self._task = task
         self._lock = step_log.lock
         self._replay = step_log.replay
         self._path = step_log.replay.path
         self._branches = branches
         self._late = branches.late
+        self._doubts = Doubts(attempt, step_log.replay, branches.late)
         self.is_holding = False
         """Whether a hold waits for the running calls."""
         self._holds = holds
@@ -94,7 +96,7 @@ class Gate:
         if not self._holds:
             return self._observe(call, may_insert)
         if not (self._branches.has_others or self._branches.is_parked) and self.is_clear(call):
-            return self._warn_of_skipped(call)
+            return self._warn_of_doubts(call)
         with self.preparing(call):
             if self._branches.has_others and self._replay.seen:
                 # If it has lost a race in an earlier run, it is cancelled again here.
@@ -106,7 +108,7 @@ class Gate:
                 # A winner that was late has only now asked for its entry.
                 await self._branches.take_turn(self._replay.end_of_read())
         self._branches.raise_if_parked()
-        self._warn_of_skipped(call)
+        self._warn_of_doubts(call)
 
     async def admit_end(self, kind: str) -> None:
         """Decides about the handler's end, which is `return` or `fail with TYPE`. A hold is left for `Branches` to raise."""
@@ -161,16 +163,12 @@ class Gate:
             polls += 1
             await pause(POLL_S)
 
-    def _warn_of_skipped(self, call: Call) -> None:
-        """No rule can tell a call that was renamed, moved and changed from one call removed and another added."""
-        if self._has_warned or self._dry_run:
-            return
-        with self._lock:
-            skipped = self._path.maybe_replaced_by(call)
-        if skipped:
-            self._has_warned = True
-            text = "task %s runs `%s` and has skipped its recorded `%s`; if that is the same call, it runs twice"
-            log.warning(text, self._task, call.name, skipped.name)
+    def _warn_of_doubts(self, call: Call) -> None:
+        if not self._dry_run:
+            with self._lock:
+                warnings = self._doubts.before(call)
+            for warning in warnings:
+                log.warning("task %s runs `%s` %s", self._task, call.name, warning)
 
     def is_clear(self, call: Call) -> bool:
         with self._lock:

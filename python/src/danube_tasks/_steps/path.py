@@ -2,6 +2,7 @@
 
 A recorded call is *unused* until the handler asks for it. The *mark* is the index of the entry that was returned last. A call
 is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed.
+An unused call before the mark may be the new one, renamed and moved, unless their fingerprints show otherwise.
 """
 
 import json
@@ -10,10 +11,11 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from itertools import islice
 from typing import Any, NamedTuple
 
-from .fingerprint import has_target, hash_in, is_alike, is_reordered
+from .fingerprint import Signature, hash_in, is_alike, is_of_agent, is_reordered, signature_of
 
 START = -1
 """The mark before any call has returned."""
@@ -24,6 +26,7 @@ _KINDS = {
     **dict.fromkeys(("wait", "begin", "timer"), "wait"),
     **{tag: tag for tag in ("sleep", "spawn", "defer")},
 }
+KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
 # How many entries of a name are compared with a call whose arguments have changed.
 _COMPARED_MAX = 200
 _USE_NUMBER = re.compile(r"#\d+$")
@@ -52,11 +55,13 @@ class Call:
     is_new: bool = True
     """Whether it had no entry when it began."""
     is_inserted: bool = False
+    is_repeat: bool = False
+    """Whether this run has had its result before, so that it does not move the mark."""
     stored_fingerprint: str = ""
     """`fingerprint` is only the hash by which the log knows its arguments."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class Recorded:
     """The entries of one call, from the index `first` to `last`."""
 
@@ -70,6 +75,13 @@ class Recorded:
     stored_fingerprint: str = ""
     has_marker: bool = False
     """Whether an `again` entry holds its place. `last` is then that entry, so its result moves the mark no further."""
+    ends_with_marker: bool = False
+    all_stored: set[str] = field(default_factory=set)
+    """The whole fingerprints of its entries, also those without arguments."""
+
+    @cached_property
+    def signatures(self) -> list[Signature]:
+        return [signature_of(fingerprint) for fingerprint in self.all_stored or [""]]
 
 
 class _Arguments(NamedTuple):
@@ -106,12 +118,12 @@ class Path:
         self._reordered: list[Recorded] = []
         # For each accepted reason, the number of the workers' entries before its latest acceptance.
         self._accepted: dict[str, int] = {}
-        # By fingerprint, the calls that were given up for an accepted one with other arguments.
-        self._doubtful: dict[str, Recorded] = {}
+        # The calls that were given up, by each fingerprint or hash in which the accepted call differed from them.
+        self._doubtful: dict[str, list[Recorded]] = {}
         # The fan-outs that now have fewer items than children.
         self._shortened: list[Recorded] = []
-        # The calls of earlier runs, by a fingerprint that includes the target.
-        self._by_target: dict[str, list[Recorded]] = {}
+        # The fingerprints of the agents' runs that were reached or given up. The adapter judges their unused steps.
+        self._known_runs: set[str] = set()
         # For each kind and name, the unmatched fingerprints by their hash.
         self._by_name: dict[tuple[str, str], dict[str, str]] = {}
         # The new calls that were cancelled before they could run, with the number of entries before that.
@@ -128,18 +140,19 @@ class Path:
                 self._match_call(call)
         recorded = self._recorded[key]
         recorded.is_inserted |= entry.is_inserted
+        recorded.ends_with_marker = entry.tag == "again"
         if not recorded.has_marker:
             recorded.last = entry.index
             recorded.has_marker = entry.tag == "again"
         # Of the calls that run again, only these may have had an effect that one with another name would repeat.
         if key not in self._asked and (entry.tag != "again" or kind in ("step", "spawn")):
             self._unused[key] = recorded
-        if entry.fingerprint and key in self._unused:
-            fingerprint = hash_in(entry.fingerprint)
+        if not entry.fingerprint or key not in self._unused:
+            return
+        recorded.all_stored.add(entry.fingerprint)
+        if fingerprint := hash_in(entry.fingerprint):
             recorded.stored_fingerprint = entry.fingerprint
             self._by_name.setdefault((kind, unnumbered(entry.name)), {})[fingerprint] = entry.fingerprint
-            if has_target(entry.fingerprint):
-                self._by_target.setdefault(entry.fingerprint, []).append(recorded)
             recorded.fingerprints.add(fingerprint)
             self._unmatched_entries.setdefault(_arguments_of(recorded, fingerprint), set()).add(recorded)
 
@@ -150,6 +163,8 @@ class Path:
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
         call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)
+        if is_of_agent(stored_fingerprint):
+            self._known_runs.add(stored_fingerprint)
         if recorded := self._recorded.get((kind, name)):
             self.replayed += 1
             self._unused.pop((kind, name), None)
@@ -180,11 +195,11 @@ class Path:
     def returned(self, call: Call) -> None:
         """Notes that the handler gets the call's value or failure. After an inserted call, its branch is where it was before."""
         recorded = self._recorded.get((call.kind, call.name))
-        self.mark = call.mark if recorded is None or recorded.is_inserted else recorded.last
+        self.mark = call.mark if recorded is None or call.is_repeat or recorded.is_inserted else recorded.last
 
     def abandon(self, call: Call, entries: int) -> None:
         """Notes that a new call has lost a race to one that ended after that many entries. Under its old name it may have won."""
-        if call.is_new and (skipped := self.next_unused(call.mark)) and skipped.first < entries:
+        if call.is_new and (skipped := self._skipped_by(call)) and skipped.first < entries:
             self._abandoned[call] = entries
 
     def is_clear(self, call: Call) -> bool:
@@ -208,7 +223,7 @@ class Path:
     def later_hold(self) -> str | None:
         """Returns the reason that would hold any further call, or None."""
         for call, entries in self._abandoned.items():
-            skipped = self.next_unused(call.mark)
+            skipped = self._skipped_by(call)
             if skipped and skipped.first < entries and not self._is_accepted(call, skipped):
                 return self._reason(call, skipped)
         for recorded in self._shortened:
@@ -242,9 +257,14 @@ class Path:
 
     def maybe_replaced_by(self, call: Call) -> Recorded | None:
         """Returns an unused call whose effect a new one could repeat."""
-        if not self._unused or not call.is_new or call.is_inserted or call.kind in ("wait", "sleep"):
+        if not self._unused or not call.is_new or call.is_inserted:
             return None
         return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
+
+    def unidentified(self) -> Recorded | None:
+        """Returns an unused call without a fingerprint, which will hold any new call of its kind."""
+        unknown = (old for old in self._unused.values() if not (old.all_stored or old.ends_with_marker))
+        return next((old for old in unknown if old.kind in KINDS_WITH_EFFECTS), None)
 
     def has_entries(self, call: Call) -> bool:
         return (call.kind, call.name) in self._recorded
@@ -264,7 +284,9 @@ class Path:
 
     def _recorded_hash(self, kind: str, name: str, fingerprint: str) -> str:
         """Returns the hash under which the log has a call's arguments, also if a deploy has added or removed one."""
-        unmatched = self._by_name.get((kind, unnumbered(name))) if fingerprint and kind == "step" else None
+        unmatched = (
+            self._by_name.get((kind, unnumbered(name))) if self._by_name and hash_in(fingerprint) and kind == "step" else None
+        )
         if not unmatched or hash_in(fingerprint) in unmatched:
             return hash_in(fingerprint)
         own = self._recorded.get((kind, name))
@@ -276,31 +298,63 @@ class Path:
             # Its next entry would move the mark past whatever was recorded since it began.
             begun = self._recorded[call.kind, call.name]
             return None if begun.has_marker else self.next_unused(begun.last)
-        doubtful = self._doubtful.get(call.fingerprint)
-        if doubtful and doubtful.last > call.mark and (doubtful.kind, doubtful.name) not in self._asked:
-            if not self._is_accepted(call, doubtful):
-                return doubtful
-        return self.next_unused(call.mark) or self._renamed_to(call)
+        if not (self._unused or self._doubtful):
+            return None
+        accepted = None
+        for skipped in self._obstacles_to(call):
+            if not self._is_accepted(call, skipped):
+                return skipped
+            accepted = skipped
+        return accepted
 
-    def _renamed_to(self, call: Call) -> Recorded | None:
-        """Returns a skipped call with another name, but the same target and arguments."""
-        for recorded in self._by_target.get(call.stored_fingerprint, ()):
-            key = (recorded.kind, recorded.name)
-            is_skipped = key in self._unused or (self._doubtful.get(call.fingerprint) is recorded and key not in self._asked)
-            if is_skipped and recorded.kind == call.kind and unnumbered(recorded.name) != unnumbered(call.name):
-                return recorded
-        return None
+    def _obstacles_to(self, call: Call) -> Iterator[Recorded]:
+        """Yields the recorded calls that each hold a new one until an operator accepts that."""
+        # The accepted call may have been an addition, and this one the rename.
+        same_arguments = [old for old in self._doubtful.get(call.fingerprint, ()) if old.last > call.mark]
+        for old in (*self._doubtful.get(call.stored_fingerprint, ()), *same_arguments):
+            if (old.kind, old.name) not in self._asked:
+                yield old
+        if ahead := self.next_unused(call.mark):
+            yield ahead
+        if call.kind in KINDS_WITH_EFFECTS:
+            signature = signature_of(call.stored_fingerprint)
+            yield from (old for old in self._passed_by(call) if self._may_be_same(call, signature, old))
+
+    def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
+        if old.stored_fingerprint in self._known_runs:
+            return False
+        # After a retry, unchanged code may reach a marker much later, or never.
+        if old.ends_with_marker:
+            return call.stored_fingerprint in old.all_stored
+        return not all(map(signature.differs_from, old.signatures))
+
+    def _passed_by(self, call: Call) -> list[Recorded]:
+        return [old for old in self._unused.values() if old.last <= call.mark and old.kind == call.kind]
 
     def _unused_after(self, mark: int) -> Iterator[Recorded]:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)
 
     def _insert(self, call: Call) -> None:
-        """Gives up the call that an accepted one may replace. A renamed last step would otherwise hold every later call."""
+        """Gives up the calls that an accepted one may replace, which would otherwise hold every later call."""
         call.is_inserted = True
-        candidates = self._unused_after(call.mark) if self._accepted else ()
-        if replaced := next((old for old in candidates if old.kind == call.kind and self._is_accepted(call, old)), None):
-            del self._unused[replaced.kind, replaced.name]
-            self._doubtful.update(dict.fromkeys(replaced.fingerprints - {call.fingerprint}, replaced))
+        if not self._accepted:
+            return
+        own = {call.stored_fingerprint, call.fingerprint}
+        for fingerprint in own & self._doubtful.keys():
+            self._doubtful[fingerprint] = [old for old in self._doubtful[fingerprint] if not self._is_accepted(call, old)]
+        for old in self._passed_by(call):
+            if self._is_accepted(call, old):
+                self._give_up(old, old.all_stored - own)
+        ahead = (old for old in self._unused_after(call.mark) if old.kind == call.kind or old.kind not in KINDS_WITH_EFFECTS)
+        if replaced := next((old for old in ahead if self._is_accepted(call, old)), None):
+            self._give_up(replaced, (replaced.all_stored | replaced.fingerprints) - own)
+
+    def _give_up(self, old: Recorded, doubts: set[str]) -> None:
+        del self._unused[old.kind, old.name]
+        if is_of_agent(old.stored_fingerprint):
+            self._known_runs.add(old.stored_fingerprint)
+        for fingerprint in doubts:
+            self._doubtful.setdefault(fingerprint, []).append(old)
 
     def _is_accepted(self, call: Call, skipped: Recorded) -> bool:
         return skipped.first < self._accepted.get(self._reason(call, skipped), 0)

@@ -60,6 +60,7 @@ class Replay:
         # The tags and numbered names that this run has used.
         self.used: set[tuple[str, str]] = set()
         self._children = 0
+        self._last_step_attempt = 0
         self._uses: Counter[tuple[str, str]] = Counter()
         self._recorded: dict[tuple[str, str], Any] = {}
         self._outcomes: dict[tuple[int, int], Any] = {}
@@ -113,6 +114,8 @@ class Replay:
     def _count(self, entry: Any) -> None:
         self.next_index = entry.index + 1
         self.path.add(entry)
+        if entry.position and entry.tag in ("step", "try"):
+            self._last_step_attempt = entry.attempt
         if self.began_as_workflow is None and entry.tag not in ("key", "void"):
             self.began_as_workflow = entry.is_workflow
         if entry.kind == "spawn":
@@ -171,6 +174,10 @@ class Replay:
     def tries(self, name: str) -> int:
         """Returns how many tries of a step have failed and were to be repeated."""
         return self._tries.get(name, 0)
+
+    def may_have_lost_step(self, attempt: int) -> bool:
+        """Returns whether an attempt has ended since the last recorded step. A park or a failed try ends none."""
+        return attempt not in (1, self._last_step_attempt)
 
     def fingerprints(self) -> list[str]:
         return [entry.fingerprint for entry in self._recorded.values() if entry.tag in ("step", "try", "again")]

@@ -1,0 +1,48 @@
+"""Finds what a workflow warns of before an effect: risks for which the log has too little evidence to hold the task."""
+
+from .late import LateBranches
+from .path import KINDS_WITH_EFFECTS, Call, unnumbered
+from .replay import Replay
+
+
+class Doubts:
+    def __init__(self, attempt: int, replay: Replay, late: LateBranches) -> None:
+        self._attempt = attempt
+        self._replay = replay
+        self._path = replay.path
+        self._late = late
+        self._has_run_step = False
+        self._has_reported_skip = False
+        self._changes_seen = 0
+
+    def before(self, call: Call) -> list[str]:
+        """Returns the ends of sentences that begin with "task ID runs NAME"."""
+        if call.kind not in KINDS_WITH_EFFECTS:
+            return []
+        return list(filter(None, (self._skipped_call(call), self._changed_arguments(), self._lost_attempt(call))))
+
+    def _skipped_call(self, call: Call) -> str | None:
+        """No rule can tell a call that was renamed, moved and changed from one call removed and another added."""
+        if self._has_reported_skip or not (skipped := self._path.maybe_replaced_by(call)):
+            return None
+        self._has_reported_skip = True
+        return f"and has skipped its recorded `{skipped.name}`; if that is the same call, it runs twice"
+
+    def _changed_arguments(self) -> str | None:
+        """A new prompt affects all waiting tasks, so a process reports each name only once a minute."""
+        names = self._path.changed_arguments[self._changes_seen :]
+        self._changes_seen += len(names)
+        for name in map(unnumbered, names):
+            reported = self._late.confirmation(f"arguments of {name}")
+            if not reported.is_set():
+                reported.set()
+                return f"after `{name}` took an entry with other arguments; if a loop has changed its order, sort its items"
+        return None
+
+    def _lost_attempt(self, call: Call) -> str | None:
+        if self._has_run_step or call.kind != "step":
+            return None
+        self._has_run_step = True
+        if call.is_new and self._replay.may_have_lost_step(self._attempt):
+            return "after an attempt that ended without a record; if it began there under another name, its key has changed"
+        return None

@@ -1,0 +1,38 @@
+"""Identifies the function of a step, equally in every process.
+
+Two functions with one target at worst hold a task, but one function with two targets can run twice. A target is therefore coarse.
+"""
+
+import inspect
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
+from types import CodeType
+from typing import Any
+
+
+def target_of(function: Callable[..., Any]) -> str:
+    """Returns the name of a function without its module, or the words in the code of a `lambda`."""
+    if hasattr(function, "__wrapped__"):
+        function = inspect.unwrap(function)
+    if isinstance(function, partial):
+        return target_of(function.func)
+    if inspect.isfunction(function) and function.__name__ == "<lambda>":
+        return _target_of_code(function.__code__)
+    return str(getattr(function, "__qualname__", type(function).__qualname__)).rpartition("<locals>.")[2]
+
+
+@lru_cache(maxsize=1024)
+def _target_of_code(code: CodeType) -> str:
+    """Instructions, numbers and local variables are left out, because they differ between versions of Python."""
+    return ascii(sorted({*code.co_freevars, *_words_in(code)}))
+
+
+def _words_in(constant: object) -> Iterator[str]:
+    if isinstance(constant, str):
+        yield constant
+    elif isinstance(constant, CodeType):
+        yield from constant.co_names
+        yield from _words_in(constant.co_consts)
+    elif isinstance(constant, tuple | frozenset):
+        for member in constant:
+            yield from _words_in(member)

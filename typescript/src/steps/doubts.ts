@@ -1,0 +1,50 @@
+// Warns before a workflow's effect of the risks for which the log has too little evidence to hold the task.
+
+import type { StepRun } from "./branches.js";
+import { hasEffect, type PathCall, quoted } from "./path.js";
+
+export class Doubts {
+  #hasRunStep = false;
+  #hasReportedSkip = false;
+  #changesSeen = 0;
+
+  constructor(private readonly run: StepRun) {}
+
+  warnBefore(call: PathCall): void {
+    const { host, owner } = this.run;
+    if (!owner.workflow() || host.dryRun || !hasEffect(call.kind)) return;
+    for (const doubt of [this.#skippedCall(call), this.#changedArguments(), this.#lostAttempt(call)]) {
+      if (doubt) host.warn(`task ${owner.id} runs \`${call.name}\` ${doubt}`);
+    }
+  }
+
+  /** No rule can tell a call that was renamed, moved and changed from one call removed and another added. */
+  #skippedCall(call: PathCall): string | undefined {
+    const skipped = !this.#hasReportedSkip && this.run.log.path.maybeReplacedBy(call);
+    if (!skipped) return undefined;
+    this.#hasReportedSkip = true;
+    return `and has skipped its recorded \`${skipped.name}\`; if that is the same call, it runs twice`;
+  }
+
+  /** A new prompt affects all waiting tasks, so a process reports each name only once a minute. */
+  #changedArguments(): string | undefined {
+    const names = this.run.log.path.changedArguments.slice(this.#changesSeen);
+    this.#changesSeen += names.length;
+    const reported = this.run.owner.workflow()?.recentHolds;
+    for (const name of names) {
+      const doubt = `after ${quoted({ name })} took an entry with other arguments`;
+      if (reported?.has(doubt)) continue;
+      reported?.add(doubt);
+      return `${doubt}; if a loop has changed its order, sort its items`;
+    }
+    return undefined;
+  }
+
+  #lostAttempt(call: PathCall): string | undefined {
+    if (this.#hasRunStep || call.kind !== "step") return undefined;
+    this.#hasRunStep = true;
+    const { log, owner } = this.run;
+    if (log.path.hasEntries(call) || !log.mayHaveLostStep(owner.attempt)) return undefined;
+    return "after an attempt that ended without a record; if it began there under another name, its key has changed";
+  }
+}
