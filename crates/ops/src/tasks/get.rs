@@ -137,7 +137,7 @@ fn lines(detailed: &DetailedTask) -> String {
     let fields = [
         ("task", Some(task.id.clone())),
         ("subscription", task.subscription.clone()),
-        ("state", Some(task.state.clone())),
+        ("state", Some(task.wait.shown_state(&task.state).to_owned())),
         ("detail", task.detail.clone()),
         ("answers", task.yes_or_no.then(|| "yes or no".to_owned())),
         ("to continue", task.wait.is_for_signal().then(|| signal_command(task))),

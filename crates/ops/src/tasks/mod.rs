@@ -244,6 +244,24 @@ impl From<ListTasksResponse> for TaskList {
     }
 }
 
+impl TaskList {
+    /// Describes the number of tasks in `state`. The broker counts held tasks as parked.
+    fn count_text(&self, state: &str) -> Option<String> {
+        let count = *self.states.get(state)?;
+        let listed = || self.tasks.iter().filter(|task| task.state == state);
+        let held = listed().filter(|task| task.wait.is_hold()).count() as u64;
+        Some(if held == 0 {
+            format!("{count} {state}")
+        } else if listed().count() as u64 != count {
+            format!("{count} {state} or held")
+        } else if held == count {
+            format!("{held} held")
+        } else {
+            format!("{} {state}, {held} held", count - held)
+        })
+    }
+}
+
 impl Output for TaskList {
     fn text(&self) -> String {
         let mut table = Table::new(&[
@@ -266,7 +284,7 @@ impl Output for TaskList {
                 .map(|ms| format!("until {}", time(ms)));
             table.row([
                 "  ".repeat(task.depth) + &task.id,
-                task.state.clone(),
+                task.wait.shown_state(&task.state).to_owned(),
                 cell(&task.subscription),
                 cell(&task.worker),
                 task.attempts.to_string(),
@@ -285,8 +303,7 @@ impl Output for TaskList {
                     .join("; "),
             ]);
         }
-        let counts =
-            STATES.iter().filter_map(|state| Some(format!("{} {state}", self.states.get(*state)?)));
+        let counts = STATES.iter().filter_map(|state| self.count_text(state));
         let mut lines =
             vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
         lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));

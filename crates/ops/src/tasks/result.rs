@@ -165,7 +165,8 @@ impl TaskOutcome {
         let why = error.map(TaskError::summary).or_else(|| self.detail.as_deref().map(one_line));
         let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
         let retry = self.retried_as.as_ref().map(|id| format!(", retried as `{id}`,"));
-        format!("task `{}`{} is {}{why}", self.task, retry.unwrap_or_default(), self.state)
+        let state = self.wait.shown_state(&self.state);
+        format!("task `{}`{} is {state}{why}", self.task, retry.unwrap_or_default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! `tasks retry`: unblocks one task, or replays its dead letter.
 
-use super::{TaskArg, find_one_with_gaps};
+use super::{TaskArg, Wait, find_one_with_gaps};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -115,7 +115,7 @@ impl Operation for Retry {
                 steps: letter.plan.map(RetriedSteps::from),
             });
         }
-        Err(match tasks.first().map(|task| task.state.as_str()) {
+        Err(match tasks.first().map(|task| Wait::of(task).shown_state(&task.state)) {
             None => refusal(&id, "its topic has no such subscription"),
             Some("dead_lettered") => refusal(&id, "its dead letter is no longer kept"),
             Some(state) => refusal(&id, &format!("it is {state} and has no dead letter")),

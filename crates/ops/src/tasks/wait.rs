@@ -25,6 +25,15 @@ impl Wait {
         Wait { awaits: Some(task.awaits.clone()), signals: signal_names(&task.detail), held_since }
     }
 
+    pub(super) fn is_hold(&self) -> bool {
+        self.awaits.as_deref() == Some(Awaited::Code.as_str())
+    }
+
+    /// Returns the task's `state` as text output shows it. In JSON, a held task is `parked`.
+    pub(super) fn shown_state<'a>(&self, state: &'a str) -> &'a str {
+        if self.is_hold() { "held" } else { state }
+    }
+
     pub(super) fn is_for_signal(&self) -> bool {
         self.awaits.as_deref() == Some(Awaited::Signal.as_str())
     }

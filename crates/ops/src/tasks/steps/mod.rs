@@ -6,7 +6,7 @@ mod timeline;
 
 pub(super) use timeline::Steps;
 
-use super::{find_one, log_error};
+use super::{Wait, find_one, log_error};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::session::Session;
@@ -35,6 +35,7 @@ pub(super) async fn read(session: &Session, task: &wire::Task, shown: u32) -> St
         // The caller may have no permission on the child's topic.
         let found = find_one(session, &id).await.unwrap_or_default();
         if let Some(first) = found.into_iter().next() {
+            child.wait = Wait::of(&first);
             child.state = first.state;
         }
     }

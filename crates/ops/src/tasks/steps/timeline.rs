@@ -4,6 +4,7 @@ use super::deferred::Deferred;
 use super::{VALUE_LEN_MAX, failures};
 use crate::tasks::history::{TaskError, TaskResult, text};
 use crate::tasks::traceback::user_frames;
+use crate::tasks::wait::Wait;
 use crate::view::{Table, duration, one_line, time};
 use danube_core::text::{excerpt, truncate};
 use danube_wire::proto::stream;
@@ -107,6 +108,8 @@ pub(super) struct Child {
     value: Option<TaskResult>,
     #[serde(skip)]
     has_outcome: bool,
+    #[serde(skip)]
+    pub(super) wait: Wait,
 }
 
 /// Where the children of a `spawn` entry are.
@@ -308,11 +311,13 @@ impl Child {
                 .error
                 .map(|error| excerpt(&TaskError::from(error).summary_with_step(), ERROR_LEN)),
             has_outcome: true,
+            wait: Wait::default(),
         }
     }
 
     fn line(&self) -> String {
-        let line = format!("{} {}", self.task.as_deref().unwrap_or("-"), self.state);
+        let state = self.wait.shown_state(&self.state);
+        let line = format!("{} {state}", self.task.as_deref().unwrap_or("-"));
         if self.detail.is_none() && self.value.is_none() {
             return line;
         }
