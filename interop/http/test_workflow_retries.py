@@ -9,6 +9,7 @@ from harness import BrokerCase, ok
 from parents import fail, settle
 
 TRACEBACK = '  File "/lib/danube_tasks/_run.py", line 1\n' * 9 + '  File "/app/shop.py", line 7, in ship\nDown: 503'
+ARN = "arn:aws:sqs:us-east-1:000000000000:"
 ERROR = {"type": "Down", "message": "503", "traceback": TRACEBACK}
 
 
@@ -149,6 +150,34 @@ class WorkflowRetries(BrokerCase):
         copies = [self.retry(task, "--from-start", "--new-key", "pay", "--again")["new_task"] for _ in range(3)]
         self.assertEqual(len({self.log(copy)[0]["value"]["text"] for copy in copies}), 3)
 
+    def test_the_rest_of_a_repeated_replay_gets_new_keys_without_the_flag(self) -> None:
+        for _ in range(2):
+            self.failed(*PLAIN)
+        replay = ["topics", "replay-dlq", self.topic, "--from-start", "--new-key", "pay"]
+        self.broker.ctl(*replay)
+        self.broker.ctl(*replay, "--again", "--limit", 1)
+        self.broker.restart()
+        self.assertEqual(self.broker.ctl_json(*replay)["replayed"], 1)
+        copies = self.api.pull_all(self.topic, 4)
+        self.assertEqual(len({self.log(copy["id"])[0]["value"]["text"] for copy in copies}), 4)
+
+    def test_a_retry_names_the_spawns_whose_children_keep_their_keys(self) -> None:
+        spawn = {"topic": f"{self.topic}-children", "messages": [{"text": "q"}]}
+        task = self.failed(*({"tag": "spawn", "name": name, "spawn": spawn} for name in ("book", "book/2", "mail")), *PLAIN)
+
+        def warned(*flags: str) -> list[str]:
+            warnings = self.retry(task, "--again", *flags)["steps"]["warnings"]
+            return [warning.split(": ")[-1] for warning in warnings if "a child has undone" in warning]
+
+        self.assertEqual(warned(), [])
+        self.assertEqual(warned("--from-start"), ["`book`, `mail`"])
+        self.assertEqual(warned("--from-step", "mail"), ["`mail`"])
+        self.assertEqual(warned("--from-step", "book", "--new-key", "book"), ["`mail`"])
+
+    def test_a_retry_after_a_refund_warns_if_no_step_gets_a_new_key(self) -> None:
+        [warning] = self.retry(self.failed(*REFUNDED), "--from-step", "pay")["steps"]["warnings"]
+        self.assertRegex(warning, "keeps its key.*`pay`, `ship`, `refund`")
+
     def test_the_tags_of_a_plain_worker_are_free_text(self) -> None:
         tags = ["key", "void", "again", "failed", "race", "begin", "try", "patch"]
         entries = [*(entry(tag, tag) for tag in tags), failure("ship"), entry("patch", "late")]
@@ -169,16 +198,20 @@ class WorkflowRetries(BrokerCase):
         self.assertEqual([each["id"] for each in self.log(retried["new_task"]) if each["kind"] == "signal"], ["kept", "unused"])
 
     def test_a_workflow_whose_log_has_expired_is_refused(self) -> None:
+        # The first queue keeps `expired` a dead-letter queue.
+        self.use_sqs_queue("returns", "expired")
+        self.use_sqs_queue("invoices", "expired")
         self.failed(*PLAIN)
         # The dead letter stays, and the log follows the retention of the new dead-letter topic.
         brief = f"{self.topic}-brief"
         self.broker.ctl("topics", "configure", self.topic, "--dead-letter-topic", brief, "--queue", "keep_finished=1s")
-        self.broker.ctl("topics", "set-failure-policy", self.topic, "-s", "workers", "--dead-letter-topic", brief)
+        self.broker.ctl("topics", "set-failure-policy", self.topic, "-s", "sqs", "--dead-letter-topic", brief)
         self.broker.ctl("topics", "configure", brief, "--retention-time", "1s")
-        replay = ["topics", "replay-dlq", f"{self.topic}-dlq"]
+        replay = ["topics", "replay-dlq", "/default/expired", "--dlq-topic", "/default/expired"]
         with self.assertRaisesRegex(AssertionError, "steps have expired"):
             wait_until(lambda: not self.broker.ctl(*replay, "--dry-run"), "the replay is refused")
         self.assert_refused("steps have expired", *replay)
+        self.assert_move_fails("expired", moved=0)
         self.broker.ctl(*replay, "--from-start", "--new-key", "pay")
         self.assertEqual(self.calls(self.take()["id"]), ["key pay"])
 
@@ -188,18 +221,26 @@ class WorkflowRetries(BrokerCase):
             session.trust_env = False
             return ok(session.post(self.broker.http_url, headers=headers, json=body, timeout=TIMEOUT_S))
 
-    def test_an_sqs_move_leaves_a_refused_workflow_and_moves_the_others(self) -> None:
-        source = {"SourceArn": "arn:aws:sqs:us-east-1:000000000000:dead"}
-        url = self.sqs("CreateQueue", QueueName="dead")["QueueUrl"]
-        redrive = {"deadLetterTargetArn": source["SourceArn"], "maxReceiveCount": 1}
-        self.sqs("CreateQueue", QueueName="orders", Attributes={"RedrivePolicy": json.dumps(redrive)})
-        self.topic = "/default/orders"
+    def use_sqs_queue(self, name: str, dead_letters: str) -> str:
+        """Creates both queues, and returns the URL of the second."""
+        url = self.sqs("CreateQueue", QueueName=dead_letters)["QueueUrl"]
+        redrive = {"deadLetterTargetArn": ARN + dead_letters, "maxReceiveCount": 1}
+        self.sqs("CreateQueue", QueueName=name, Attributes={"RedrivePolicy": json.dumps(redrive)})
+        self.topic = f"/default/{name}"
         self.subscription = "sqs"
-        self.failed(*REFUNDED)
-        self.failed(*PLAIN)
+        return url
+
+    def assert_move_fails(self, dead_letters: str, moved: int) -> None:
+        source = {"SourceArn": ARN + dead_letters}
         self.sqs("StartMessageMoveTask", **source, MaxNumberOfMessagesPerSecond=10)
         wait_until(lambda: self.sqs("ListMessageMoveTasks", **source)["Results"][0]["Status"] != "RUNNING")
         [move] = self.sqs("ListMessageMoveTasks", **source)["Results"]
-        self.assertEqual((move["FailureReason"], move["ApproximateNumberOfMessagesMoved"]), ("RetryNeedsFromStep", 1))
+        self.assertEqual((move["FailureReason"], move["ApproximateNumberOfMessagesMoved"]), ("RetryNeedsFromStep", moved))
+
+    def test_an_sqs_move_leaves_a_refused_workflow_and_moves_the_others(self) -> None:
+        url = self.use_sqs_queue("orders", "dead")
+        self.failed(*REFUNDED)
+        self.failed(*PLAIN)
+        self.assert_move_fails("dead", moved=1)
         self.assertEqual(self.calls(self.take()["id"]), ["step pay", "again ship"])
         self.assertEqual(len(self.sqs("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=20)["Messages"]), 1)

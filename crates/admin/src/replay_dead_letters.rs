@@ -15,6 +15,7 @@
 mod candidate;
 mod guard;
 mod renamed;
+mod repeats;
 
 use crate::deps::AdminDeps;
 use bytes::Bytes;
@@ -283,7 +284,7 @@ impl ReplayPlan {
             }
             Some(only) => self.read_single(&deps, only.offset).await?,
             None => {
-                let (done, end) = self.begin().await?;
+                let (done, end) = self.begin(&deps).await?;
                 self.scan_batch(&deps, &done, end).await?
             }
         };
@@ -303,7 +304,7 @@ impl ReplayPlan {
 
     /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress
     /// is reset on the first call only, so an interrupted replay can still resume.
-    async fn begin(&self) -> Result<(Progress, ReplayEnd), Fault> {
+    async fn begin(&self, deps: &AdminDeps) -> Result<(Progress, ReplayEnd), Fault> {
         let next = self.log.bounds().next;
         let progress_of = |id| self.log.subscription(id, Offset(0));
         if let Some(end) = self.end {
@@ -319,6 +320,9 @@ impl ReplayPlan {
             let mut steps = vec![(REPLAY_END, ProgressStep::Moved { cursor: next })];
             if self.again {
                 steps.push((REPLAY, ProgressStep::Moved { cursor: Offset(0) }));
+                if deps.catalog.check_workflows().is_ok() {
+                    steps.push((REPLAY, repeats::mark_cleared(next)));
+                }
             }
             self.record(steps).await?;
         }

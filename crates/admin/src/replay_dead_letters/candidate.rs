@@ -1,6 +1,6 @@
 //! Turns one dead letter into its retry, or finds the reason why it cannot be replayed.
 
-use super::{REPLAY, ReplayPlan};
+use super::{ReplayPlan, repeats};
 use crate::deps::AdminDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
@@ -200,10 +200,8 @@ impl ReplayCandidate {
         if !may_be_refused && (plan.dry_run || !retry::has_steps(attributes)) {
             return;
         }
-        let is_repeat = plan.again
-            || plan.log.read_subscription(REPLAY, Offset(0), |replayed| {
-                replayed.is_finished(Offset(self.report.offset))
-            });
+        let is_repeat =
+            plan.again || repeats::may_have_retry(&plan.log, Offset(self.report.offset));
         let options = RetryOptions { is_repeat, ..plan.retry.clone() };
         if options != RetryOptions::default() {
             attributes.insert(header::RETRY_OPTIONS.to_owned(), options.to_attribute());

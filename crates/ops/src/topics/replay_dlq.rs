@@ -178,10 +178,8 @@ impl Operation for ReplayDlq {
             let response = match send_batch(session, &mut control, &request).await {
                 Ok(response) => response,
                 Err(status) => {
-                    return replay.interrupted(&channel::error(
-                        &format!("dead letters of `{topic}` cannot be replayed"),
-                        &status,
-                    ));
+                    let context = format!("dead letters of `{topic}` cannot be replayed");
+                    return replay.interrupted(&channel::error(&context, &status), self.again);
                 }
             };
             let next = response.next;
@@ -317,12 +315,13 @@ impl ReplayReport {
 
     /// Returns the error for an interrupted replay, including how many messages were already
     /// republished.
-    fn interrupted(self, error: &OpError) -> Result<ReplayReport, OpError> {
+    fn interrupted(self, error: &OpError, again: bool) -> Result<ReplayReport, OpError> {
         if self.replayed == 0 || self.dry_run {
             return Err(error.clone());
         }
+        let how = if again { "without --again" } else { "again" };
         Err(OpError::refused(format!(
-            "{}; {} were published before the failure: run the command again to resume",
+            "{}; {} were published before the failure: run the command {how} to resume",
             error.message, self.replayed
         )))
     }

@@ -92,7 +92,8 @@ impl Cut {
         if !options.from_start && (is_guarded || options.names_steps()) {
             return Err(Fault::precondition(
                 "its recorded steps have expired, were lost or are in another queue, so all steps \
-                 would run again; if that is safe, retry it with --from-start",
+                 would run again; if that is safe, retry it with --from-start, and with --new-key \
+                 NAME for each step or spawn that was undone",
             ));
         }
         let new_keys = options.new_keys.iter().cloned().collect();
@@ -218,8 +219,8 @@ fn may_be_undone(why: &str, failure: Option<Call<'_>>) -> Fault {
     let place = failure.map_or_else(|| HANDLER.to_owned(), Call::label);
     Fault::precondition(format!(
         "{why}, so earlier steps may have been undone; retry it with --from-step NAME or \
-         --from-start, and with --new-key NAME for each step that was undone and each that undid \
-         one; if none was, use --from-step {}",
+         --from-start, and with --new-key NAME for each step that was undone, each that undid \
+         one, and each spawn whose children undid their steps; if none was, use --from-step {}",
         shell_word(&place)
     ))
 }

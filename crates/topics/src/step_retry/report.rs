@@ -1,12 +1,12 @@
 //! Tells an operator what a retry does.
 
 use super::cut::{Cut, labels, listed};
-use super::entries::{Call, calls, is_workflow};
+use super::entries::{Call, Cause, calls, fan_out, is_workflow};
 use super::signals::UsedSignals;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_wire::proto::stream::Message;
 use danube_wire::proto::task::RetryPlan;
-use danube_wire::task_log::{StoredStep, tag};
+use danube_wire::task_log::{StoredStep, kind, tag};
 use danube_wire::unary::Message as _;
 use std::collections::BTreeSet;
 
@@ -41,12 +41,17 @@ impl Cut {
                 warnings.push(format!("{text}: {}", listed(&names)));
             }
         };
-        if !self.new_keys.is_empty() {
+        if self.may_repeat_undone_steps(log) {
             let repeated = calls(log).filter(|(_, entry)| self.drops(entry)).map(|(call, _)| call);
             let unchanged =
                 repeated.filter(|call| call.has_key() && !self.new_keys.contains(call.name));
             warn(labels(unchanged), "keeps its key, so its provider may ignore the repeat");
         }
+        warn(
+            self.spawns_with_old_keys(log),
+            "its children run again with their old keys, so a provider ignores each step that a \
+             child has undone; --new-key renews the keys of all children of a spawn",
+        );
         warn(UsedSignals::of(log, self).names(), "needs its signal again");
         let deduplicated =
             log.iter().filter(|step| self.has_run(&step.entry) && has_dedup_key(step));
@@ -64,6 +69,21 @@ impl Cut {
             warnings.push("this copy lacks the steps and new keys of earlier retries".to_owned());
         }
         warnings
+    }
+
+    fn may_repeat_undone_steps(&self, log: &[StoredStep]) -> bool {
+        !self.new_keys.is_empty()
+            || Cause::of(log).is_some_and(|cause| cause.is_continued)
+            || log.iter().any(|step| self.has_run(&step.entry))
+    }
+
+    /// Returns the repeated spawns whose children keep their keys, whatever their outcomes. Even a
+    /// child that is done may have undone its steps, and its parent's log does not show that.
+    fn spawns_with_old_keys(&self, log: &[StoredStep]) -> Vec<String> {
+        let spawns = calls(log).filter(|(_, entry)| entry.kind == kind::SPAWN && entry.is_workflow);
+        let unchanged =
+            spawns.filter(|(call, entry)| self.drops(entry) && !self.new_keys.contains(call.name));
+        labels(unchanged.map(|(call, _)| Call { name: fan_out(call.name), ..call }))
     }
 }
 

@@ -2,8 +2,10 @@
 
 use super::{Cluster, TIMEOUT, pause_between_polls};
 use crate::tasks::JOBS;
-use crate::wire::within;
+use crate::wire::{connect, within};
 use danube_sdk::{Error, NewMessage, Outcome, Park, Step, Task};
+use danube_wire::proto::danube_admin::ReplayDlqRequest;
+use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 
 const CHILDREN: &str = "/default/children";
 
@@ -56,6 +58,21 @@ async fn tasks_whose_steps_are_lost_fail_and_can_be_retried() {
             other => panic!("{task}: {other:?}"),
         }
     }
+
+    cluster.until("the dead letter is stored", |cluster| {
+        cluster.json(&format!("tasks get {}", tasks[0]))["tasks"][0]["state"] == "dead_lettered"
+    });
+    // Nothing says any longer whether the tasks were workflows, so none starts over by default.
+    let advice = "all steps would run again";
+    cluster.refused(&format!("tasks retry {}", tasks[0]), advice);
+    let channel = connect(&cluster.nodes[cluster.ctl_target].addresses().admin).await;
+    let replay = ReplayDlqRequest {
+        topic: JOBS.into(),
+        subscription: "workers".into(),
+        ..Default::default()
+    };
+    let refusal = TopicAdminClient::new(channel).replay_dlq(replay).await.expect_err("refused");
+    assert!(refusal.message().contains(advice), "{refusal}");
 
     let children = client.worker(CHILDREN, "workers").start(|_| async { Ok(Outcome::Done) });
     let _children = children.await.expect("starts");

@@ -205,7 +205,12 @@ impl PendingDeadLetter {
             let copy = self.steps_copy.map(|copy| copy.last);
             let log = self.steps().map(|head| DeadLog { head, copy });
             retry::keep_steps(&mut message, log.map(|log| log.location(topic.original_id)));
-            if self.steps_copy.is_some_and(|copy| copy.is_workflow) {
+            let may_be_workflow = match self.steps_copy {
+                Some(copy) => copy.is_workflow,
+                // Only the log says whose it is, and it could not be copied.
+                None => log.is_some() && deps.catalog.check_workflows().is_ok(),
+            };
+            if may_be_workflow {
                 message.attributes.insert(header::NEEDS_STEPS.to_owned(), "1".to_owned());
             }
         }
