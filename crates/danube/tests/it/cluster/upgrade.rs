@@ -1,11 +1,11 @@
 //! Rolling upgrade and rollback between the previous version and this one, under client traffic.
 
+mod refusals;
+
 use super::traffic::Traffic;
 use super::{Cluster, TIMEOUT};
-use crate::harness::{DANUBE, Node, address};
+use crate::harness::{DANUBE, Node};
 use crate::wire::within;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Command;
 
 /// The topic that each replaced broker owns.
@@ -19,6 +19,8 @@ const TOPICS: [(&str, &str, &str); 2] = [
 const PREVIOUS: &str = "e7afb8c6f804d3513c091eb408e92b27bd5420e9";
 /// The format level from which every broker knows the expiry times of tasks.
 const EXPIRY_LEVEL: u64 = 20;
+/// The format level from which every broker knows workflows.
+const WORKFLOWS_LEVEL: u64 = 21;
 
 /// Returns the path of the previous release's binary. The first call builds it from the git
 /// history, which takes several minutes; later runs reuse it.
@@ -105,7 +107,11 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     }
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
     let traffic = Traffic::start(&cluster, &TOPICS);
-    let released_level = cluster.json("cluster upgrade-status")["level"].clone();
+    let released_level = cluster.json("cluster upgrade-status")["level"].as_u64().expect("a level");
+    let checks_workflows = !is_secured && released_level < WORKFLOWS_LEVEL;
+    if checks_workflows {
+        refusals::submit_order(&cluster);
+    }
 
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     let client = cluster.client(0);
@@ -140,8 +146,11 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
         cluster.nodes[at].restart();
         cluster.until_healthy();
         traffic.await_progress(&cluster, TOPICS.len());
-        if step == 0 && !is_secured && released_level.as_u64().expect("a level") < EXPIRY_LEVEL {
-            assert_refuses_expiry(&cluster.nodes[at]);
+        if step == 0 && !is_secured && released_level < EXPIRY_LEVEL {
+            refusals::assert_refuses_expiry(&cluster.nodes[at]);
+        }
+        if step == 0 && checks_workflows {
+            refusals::assert_refuses_workflows(&mut cluster, at);
         }
     }
 
@@ -158,29 +167,13 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     cluster.until("the level is the newest", |cluster| {
         cluster.json("cluster upgrade-status")["level"] == before["newest_level"]
     });
-    cluster.ok(&format!("topics unload {JOBS}"));
+    cluster.move_jobs_away();
     runtime.block_on(round_trips(6));
     traffic.check(&cluster);
     // Without a new level, finalizing changes nothing, so a broker can still go back.
     if before["newest_level"] != released_level {
         cluster.assert_refuses_downgrade(&previous);
     }
-}
-
-/// Checks that `node` does not forward a task with an expiry time to an owner that ignores it.
-fn assert_refuses_expiry(node: &Node) {
-    let host = address(&node.addresses().http).to_owned();
-    let mut stream = TcpStream::connect(&host).expect("the broker listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
-    let request = format!(
-        "POST /v1/topics{JOBS}:publish HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
-         Danube-Expires-Ms: 1000\r\nContent-Length: 0\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).expect("written");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("text");
-    let is_refused = response.starts_with("HTTP/1.1 409");
-    assert!(is_refused && response.contains("finalize-upgrade"), "{response}");
 }
 
 impl Cluster {
@@ -194,8 +187,23 @@ impl Cluster {
         let third = (0..3).find(|index| ![at, owner].contains(index)).expect("three brokers");
         let third = self.ids[third];
         self.ok(&format!("brokers unload --broker-id {third}"));
-        self.ok(&format!("topics unload {JOBS}"));
+        self.move_jobs_away();
         self.ok(&format!("brokers activate --broker-id {third}"));
+    }
+
+    /// Moves [`JOBS`] to another broker. The command waits for only 10 s, and its move is refused
+    /// or cancelled if a slow broker is declared dead meanwhile.
+    fn move_jobs_away(&self) {
+        let owner = self.owner(JOBS);
+        self.until("the topic has moved", |cluster| {
+            let run = cluster.ctl(&format!("topics unload {JOBS}"));
+            if run.code == 0 {
+                return true;
+            }
+            assert!(run.stderr.contains("has not moved"), "{run:?}");
+            cluster.until_moves_finish();
+            cluster.owner(JOBS) != owner
+        });
     }
 
     fn assert_refuses_downgrade(&mut self, previous: &str) {
