@@ -4,11 +4,9 @@ The graph runs from its start on each delivery, and its nodes get the recorded v
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, TypedDict
+from typing import TypedDict
 
 from langgraph.checkpoint.memory import InMemorySaver
-from langgraph.func import task as graph_task
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
 
@@ -27,20 +25,15 @@ def estimate(order: int) -> int:
     return 120
 
 
-@graph_task
-async def node_step(name: str, function: Callable[..., Any], *args: Any) -> Any:
-    """After an `interrupt`, LangGraph runs its node again, but not the node's tasks. A bare `ctx.step` would be a second step."""
-    return await current_task().step(name, function, *args)
-
-
 async def assess(state: Refund) -> Refund:
-    amount = await node_step("assess", estimate, state["order"])
+    # After the `interrupt`, LangGraph runs this node again. In a workflow, the step then returns the same amount.
+    amount = await current_task().step("assess", estimate, state["order"])
     answer = interrupt({"signal": "approval", "text": f"refund {amount} EUR for order {state['order']}?"})
     return {"amount": amount, "approved": answer is True}
 
 
 async def pay(state: Refund) -> Refund:
-    await node_step("pay", print, f"paid {state['amount']} EUR" if state["approved"] else "declined")
+    await current_task().step("pay", print, f"paid {state['amount']} EUR" if state["approved"] else "declined")
     return {}
 
 

@@ -212,7 +212,7 @@ class Approvals(ToolCase):
     def test_a_changed_default_is_not_paid_under_the_old_approval(self):
         self.await_approval(asking(self.agent(self.credit), "go"))
         changed = self.agent(self.credit, default=99)
-        self.assertEqual(self.check(changed), [(Kind.HELD, OTHER_ARGUMENTS)])
+        self.assertEqual(self.check(changed), [(Kind.HELD_LATER, OTHER_ARGUMENTS)])
         self.ctx.signal(APPROVAL, True)
         self.assertEqual(self.hold(asking(changed, "go")), OTHER_ARGUMENTS)
         self.assertEqual(self.effects, ["credit"])

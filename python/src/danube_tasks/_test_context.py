@@ -182,7 +182,10 @@ class TestContext(Context[Any]):
         return block(running) if getattr(worker, "is_blocking", False) else asyncio.run(running)
 
     async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
+        is_repeat = self._durable().nodes.peek("submit", topic_name(name_of(topic))) is not None
         await super().submit_with_ack(topic, data, **options)
+        if is_repeat:
+            return
         submitted = Submitted(name_of(topic), data, options)
         self.submitted.append(submitted)
         self._with_ack.append(submitted)

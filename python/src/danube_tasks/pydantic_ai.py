@@ -11,7 +11,7 @@ from weakref import WeakSet
 try:
     from pydantic import JsonValue
     from pydantic_ai.agent import EventStreamHandler
-    from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapRunHandler
     from pydantic_ai.durable_exec import (
         JSON_CODEC,
         BaseDurabilityCapability,
@@ -22,8 +22,16 @@ try:
         conversation_id_from_run_id,
         replay_scope,
     )
-    from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, ToolCallPart
-    from pydantic_ai.models import Model
+    from pydantic_ai.messages import (
+        AgentStreamEvent,
+        PartDeltaEvent,
+        PartStartEvent,
+        TextPart,
+        TextPartDelta,
+        ToolCallPart,
+        ToolReturnPart,
+    )
+    from pydantic_ai.models import Model, ModelRequestContext
     from pydantic_ai.run import AgentRunResult
     from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, RunContext, ToolDefinition, ToolDenied
 except ImportError as error:
@@ -31,9 +39,10 @@ except ImportError as error:
 
 from ._current import current_task
 from ._step_errors import OutputTooLarge, StepFailed, WaitTimeout
-from ._steps.agents.arguments import are_as_shown
+from ._steps.agents.approvals import Request
+from ._steps.agents.arguments import without_generated
 from ._steps.agents.backend import StepBackend
-from ._steps.agents.runs import AgentSteps, is_in_step
+from ._steps.agents.runs import AgentSteps, Position, is_in_step
 from ._transport.io import log
 from ._values.duration import Duration, millis
 from ._workers.outcome import Parked
@@ -95,6 +104,13 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
         return StepBackend()
 
+    def _companion_capabilities(self) -> list[AbstractCapability[AgentDepsT]]:
+        companions = super()._companion_capabilities()
+        # A wrapper cannot contain both an innermost and an outermost capability.
+        if self._agent and any(isinstance(branch, DanubeDurability) for branch in self._agent.root_capability.capabilities):
+            return [_ArgumentRecorder(), *companions]
+        return companions
+
     async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
         # The public `get_default_run_id` does not get the prompt, which tells runs apart.
         steps = AgentSteps.here()
@@ -138,7 +154,19 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> dict[str, Any]:
         if tool_def.durable is False and (steps := AgentSteps.here()):
             await steps.admit_inline_tool(ctx.run_id, ctx.run_step, call.tool_name, call.tool_call_id)
+        if ctx.tool_call_approved and (steps := AgentSteps.here()):
+            await steps.admit_approved_call(ctx.run_id, ctx.run_step, call, is_inline=tool_def.durable is False)
         return await super().before_tool_execute(ctx, call=call, tool_def=tool_def, args=args)
+
+    async def before_model_request(
+        self, ctx: RunContext[AgentDepsT], request_context: ModelRequestContext
+    ) -> ModelRequestContext:
+        if ctx.messages and (steps := AgentSteps.here()):
+            with steps.approvals() as approvals:
+                for part in ctx.messages[-1].parts:
+                    if isinstance(part, ToolReturnPart) and part.outcome == "denied":
+                        approvals.decide(ctx.run_id, part.tool_call_id)
+        return await super().before_model_request(ctx, request_context)
 
     def external_event_waiter(self) -> ExternalEventWaiter | None:
         steps = AgentSteps.here()
@@ -168,13 +196,8 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
             return question
 
         asked = await steps.step(ctx.run_id, name, ask)
-        if not are_as_shown(ctx, call, asked["args"], arguments):
-            with steps.tools() as tools:
-                tools.note_other_arguments(name, call.tool_name)
+        _note_request(steps, ctx, call, name, asked["args"], arguments)
         answer = await steps.task.wait(signal, timeout=self._approval_timeout, default="No approval has arrived in time.")
-        if answer is not True:
-            with steps.tools() as tools:
-                tools.note_denial(name)
         return ToolDenied(answer) if isinstance(answer, str) and answer else answer is True
 
     def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
@@ -188,6 +211,29 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
                 pass
 
         return emit_text
+
+
+class _ArgumentRecorder(AbstractCapability[Any]):
+    """Records the arguments of each call that needs approval, before any handler can show them."""
+
+    def get_ordering(self) -> CapabilityOrdering:
+        return CapabilityOrdering(position="outermost")
+
+    async def handle_deferred_tool_calls(self, ctx: RunContext[Any], *, requests: DeferredToolRequests) -> None:
+        if not (steps := AgentSteps.here()):
+            return
+        for call in requests.approvals:
+            name = steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id) + "/args"
+            arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
+            shown = await steps.record_arguments(ctx.run_id, name, arguments, Position(ctx.run_step, call.tool_call_id))
+            if shown is not None:
+                _note_request(steps, ctx, call, name, shown, arguments)
+
+
+def _note_request(steps: AgentSteps, ctx: RunContext[Any], call: ToolCallPart, question: str, shown: Any, current: Any) -> None:
+    request = Request(ctx.run_id, question, call, without_generated(ctx, call, shown, current), current)
+    with steps.approvals() as approvals:
+        approvals.add(request)
 
 
 class _SignalWaiter(ExternalEventWaiter):

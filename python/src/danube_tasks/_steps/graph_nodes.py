@@ -4,9 +4,11 @@ LangGraph runs a node again from its first line after an `interrupt`, and under 
 namespace, and each has its own scratchpad. The next visit of the node in a loop has another namespace.
 """
 
+import inspect
+import itertools
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -39,6 +41,7 @@ class _FirstCall(NamedTuple):
 @dataclass
 class _NodeRun:
     node: str
+    family: str
     scratchpad: Any
     uses: Counter[tuple[str, str]] = field(default_factory=Counter)
 
@@ -64,6 +67,9 @@ class GraphNodes:
         # By the id of the scratchpad, which the run keeps alive.
         self._runs: dict[int, _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
+        self._hidden_runs = itertools.count()
+        # The first node of each family to make a call, by its place and its fingerprint.
+        self._callers: dict[tuple[_Place, str], str] = {}
 
     def name(self, kind: str, name: str, fingerprint: str, number: Callable[[str, str], str]) -> Named:
         """Returns the numbered name that this call had in an earlier run of its node, or else a new one from `number`."""
@@ -79,6 +85,9 @@ class GraphNodes:
         self._calls[place] = _FirstCall(numbered, fingerprint)
         if first:
             self._warn(f"runs again and repeats a call as `{numbered}`; {_ADVICE}, or begin the task in a @workflow")
+        elif self._callers.setdefault((place._replace(node=run.family), fingerprint), run.node) != run.node:
+            advice = "make it directly in the node that runs again, or give each intended call its own name"
+            self._warn(f"repeats a call as `{numbered}`, in a graph, task or runnable that was started anew; {advice}")
         elif numbered != name and place.use == 1 and run.has_answer:
             self._warn(f"was started anew, so its `interrupt` may get an answer that was given before `{numbered}`; {_ADVICE}")
         return Named(numbered)
@@ -93,9 +102,11 @@ class GraphNodes:
         first = self._calls.get(_Place(run.node, kind, name, run.uses[kind, name] + 1)) if run else None
         return first.name if first else None
 
-    def check_race(self) -> None:
+    def check_race(self, calls: Sequence[Awaitable[Any]]) -> None:
         """Refuses a repeat, since a race is recorded under the calls that its contestants have reached."""
         if self.is_repeat("race", "race"):
+            for call in filter(inspect.iscoroutine, calls):
+                call.close()
             raise StepRefused("race", "Invalid", f"its LangGraph node runs again, and could get another winner; {_ADVICE}")
 
     def forget(self, kind: str, numbered: str, is_replaced: bool = False) -> None:
@@ -117,12 +128,14 @@ class GraphNodes:
 
     def _current_run(self) -> _NodeRun | None:
         variable = getattr(sys.modules.get("langchain_core.runnables.config"), "var_child_runnable_config", None)
-        if not (config := variable and variable.get()):
+        config = variable.get() if variable else None
+        if not config or not (_scratchpad_in(config) or "langgraph_node" in config.get("metadata", {})):
             return None
-        if (scratchpad := config.get("configurable", {}).get("__pregel_scratchpad")) is None:
-            return None
+        if (scratchpad := _scratchpad_in(config)) is None:
+            # A runnable with its own `configurable` hides the run of its node, so each call counts as another run.
+            return _NodeRun(str(next(self._hidden_runs)), _family_of(config), None)
         if id(scratchpad) not in self._runs:
-            self._runs[id(scratchpad)] = _NodeRun(_node_of(config), scratchpad)
+            self._runs[id(scratchpad)] = _NodeRun(_node_of(config), _family_of(config), scratchpad)
         return self._runs[id(scratchpad)]
 
     def _warn(self, complaint: str) -> None:
@@ -131,11 +144,27 @@ class GraphNodes:
             log.warning("task %s: a LangGraph node %s", self._task, complaint)
 
 
+def _scratchpad_in(config: dict[str, Any]) -> Any:
+    return config.get("configurable", {}).get("__pregel_scratchpad")
+
+
 def _node_of(config: dict[str, Any]) -> str:
     """A namespace has the form `PARENT:ID|NODE:ID`. In a subgraph without checkpoints, the last id is new in each run."""
     namespace: str = config["configurable"]["checkpoint_ns"]
     without_id = namespace.rpartition(":")[0]
     metadata = config.get("metadata", {})
-    if ":" in without_id and not config["configurable"].get("__pregel_checkpointer") and "langgraph_path" in metadata:
+    if ":" in without_id and "langgraph_path" in metadata:
         return f"{without_id}:{metadata['langgraph_step']}:{metadata['langgraph_path']}"
     return namespace
+
+
+def _family_of(config: dict[str, Any]) -> str:
+    """Returns what a node has in common with those that may be its earlier runs, although LangGraph does not link them."""
+    metadata = config.get("metadata", {})
+    outermost, is_nested, _ = metadata.get("langgraph_checkpoint_ns", "").partition("|")
+    path = metadata.get("langgraph_path")
+    match path:
+        case (_, parent, _, True):
+            # This is a `@task`, whose number counts on when its parent is retried.
+            path = parent
+    return repr([outermost if is_nested else "", metadata.get("langgraph_node"), metadata.get("langgraph_step"), path])

@@ -10,14 +10,31 @@ from pydantic_ai.messages import ToolCallPart
 from pydantic_ai.tools import RunContext
 from pydantic_core import to_jsonable_python
 
-# Stands for a value that differs at each validation, such as a generated id.
-_GENERATED = object()
+# Stands for a value that differs at each validation, such as a generated id, or that the approver has replaced.
+_ANY = object()
 
 
-def are_as_shown(ctx: RunContext[Any], call: ToolCallPart, shown: Any, current: Any) -> bool:
-    if _includes(current, shown):
-        return True
-    return _includes(current, _mask_generated(shown, _validate(ctx, call), _validate(ctx, call)))
+def without_generated(ctx: RunContext[Any], call: ToolCallPart, shown: Any, current: Any) -> Any:
+    if includes(current, shown):
+        return shown
+    return _mask_generated(shown, _validate(ctx, call), _validate(ctx, call))
+
+
+def without_overridden(shown: Any, override: dict[str, Any]) -> Any:
+    # If a model is a tool's only parameter, its fields are the arguments of the call.
+    if isinstance(shown, dict) and len(shown) == 1:
+        ((parameter, fields),) = shown.items()
+        if parameter not in override and isinstance(fields, dict):
+            override = {parameter: override}
+    return _mask_given(shown, override)
+
+
+def _mask_given(shown: Any, given: Any) -> Any:
+    if isinstance(shown, dict) and isinstance(given, dict):
+        return {key: _mask_given(value, given[key]) if key in given else value for key, value in shown.items()}
+    if isinstance(shown, list) and isinstance(given, list) and any(isinstance(item, dict) for item in given):
+        return list(map(_mask_given, shown, given)) if len(shown) == len(given) else shown
+    return _ANY
 
 
 def _validate(ctx: RunContext[Any], call: ToolCallPart) -> Any:
@@ -38,19 +55,19 @@ def _mask_generated(shown: Any, first: Any, second: Any) -> Any:
         return {key: _mask_generated(value, first.get(key), second.get(key)) for key, value in shown.items()}
     if all(isinstance(value, list) and len(value) == len(shown) for value in (shown, first, second)):
         return list(map(_mask_generated, shown, first, second))
-    return _GENERATED
+    return _ANY
 
 
-def _includes(current: Any, shown: Any) -> bool:
+def includes(current: Any, shown: Any) -> bool:
     """Allows added fields, and any order in a list, which may stand for a set."""
-    if shown is _GENERATED or current == shown:
+    if shown is _ANY or current == shown:
         return True
     if isinstance(current, dict) and isinstance(shown, dict):
-        return all(key in current and _includes(current[key], value) for key, value in shown.items())
+        return all(key in current and includes(current[key], value) for key, value in shown.items())
     if isinstance(current, list) and isinstance(shown, list):
         unmatched = list(current)
         for value in shown:
-            index = next((index for index, item in enumerate(unmatched) if _includes(item, value)), None)
+            index = next((index for index, item in enumerate(unmatched) if includes(item, value)), None)
             if index is None:
                 return False
             del unmatched[index]

@@ -13,7 +13,7 @@ from typing import Any
 from pydantic_ai.messages import UserPromptPart
 from pydantic_core import to_json
 
-# Leaves room, within the limit on a step's name, for numbers and for `/ask`.
+# Leaves room, within the limit on a step's name, for numbers and for `/ask` or `/args`.
 _NAME_LEN = 160
 # After a longer name of a run, a shortened name of a step no longer shows its operation.
 _RUN_LEN = 128
@@ -21,7 +21,9 @@ _FINGERPRINT = re.compile(r"run:(\w+):(\w+)")
 _STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:\d+/)?(?P<operation>[^/]+).*", re.DOTALL)
 
 RESPONSE = re.compile(r"(?P<request>.+)/model(?:#\d+)?", re.DOTALL)
-TOOL_CALL = re.compile(r"(?P<request>.+?)/(?P<action>tool|approve) (?P<tool>[^/]*)/?(?P<id>.*?)(?:#\d+)?(?:/ask)?", re.DOTALL)
+TOOL_CALL = re.compile(
+    r"(?P<request>.+?)/(?P<action>tool|approve) (?P<tool>[^/]*)/?(?P<id>.*?)(?:/args)?(?:#\d+)?(?:/ask)?", re.DOTALL
+)
 
 ANY_PROMPT = "any"
 """Stands for the prompt of a run that has a `run_id`."""

@@ -8,10 +8,12 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from pydantic_ai import durable_exec as durable
+from pydantic_ai.messages import ToolCallPart
 
 from ..._context import Context
 from ..._current import current_task
@@ -19,9 +21,10 @@ from ..._errors import LeaseLost, PermanentError
 from ..._step_errors import StepFailed
 from ..._transport.io import log
 from ..._workers.outcome import mark_permanent
-from ..branches import current_branch
+from ..branches import Branches, current_branch
 from ..turns import let_branches_run
 from . import errors, names
+from .approvals import Approvals
 from .tools import RecordedTools
 
 
@@ -68,6 +71,14 @@ class _Delivery:
     runs: dict[str, _Run] = field(default_factory=dict)
     prompts: names.RecordedPrompts | None = None
     tools: RecordedTools | None = None
+    approvals: Approvals = field(default_factory=Approvals)
+
+    def objections(self, branches: ref[Branches], is_check: bool) -> Iterator[tuple[str, str]]:
+        """Once its handler has ended, a deploy check also reports the calls that an approval would hold."""
+        if self.tools:
+            yield from self.tools.objections()
+        checked = branches() if is_check else None
+        yield from self.approvals.objections(includes_undecided=bool(checked and checked._has_ended))
 
     def describe(self, name: str) -> str:
         """Leaves out numbers, digests and call ids, so that the tasks that one change holds have one reason."""
@@ -150,11 +161,15 @@ class AgentSteps:
 
     def take(self, name: str, is_suitable: Callable[[str], bool] = bool) -> str:
         """Returns the first of `name`, `name#2` and so on that this delivery has not used."""
-        with _lock:
+
+        def take_free(kind: str, name: str) -> str:
             taken = self._delivery.taken
             free = next(each for each in names.numbered(name) if each not in taken and is_suitable(each))
             taken.add(free)
-        return free
+            return free
+
+        with self._steps.log.lock:
+            return self._steps.nodes.name("agent", name, "", take_free).name
 
     async def step(
         self,
@@ -214,13 +229,36 @@ class AgentSteps:
 
     async def admit_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
         """A tool that has become `durable=False` would repeat its recorded call. A new step before it holds the task."""
-
-        async def do_nothing() -> None:
-            pass
-
         if self._steps.path.is_unused("step", self.name(run_id, request, f"tool {tool}", call_id)):
-            name = self.name(run_id, request, f"non-durable tool {tool}", call_id)
-            await self.step(run_id, name, do_nothing, Position(request, call_id))
+            await self._precede_inline_tool(run_id, request, tool, call_id)
+
+    async def record_arguments(self, run_id: str | None, question: str, arguments: Any, position: Position) -> Any:
+        """Returns the arguments of the first delivery, or None if a release that did not record them may have asked."""
+
+        async def describe() -> Any:
+            return arguments
+
+        response = self._steps.log.replay.find("step", self._run(run_id).response)
+        if response and not response.fingerprint:
+            return None
+        return await self.step(run_id, question, describe, position, is_read_only=True)
+
+    async def admit_approved_call(self, run_id: str | None, request: int, call: ToolCallPart, is_inline: bool) -> None:
+        """Holds the task before a call that has no result yet, and other arguments than its approver was shown."""
+        name = self.name(run_id, request, f"tool {call.tool_name}", call.tool_call_id)
+        with self.approvals() as approvals:
+            asked = approvals.decide(run_id, call.tool_call_id)
+            free = next(each for each in names.numbered(name) if each not in self._delivery.taken)
+            if self._steps.log.replay.find("step", self._steps.nodes.peek("agent", name) or free):
+                return
+            if not asked and not self._steps._store.dry_run:
+                text = "task %s has no record of the arguments that were approved for the tool `%s`, and uses today's defaults"
+                log.warning(text, self.task.id, call.tool_name)
+            if not asked or asked.allows(call):
+                return
+            approvals.hold(asked)
+        if is_inline:
+            await self._precede_inline_tool(run_id, request, call.tool_name, call.tool_call_id)
 
     def interrupt_run(self, run_id: str | None) -> None:
         """Call it when a cancellation or a failed step ends a run, whose other tool calls may not have begun."""
@@ -267,8 +305,21 @@ class AgentSteps:
         with self._steps.log.lock:
             if not self._delivery.tools:
                 self._delivery.tools = RecordedTools(self._steps.log.replay)
-                self._steps.path.objections = self._delivery.tools.objections
+                is_check = bool(self._steps._store.dry_run)
+                self._steps.path.objections = partial(self._delivery.objections, ref(self._steps._branches), is_check)
             yield self._delivery.tools
+
+    @contextmanager
+    def approvals(self) -> Iterator[Approvals]:
+        with self._steps.log.lock:
+            yield self._delivery.approvals
+
+    async def _precede_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
+        async def do_nothing() -> None:
+            pass
+
+        name = self.name(run_id, request, f"non-durable tool {tool}", call_id)
+        await self.step(run_id, name, do_nothing, Position(request, call_id))
 
     def _run(self, run_id: str | None) -> _Run:
         name = (run_id or "").removesuffix(self._id_suffix)
@@ -290,8 +341,9 @@ class AgentSteps:
 
     def _release(self, name: str) -> None:
         self._steps.release(name)
-        with _lock:
+        with self._steps.log.lock:
             self._delivery.taken.discard(name)
+            self._steps.nodes.forget("agent", name, is_replaced=True)
 
     async def _record_handled(self, run: _Run, name: str, error: Exception) -> None:
         async def describe() -> Any:

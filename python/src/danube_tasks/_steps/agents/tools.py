@@ -28,9 +28,8 @@ class RecordedTools:
         self._steps: dict[str, list[_ToolStep]] = {}
         # The questions whose calls have a recorded result.
         self._carried_out: set[str] = set()
-        # The reasons for a hold, by step: until it is asked for, and while an approval has other arguments.
+        # The reasons for a hold, by step, until it is asked for.
         self._expected: dict[str, str] = {}
-        self._changed: dict[str, str] = {}
         self._read(replay)
 
     def expect(self, response: str, has_passed: bool = False) -> None:
@@ -48,28 +47,18 @@ class RecordedTools:
         """Withdraws `expect` for a run that was interrupted before it could ask for all calls."""
         for step in self._steps.get(response, []):
             self._expected.pop(step.name, None)
-            self._changed.pop(step.name, None)
-
-    def note_other_arguments(self, question: str, tool: str) -> None:
-        """Holds the task, unless the call has already been made or is denied."""
-        if question not in self._carried_out:
-            self._changed[question] = f"would call the tool `{tool}` with other arguments than its approver was shown"
-
-    def note_denial(self, question: str) -> None:
-        self._changed.pop(question, None)
 
     def objections(self) -> Iterator[tuple[str, str]]:
         """Yields the name of each step that holds the task, and the reason."""
         self._expected = {name: reason for name, reason in self._expected.items() if self._path.is_unused("step", name)}
         yield from self._expected.items()
-        yield from self._changed.items()
 
     def _read(self, replay: Replay) -> None:
         recorded = (name for kind, name in self._path.unreached() if kind == "step")
         found = (replay.find("step", name) or replay.find("try", name) or replay.find("again", name) for name in recorded)
         # Two runs with one `run_id` have the same requests, so a call belongs to the latest response before it.
         responses: dict[str, str] = {}
-        questions: dict[tuple[str, str], str] = {}
+        questions: dict[tuple[str, str], list[str]] = {}
         for entry in sorted(filter(None, found), key=lambda entry: entry.index):
             if parts := names.RESPONSE.fullmatch(entry.name):
                 # A request that is made again gets other tool calls.
@@ -79,6 +68,6 @@ class RecordedTools:
                 step = _ToolStep(entry.name, parts["tool"], parts["id"], parts["action"] == "approve", entry.tag == "again")
                 self._steps.setdefault(response, []).append(step)
                 if step.is_approval:
-                    questions[response, step.call_id] = step.name
-                elif entry.tag == "step" and (question := questions.get((response, step.call_id))):
-                    self._carried_out.add(question)
+                    questions.setdefault((response, step.call_id), []).append(step.name)
+                elif entry.tag == "step":
+                    self._carried_out.update(questions.get((response, step.call_id), []))

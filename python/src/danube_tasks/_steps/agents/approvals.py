@@ -1,0 +1,65 @@
+"""Keeps a tool from running with other arguments than its approver was shown. It does no I/O."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from pydantic_ai.messages import ToolCallPart
+
+from .arguments import includes, without_overridden
+
+
+@dataclass
+class Request:
+    """A call that needs approval, with the arguments that the step `question` has recorded, and those of this delivery."""
+
+    run_id: str | None
+    question: str
+    call: ToolCallPart
+    shown: Any
+    current: Any
+    is_decided: bool = False
+
+    @property
+    def reason(self) -> str:
+        return f"would call the tool `{self.call.tool_name}` with other arguments than its approver was shown"
+
+    def allows(self, approved: ToolCallPart) -> bool:
+        """The approved call has the approver's `override_args`, if there are any."""
+        if approved.args == self.call.args:
+            return includes(self.current, self.shown)
+        return includes(self.current, without_overridden(self.shown, approved.args_as_dict()))
+
+
+class Approvals:
+    """The requests of one delivery. The caller holds the lock of the log."""
+
+    def __init__(self) -> None:
+        self._by_call: dict[str, list[Request]] = {}
+        self._violated: list[Request] = []
+
+    def add(self, request: Request) -> None:
+        call_id = request.call.tool_call_id
+        of_other_runs = [other for other in self._by_call.get(call_id, []) if other.run_id != request.run_id]
+        self._by_call[call_id] = [*of_other_runs, request]
+
+    def decide(self, run_id: str | None, call_id: str) -> Request | None:
+        """Returns the request for a call that is made or denied. A run may carry out the calls with which another has ended."""
+        requests = self._by_call.get(call_id, [])
+        own = (request for request in requests if request.run_id == run_id)
+        undecided = (request for request in reversed(requests) if not request.is_decided)
+        if found := next(own, None) or next(undecided, None):
+            found.is_decided = True
+        return found
+
+    def hold(self, request: Request) -> None:
+        self._violated.append(request)
+
+    def objections(self, includes_undecided: bool) -> Iterator[tuple[str, str]]:
+        """Yields the name of each step that holds the task, and the reason."""
+        for request in (*self._violated, *(self._at_risk() if includes_undecided else ())):
+            yield request.question, request.reason
+
+    def _at_risk(self) -> Iterable[Request]:
+        for requests in self._by_call.values():
+            yield from (request for request in requests if not (request.is_decided or request.allows(request.call)))
