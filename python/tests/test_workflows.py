@@ -142,6 +142,12 @@ class Values(unittest.TestCase):
             run(lambda ctx: ctx.step("teams", lambda: [team()]))
         self.assertIn('step "teams" returns a Team, but the handler gets plain JSON data', logs.output[0])
 
+    def test_lost_keys_and_optional_items_are_reported(self):
+        for lost, value in (("dict with int keys", {7: "paid"}), ("Team", [None, team()])):
+            with self.assertLogs("danube_tasks", "WARNING") as logs:
+                run(lambda ctx, value=value: ctx.step("lookup", lambda: value))
+            self.assertIn(f"returns a {lost},", logs.output[0])
+
     def test_children_cannot_share_a_dedup_key(self):
         ctx = TestContext()
         with self.assertRaisesRegex(StepRefused, "dedup key 'one'"):

@@ -140,22 +140,24 @@ async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple
     """Calls a function without a return type. Warns if the handler will not get the type that a type checker infers."""
     value = await call_step_function(function, arguments, named)
     if not isinstance(value, bytes) and (lost := _lost_type(value)):
-        _warn_of_lost_type(name, lost.__name__)
+        _warn_of_lost_type(name, lost)
     return value
 
 
-def _lost_type(value: Any) -> type | None:
-    """Returns the type of a part that JSON does not have. Of a list, it looks only at the first item."""
+def _lost_type(value: Any) -> str | None:
+    """Returns the type of a part that JSON does not have. Of a list, it looks only at the first item that is not None."""
     parts = [value]
     for part in itertools.islice(parts, _PARTS_MAX):
         if isinstance(part, dict):
+            if not isinstance(key := next(iter(part), ""), str):
+                return f"dict with {type(key).__name__} keys"
             parts += itertools.islice(part.values(), _PARTS_MAX)
         elif isinstance(part, list):
-            parts += part[:1]
+            parts.append(next((item for item in part if item is not None), None))
         elif type(part) is tuple:
             parts += part[:_PARTS_MAX]
         elif part is not None and not isinstance(part, str | int | float):
-            return type(part)
+            return type(part).__name__
     return None
 
 
