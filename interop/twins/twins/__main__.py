@@ -5,15 +5,19 @@ import os
 import random
 import sys
 from functools import partial
+from itertools import cycle, islice
 
 from . import coverage
-from .disturbances import DISTURBANCES
+from .disturbances import DISTURBANCES, SLOW_DISTURBANCE
 from .shorten import shorten
-from .stories import KINDS
+from .stories import KINDS, SLOW_KINDS
+from .story import Story
 from .wave import Failure, Script, Totals, new_scripts, run_wave
 
 #: Small waves that may follow the last one, for the operations that chance has left out.
-EXTRA_WAVES_MAX = 4
+EXTRA_WAVES_MAX = 8
+#: The stories of such a wave. Some operations need a setup that only one story in five has.
+EXTRA_STORIES = 12
 
 
 def parse_options() -> argparse.Namespace:
@@ -21,11 +25,14 @@ def parse_options() -> argparse.Namespace:
     seed = os.environ.get("DANUBE_TEST_SEED", random.getrandbits(32))
     parser.add_argument("--seed", type=int, default=seed, help="the first wave's seed; each further wave adds 1")
     parser.add_argument("--operations", type=int, default=1, help="begin waves until this many operations have run")
-    parser.add_argument("--stories", type=int, default=8 * len(KINDS), help="stories in a wave")
+    parser.add_argument("--stories", type=int, default=6 * len(KINDS), help="stories in a wave")
     parser.add_argument("--length", type=int, default=15, help="a story's average operations between two disturbances")
     parser.add_argument("--shorten", type=int, default=6, help="rounds in which the first failed story is shortened")
     parser.add_argument("--keep-going", action="store_true", help="go on after a wave with failed stories")
-    return parser.parse_args()
+    parser.add_argument("--slow", action="store_true", help="add the slow stories and disturbance, as --operations does")
+    options = parser.parse_args()
+    options.slow |= options.operations > 1
+    return options
 
 
 def print_failure(title: str, failure: Failure) -> None:
@@ -43,9 +50,10 @@ def play(scripts: list[Script], disturbances: list[str], options: argparse.Names
     return failures
 
 
-def scripts_for(missing: list[str], generator: random.Random) -> list[Script]:
-    duties = [(kind, [name for name in kind.operations() if kind.coverage_name(name) in missing]) for kind in KINDS]
-    return [Script(kind, generator.getrandbits(32), duties=names) for kind, names in duties * 2 if names]
+def scripts_for(missing: list[str], kinds: list[type[Story]], generator: random.Random) -> list[Script]:
+    duties = [(kind, [name for name in kind.operations() if kind.coverage_name(name) in missing]) for kind in kinds]
+    due = islice(cycle((kind, names) for kind, names in duties if names), EXTRA_STORIES)
+    return [Script(kind, generator.getrandbits(32), duties=names) for kind, names in due]
 
 
 def main() -> int:
@@ -53,18 +61,23 @@ def main() -> int:
     totals = Totals()
     failures: list[Failure] = []
     seed = options.seed
+    kinds = KINDS + SLOW_KINDS if options.slow else KINDS
+    names = [name for name in DISTURBANCES if name != SLOW_DISTURBANCE]
+    flags = f"--stories {options.stories} --length {options.length}{' --slow' if options.slow else ''}"
     while totals.counts["operations"] < options.operations and (options.keep_going or not failures):
         generator = random.Random(seed)
-        disturbances = generator.sample(list(DISTURBANCES), len(DISTURBANCES))
-        print(f"wave --seed {seed} --stories {options.stories} --length {options.length}:", *disturbances, flush=True)
-        scripts = new_scripts([KINDS[number % len(KINDS)] for number in range(options.stories)], generator)
+        disturbances = generator.sample(names, len(names))
+        if options.slow:
+            disturbances.append(SLOW_DISTURBANCE)
+        print(f"wave --seed {seed} {flags}:", *disturbances, flush=True)
+        scripts = new_scripts([kinds[number % len(kinds)] for number in range(options.stories)], generator)
         failures += play(scripts, disturbances, options, totals)
         print(totals, flush=True)
         seed += 1
     generator = random.Random(seed)
     for _ in range(EXTRA_WAVES_MAX):
-        missing = coverage.missing(totals.succeeded)
-        if failures or not (scripts := scripts_for(missing, generator)):
+        missing = coverage.missing(totals.succeeded, options.slow)
+        if failures or not (scripts := scripts_for(missing, kinds, generator)):
             break
         print("a small wave for", ", ".join(missing), flush=True)
         failures += play(scripts, ["failover", "compaction"], options, totals)
@@ -72,7 +85,7 @@ def main() -> int:
         print_failure("Shortened", shorten(failures[0], partial(run_wave, totals=Totals()), options.shorten))
         print(f"\n{len(failures)} stories have failed with --seed {options.seed}")
         return 1
-    if missing := coverage.missing(totals.succeeded):
+    if missing := coverage.missing(totals.succeeded, options.slow):
         print("These have never succeeded. Add them to a story, or excuse them in coverage.py:", *missing, sep="\n  ")
         return 1
     print(f"passed with --seed {options.seed}: {totals}")

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,6 +32,7 @@ PACKAGES = {
 }
 #: An HTTP connection is not reused after this long, so that no request races with the broker's idle timeout.
 IDLE_S = 4
+Metadata = list[tuple[str, str]]
 
 
 class Refused(Exception):
@@ -63,6 +64,13 @@ class Method:
 METHODS: dict[str, Method] = {}
 
 
+def open_channel(broker: Broker, *call_credentials: grpc.CallCredentials) -> grpc.Channel:
+    credentials = grpc.ssl_channel_credentials(broker.ca.read_bytes())
+    if call_credentials:
+        credentials = grpc.composite_channel_credentials(credentials, *call_credentials)
+    return grpc.secure_channel(broker.grpc, credentials, [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)])
+
+
 def load_methods(channel: grpc.Channel) -> None:
     pool = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
     for service, package in PACKAGES.items():
@@ -84,10 +92,12 @@ def grpc_errors() -> Iterator[None]:
 class Stream:
     """Both directions of a streaming RPC."""
 
-    def __init__(self, channel: grpc.Channel, method: Method) -> None:
+    def __init__(self, channel: grpc.Channel, method: Method, metadata: Metadata) -> None:
         self.method = method
         self.requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-        self.responses = channel.stream_stream(method.path, None, method.decode)(iter(self.requests.get, None), TIMEOUT_S)
+        self.responses = channel.stream_stream(method.path, None, method.decode)(
+            iter(self.requests.get, None), TIMEOUT_S, metadata
+        )
 
     def send(self, **fields: Any) -> None:
         self.requests.put(self.method.encode(fields))
@@ -108,10 +118,11 @@ class Stream:
 class Mcp:
     """One `danube mcp` process, which many threads can call at once."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, token: str) -> None:
         command = [DANUBE, "mcp", "--endpoint", broker.url, "--allow-destructive", "--max-answer-bytes", "0"]
+        environment = {**broker.client_environment(), "DANUBE_ADMIN_CA": str(broker.ca), "DANUBE_ADMIN_TOKEN": token}
         self.process = subprocess.Popen(
-            command, env=broker.client_environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+            command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
         )
         self.ids = itertools.count()
         self.pending: dict[int, Future[Any]] = {}
@@ -146,18 +157,28 @@ class Mcp:
 class Client:
     """Adds the name of each call that succeeds to `succeeded`, spelled as in `coverage`."""
 
-    def __init__(self, broker: Broker, succeeded: set[str]) -> None:
+    def __init__(self, broker: Broker, token: str, succeeded: set[str]) -> None:
+        self.broker = broker
+        self.token = token
+        self.metadata = [("authorization", f"Bearer {token}")]
         self.address = broker.http
         self.succeeded = succeeded
         self.idle: queue.LifoQueue[tuple[float, http.client.HTTPConnection]] = queue.LifoQueue()
-        self.channel = grpc.insecure_channel(broker.grpc, [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)])
+        self.channel = open_channel(broker)
         if not METHODS:
-            load_methods(self.channel)
+            with open_channel(broker, grpc.access_token_call_credentials(token)) as channel:
+                load_methods(channel)
         self.unary = functools.cache(self.channel.unary_unary)
-        self.mcp = Mcp(broker)
+        self.mcp: Mcp | None = None
+        self.mcp_lock = threading.Lock()
+
+    def with_token(self, token: str) -> "closing[Client]":
+        """Returns a client with connections of its own, because a revocation closes those that have carried its token."""
+        return closing(Client(self.broker, token, self.succeeded))
 
     def close(self) -> None:
-        self.mcp.close()
+        if self.mcp:
+            self.mcp.close()
         self.channel.close()
         while not self.idle.empty():
             self.idle.get()[1].close()
@@ -182,7 +203,7 @@ class Client:
         return response.status, json.loads(data or "{}")
 
     def http(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
-        status, response = self.exchange(method, f"/v1{path}", body, headers or {})
+        status, response = self.exchange(method, f"/v1{path}", body, dict(self.metadata) | (headers or {}))
         if status != 200:
             raise Refused(response["error"]["kind"], response["error"]["message"])
         self.note_success(route_name(method, path), response)
@@ -190,6 +211,7 @@ class Client:
 
     def sqs(self, action: str, fields: dict[str, Any]) -> Any:
         headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
+        headers["X-Amz-Security-Token"] = self.token
         status, response = self.exchange("POST", "/", fields, headers)
         if status != 200:
             raise Refused(response["__type"], response["message"])
@@ -199,13 +221,13 @@ class Client:
     def rpc(self, name: str, /, **fields: Any) -> Any:
         method = METHODS[name]
         with grpc_errors():
-            response = method.decode(self.unary(method.path)(method.encode(fields), TIMEOUT_S))
+            response = method.decode(self.unary(method.path)(method.encode(fields), TIMEOUT_S, self.metadata))
         self.note_success(f"rpc {method.path}", response)
         return response
 
     @contextmanager
     def stream(self, name: str) -> Iterator[Stream]:
-        stream = Stream(self.channel, METHODS[name])
+        stream = Stream(self.channel, METHODS[name], self.metadata)
         try:
             with grpc_errors():
                 yield stream
@@ -215,6 +237,8 @@ class Client:
             stream.responses.cancel()
 
     def tool(self, name: str, /, **arguments: Any) -> Any:
+        with self.mcp_lock:
+            self.mcp = self.mcp or Mcp(self.broker, self.token)
         result = self.mcp.request("tools/call", name=name, arguments=arguments)
         if result.get("isError"):
             raise Refused("failed", result["content"][0]["text"])

@@ -6,23 +6,28 @@ from fnmatch import fnmatchcase
 
 from . import REPOSITORY
 from .client import route_name
-from .stories import KINDS
+from .stories import KINDS, SLOW_KINDS
 
 #: Each reason, with the calls that it excuses.
 EXCUSED = {
-    "It is a POST that stores nothing": ["POST /encode", "POST /decode", "POST /tasks:token", "tool create_token"],
-    "It has an effect only with authentication, which the twins run without": ["tool revoke_tokens"],
-    "It changes where a whole deployment stores its logs, which all stories share": [
-        *("tool configure_object_store", "tool configure_shared_fs", "tool configure_local_storage"),
-        *("tool enable_write_buffer", "tool disable_write_buffer", "tool configure_replication", "tool cluster_configure_wal"),
+    "It is a POST that stores nothing": ["POST /encode", "POST /decode"],
+    "A standalone broker has no other members, replicas, load manager or rolling upgrade": [
+        *(
+            "tool add_node",
+            "tool promote_node",
+            "tool configure_replication",
+            "tool configure_load_manager",
+            "tool finalize_upgrade",
+        ),
     ],
-    "A standalone broker has only the mode `local`, with which a topic does not fail over": ["tool set_topic_storage_mode"],
-    "Seed nodes join and become voters without it": ["tool add_node", "tool promote_node"],
-    "It would move topics during operations, and not between them": ["tool configure_load_manager"],
-    "A new cluster has nothing to finalize": ["tool finalize_upgrade"],
-    "It needs a running move, and time decides how many messages that has moved": ["sqs CancelMessageMoveTask"],
+    "It is a disturbance that needs a Valkey server. The suite `storage` has it": [
+        "tool enable_write_buffer",
+        "tool disable_write_buffer",
+    ],
     "It is no client RPC. Administration is checked by its operations": ["rpc /danube_admin.*", "rpc /danube.control.v1.*"],
 }
+#: Only a slow disturbance makes these calls.
+SLOW_CALLS = {"tool configure_shared_fs", "tool configure_object_store", "tool configure_local_storage"}
 
 
 def find_all(pattern: str, file: str) -> list[str]:
@@ -45,7 +50,9 @@ def is_excused(call: str) -> bool:
     return any(fnmatchcase(call, pattern) for patterns in EXCUSED.values() for pattern in patterns)
 
 
-def missing(succeeded: set[str]) -> list[str]:
+def missing(succeeded: set[str], with_slow: bool = True) -> list[str]:
     """Also lists each operation of a story that has never run without a refusal."""
-    operations = {kind.coverage_name(name) for kind in KINDS for name in kind.operations()}
-    return sorted(call for call in (mutating_calls() | operations) - succeeded if not is_excused(call))
+    kinds = KINDS + SLOW_KINDS if with_slow else KINDS
+    calls = mutating_calls() if with_slow else mutating_calls() - SLOW_CALLS
+    operations = {kind.coverage_name(name) for kind in kinds for name in kind.operations()}
+    return sorted(call for call in (calls | operations) - succeeded if not is_excused(call))

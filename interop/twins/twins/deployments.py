@@ -1,6 +1,7 @@
 """The two deployments, and the steps of an operator from which the disturbances are made."""
 
 import itertools
+import secrets
 import shutil
 import threading
 import time
@@ -15,6 +16,8 @@ from .client import Client, Refused, Unavailable
 T = TypeVar("T")
 #: Small, so that the stories' messages reach sealed and compacted files.
 JOURNAL_FILE_BYTES = 256 << 10
+#: A principal's quota at each broker. It leaves the administrator a connection for each thread of a wave.
+CONNECTIONS_MAX = 64
 
 
 def eventually(what: str, attempt: Callable[[], T]) -> T:
@@ -34,14 +37,18 @@ class Deployment:
     def __init__(self, name: str, size: int, succeeded: set[str], **config: Any) -> None:
         self.name = name
         self.succeeded = succeeded
-        self.brokers = [Broker(config={"http": {"push_hosts": [HOST]}, **config}) for _ in range(size)]
+        config |= {"http": {"push_hosts": [HOST]}, "auth": {"max_connections": CONNECTIONS_MAX}}
+        environment = {"DANUBE_CLUSTER_SECRET": secrets.token_hex(32)}
+        self.brokers = [Broker(config=config, mqtt=True, secured=True, environment=environment) for _ in range(size)]
+        #: The edges that stories have started. They end with the deployment.
+        self.edges: list[Broker] = []
         #: Has only the running brokers.
         self.clients: dict[Broker, Client] = {}
         #: A deployment runs one backup, and one restore of a topic, at a time.
         self.backup_lock = threading.Lock()
 
     def connect(self, broker: Broker) -> None:
-        self.clients[broker] = Client(broker.wait_until_ready(), self.succeeded)
+        self.clients[broker] = Client(broker.wait_until_ready(), broker.admin_token(), self.succeeded)
 
     def kill(self, *brokers: Broker) -> None:
         for broker in brokers:
@@ -58,27 +65,28 @@ class Deployment:
 
     def close(self) -> None:
         self.kill(*self.clients)
-        for broker in self.brokers:
+        for broker in self.brokers + self.edges:
             broker.kill()
-        for broker in self.brokers:
+        for broker in self.brokers + self.edges:
             broker.close()
 
 
 class Standalone(Deployment):
-    def __init__(self) -> None:
-        super().__init__("standalone", 1, set())
+    def __init__(self, **config: Any) -> None:
+        super().__init__("standalone", 1, set(), **config)
 
     def start(self) -> None:
         self.connect(self.brokers[0].launch())
 
 
 class Cluster(Deployment):
-    def __init__(self, succeeded: set[str]) -> None:
-        super().__init__("cluster", 3, succeeded, storage={"journal_file_bytes": JOURNAL_FILE_BYTES})
+    def __init__(self, succeeded: set[str], **config: Any) -> None:
+        super().__init__("cluster", 3, succeeded, storage={"journal_file_bytes": JOURNAL_FILE_BYTES}, **config)
         self.raft = {broker: free_address() for broker in self.brokers}
         self.ids: dict[Broker, int] = {}
         self.serial = itertools.count()
         self.fillers: list[str] = []
+        self.is_replicated = True
 
     @property
     def admin(self) -> Client:
@@ -101,10 +109,11 @@ class Cluster(Deployment):
             for client in self.clients.values():
                 status = client.rpc("Control/DescribeCluster")
                 active = [member for member in status["members"] if member["state"] == "active"]
-                copies = [len(log["copies"]) for log in status["replication"]["logs"]]
-                if status["health"] != "healthy" or status["moves"] or len(active) != 3 or copies != [3, 3, 3]:
+                copies = [len(log["copies"]) for log in status.get("replication", {}).get("logs", [])]
+                lacks_copies = self.is_replicated and copies != [3, 3, 3]
+                if status["health"] != "healthy" or status["moves"] or len(active) != 3 or lacks_copies:
                     raise Unavailable(str(status))
-            ids = {member["address"].removeprefix("http://"): int(member["broker_id"]) for member in active}
+            ids = {member["address"].removeprefix("https://"): int(member["broker_id"]) for member in active}
             self.ids = {broker: ids[broker.grpc] for broker in self.brokers}
             return True
 

@@ -116,6 +116,24 @@ def compaction(cluster: Cluster, _victims: list[Broker]) -> None:
     cluster.wait_until_healthy()
 
 
+def switch_storage(cluster: Cluster, victims: list[Broker]) -> None:
+    """Moves the logs to a shared directory and on to an object store, fails over there, and returns to replication."""
+    for tool, options in [("configure_shared_fs", {}), ("configure_object_store", {"backend": "filesystem"})]:
+        root = victims[0].home / f"storage-{next(cluster.serial)}"
+        root.mkdir()
+        cluster.operate(tool, root=str(root), persistence="tier", force=True, **options)
+        cluster.is_replicated = False
+        cluster.wait_until_healthy()
+        for broker in cluster.brokers:
+            cluster.write_filler(broker)
+    failover(cluster, victims)
+    cluster.operate("configure_local_storage", force=True)
+    cluster.is_replicated = True
+    cluster.wait_until_healthy()
+
+
 DISTURBANCES: dict[str, Callable[[Cluster, list[Broker]], None]] = {
-    each.__name__: each for each in [failover, move, restart, lost_majority, restore, compaction]
+    each.__name__: each for each in [failover, move, restart, lost_majority, restore, compaction, switch_storage]
 }
+#: Only long runs have it. It comes last, because it leaves the topics with the persistence `wal`.
+SLOW_DISTURBANCE = "switch_storage"

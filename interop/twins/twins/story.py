@@ -1,11 +1,14 @@
 """A story is a short series of operations on topics of its own. Each request goes to both deployments, which must agree."""
 
+import json
 import random
 import re
+import threading
 import time
 import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from .client import Refused, Unavailable, is_success
@@ -16,6 +19,8 @@ T = TypeVar("T")
 HOURS_MS = 6 * 3_600_000
 #: The waits of a read for the rest of a write's effects, such as a record in the history.
 LAG_DELAYS_S = [0.05, 0.2, 0.5, 1, 2]
+#: A broker refuses a manifest while it applies that of another story.
+APPLY_LOCK = threading.Lock()
 
 
 class Skip(Exception):
@@ -71,6 +76,11 @@ class Story:
         method, *way = name.split()
         return " ".join(["story", getattr(cls, method).__qualname__, *way])
 
+    @staticmethod
+    def mqtt_mappings(name: str) -> list[dict[str, Any]]:
+        """Returns the mappings that the brokers must start with, for the story of this name."""
+        return []
+
     def begin(self) -> None:
         """Creates what the story needs."""
 
@@ -111,6 +121,26 @@ class Story:
         """Precedes a call that depends on a change to a namespace or a subject, which a topic's owner learns a moment later."""
         for side in self.sides:
             side.await_catalog()
+
+    def wait_until(self, what: str, condition: Callable[[Side], object]) -> None:
+        for side in self.sides:
+            side.wait_until(what, partial(condition, side))
+
+    def issue_token(self, subject: str, compact: bool = False) -> str:
+        """Returns a name that `Side.localize` replaces with that side's token."""
+        name = f"token {self.requests} of {subject}"
+
+        def call(side: Side) -> None:
+            side.name_receipt(
+                side.client.tool("create_token", subject=subject, ttl="24h", compact=compact, confirm=True)["token"], name
+            )
+
+        self.write(f"issue {name}", call)
+        return name
+
+    def apply(self, manifest: dict[str, Any], **options: Any) -> None:
+        with APPLY_LOCK:
+            self.tool("apply_desired_state", manifest=json.dumps(manifest), owner=self.name, confirm=True, **options)
 
     def ask(self, side: Side, call: Callable[[Side], Any], topic: str) -> Any:
         def attempt() -> Any:

@@ -134,10 +134,16 @@ class Player:
 
 def run_wave(scripts: list[Script], disturbances: list[str], totals: Totals, chapter_len: int = 0) -> list[Failure]:
     """A failover or a move hits the broker with the most topics. In a replay it hits each broker, so that no story escapes."""
-    with closing(Standalone()) as standalone, closing(Cluster(totals.succeeded)) as cluster, ThreadPoolExecutor(THREADS) as pool:
+    named = {f"s{number:03}": script for number, script in enumerate(scripts)}
+    mqtt = {"topic_mappings": [mapping for name, script in named.items() for mapping in script.kind.mqtt_mappings(name)]}
+    with (
+        closing(Standalone(mqtt=mqtt)) as standalone,
+        closing(Cluster(totals.succeeded, mqtt=mqtt)) as cluster,
+        ThreadPoolExecutor(THREADS) as pool,
+    ):
         players = [
-            Player(script, script.kind(f"s{number:03}", [Side(standalone), Side(cluster)]), disturbances, chapter_len)
-            for number, script in enumerate(scripts)
+            Player(script, script.kind(name, [Side(standalone), Side(cluster)]), disturbances, chapter_len)
+            for name, script in named.items()
         ]
         try:
             standalone.start()

@@ -1,8 +1,13 @@
 """The kinds of stories. To add an operation, write a method with `@operation` in the class that has its feature."""
 
+from .access import Access, Quotas
 from .catalog import Definitions, Schedules, Schemas
+from .devices import Edges, Mqtt
+from .expiry import Expiry, IdleTopics, Realtime
 from .families import Families
+from .filters import KeyFilters
 from .queues import Exports, Limits
+from .settings import Settings
 from .sqs import Sqs
 from .streams import Streams
 from .tasks import Tasks
@@ -25,4 +30,12 @@ KINDS = [
     Definitions,
     Schedules,
     Deploys,
+    Access,
+    Quotas,
+    Mqtt,
+    KeyFilters,
+    Settings,
+    IdleTopics,
 ]
+#: These wait for timers of the broker that no setting shortens, so only long runs have them.
+SLOW_KINDS = [Expiry, Realtime, Edges]

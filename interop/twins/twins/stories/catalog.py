@@ -1,7 +1,6 @@
 """State that is mostly in the catalog: schemas, schedules, templates, namespaces, roles and bindings."""
 
 import json
-import threading
 import time
 from typing import Any
 
@@ -9,8 +8,10 @@ from ..side import Side, Stuck
 from ..story import Story, operation
 from .topics import PulledStory, TopicStory, encoded
 
-#: A broker refuses a manifest while it applies that of another story.
-APPLY_LOCK = threading.Lock()
+
+def in_half_a_year() -> int:
+    """Returns a month for a schedule that must not fire."""
+    return (time.gmtime().tm_mon + 5) % 12 + 1
 
 
 class Schemas(TopicStory):
@@ -97,8 +98,7 @@ class Schedules(PulledStory):
     def schedule(self, way: str) -> None:
         name = self.one_of("report", "cleanup")
         self.names.add(name)
-        in_half_a_year = (time.gmtime().tm_mon + 5) % 12 + 1
-        schedule = {"cron": f"0 0 {self.one_of(1, 15)} {in_half_a_year} *", "timezone": "Europe/Vienna", "message": self.word()}
+        schedule = {"cron": f"0 0 {self.one_of(1, 15)} {in_half_a_year()} *", "timezone": "Europe/Vienna", "message": self.word()}
         match way:
             case "http":
                 self.post(f"/topics{self.topic}:schedule", name=name, schedule=schedule)
@@ -161,9 +161,7 @@ class Definitions(Story):
         if self.toggle("template"):
             template = {"pattern": self.pattern, "intent": self.one_of("task_queue", "audit_log"), "expires_after_idle": "6h"}
             topic = {"name": f"/{self.name}/declared", "intent": "audit_log", "labels": {"version": self.word()}}
-            manifest = json.dumps({"templates": [template], "topics": [topic]})
-            with APPLY_LOCK:
-                self.tool("apply_desired_state", manifest=manifest, owner=self.name, confirm=True)
+            self.apply({"templates": [template], "topics": [topic]})
         else:
             self.tool("delete_template", pattern=self.pattern, confirm=True)
 

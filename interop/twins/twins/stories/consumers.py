@@ -44,10 +44,10 @@ def session(side: Side, subscription: Subscription, count: int) -> list[Any]:
     return messages
 
 
-def consume_stream(side: Side, subscription: Subscription, count: int) -> list[Any]:
+def consume_stream(side: Side, subscription: Subscription, count: int, **options: Any) -> list[Any]:
     messages: list[Any] = []
     with side.deployment.owner_of(subscription.topic).stream("Stream/Consume") as stream:
-        stream.send(subscribe={"topic": subscription.topic, "credit": CREDIT, **identity(subscription)})
+        stream.send(subscribe={"topic": subscription.topic, "credit": CREDIT, **identity(subscription), **options})
         while len(messages) < count:
             response = stream.receive("deliveries")
             messages += response["deliveries"]

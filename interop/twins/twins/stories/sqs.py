@@ -26,6 +26,7 @@ class Sqs(Story):
         self.dead = f"{self.name}-dead{suffix}"
         #: The receipt of each message in flight, by its body.
         self.held: dict[str, str] = {}
+        self.move_sources = [self.dead]
         self.create(self.dead)
         self.create(self.queue)
 
@@ -64,7 +65,7 @@ class Sqs(Story):
 
     def receive_from(self, queue: str) -> list[Any]:
         # One at a time from a FIFO queue, where the size of a group's batch depends on what has been read ahead.
-        count = 1 if self.is_fifo else 10
+        count = 1 if queue.endswith(".fifo") else 10
         request = {
             "QueueUrl": url(queue),
             "MaxNumberOfMessages": count,
@@ -130,6 +131,31 @@ class Sqs(Story):
         for side in self.sides:
             side.wait_until("the move has ended", lambda side=side: has_ended(side))
 
+    @operation(0.3)
+    def cancel_move(self) -> None:
+        """A message in flight holds back its FIFO group, so the move runs and moves nothing."""
+        dead = f"{self.name}-{self.word()}.fifo"
+        source = f"{self.name}-{self.word()}.fifo"
+        attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "VisibilityTimeout": str(HOURS_S)}
+        self.call("CreateQueue", QueueName=dead, Attributes=attributes)
+        self.await_catalog()
+        redrive = json.dumps({"deadLetterTargetArn": arn(dead), "maxReceiveCount": 1})
+        self.call("CreateQueue", QueueName=source, Attributes={**attributes, "RedrivePolicy": redrive})
+        for body in ("in flight", "held back"):
+            self.call("SendMessage", QueueUrl=url(dead), MessageBody=body, MessageGroupId="a")
+        self.receive_from(dead)
+
+        def call(side: Side) -> Any:
+            move = side.client.sqs("StartMessageMoveTask", {"SourceArn": arn(dead), "DestinationArn": arn(source)})
+            return side.client.sqs("CancelMessageMoveTask", move)
+
+        def is_cancelled(side: Side) -> bool:
+            return side.client.sqs("ListMessageMoveTasks", {"SourceArn": arn(dead)})["Results"][0]["Status"] == "CANCELLED"
+
+        self.write(f"start a move from {dead}, and cancel it", call)
+        self.wait_until("the move is cancelled", is_cancelled)
+        self.move_sources.append(dead)
+
     @operation(0.5)
     def tag(self) -> None:
         self.call("TagQueue", QueueUrl=url(self.queue), Tags={self.one_of("team", "tier"): self.word()})
@@ -154,10 +180,11 @@ class Sqs(Story):
 
     @operation(2)
     def observe(self) -> None:
-        for queue in (self.queue, self.dead):
+        for queue in (self.queue, *self.move_sources):
             self.query("GetQueueAttributes", QueueUrl=url(queue), AttributeNames=["All"])
         self.query("ListQueueTags", QueueUrl=url(self.queue))
-        self.query("ListMessageMoveTasks", SourceArn=arn(self.dead), MaxResults=10)
+        for queue in self.move_sources:
+            self.query("ListMessageMoveTasks", SourceArn=arn(queue), MaxResults=10)
 
     def end(self) -> None:
         self.observe()

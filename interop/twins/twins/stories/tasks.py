@@ -244,6 +244,9 @@ class Tasks(QueueStory):
 
     @operation(5)
     def unblock(self) -> None:
+        if self.chance(0.1):
+            subscription = self.pick(self.subscriptions)
+            self.set_policy(subscription, "block", subscription.retries)
         self.pick(each for each in self.subscriptions if each.poison_policy == "block")
         self.rpc("Tasks/UnblockTask", task=self.task_in("blocked", self.fail))
 
