@@ -21,6 +21,10 @@ def recommend() -> None:
 
 
 class Workflows(BrowserCase):
+    async def stop_updates(self) -> None:
+        """Each recheck of a held task would replace the elements that are being inspected."""
+        await self.page.evaluate("window.dispatchEvent(new Event('pagehide'))")
+
     async def test_a_failure_is_read_and_retried_from_the_step_that_was_undone(self) -> None:
         keys = []
 
@@ -98,14 +102,18 @@ class Workflows(BrowserCase):
         await self.follow("Review the change")
         reason = "would run charge_card, but has not reached its recorded charge"
         await expect(page.locator(".notice.warn")).to_contain_text(f"3 tasks: {reason}")
+        await self.stop_updates()
         await self.inspect("held-tasks")
 
         await self.follow(str(tasks[0]))
         await expect(page.locator(".because")).to_contain_text(reason)
+        await self.stop_updates()
         await self.inspect("held-task")
         await self.press("Accept …")
         await self.press("Confirm")
         self.assertEqual(await client.result(tasks[0], timeout=60), 0)
+        # The page reloads when its task has ended, which would interrupt the next navigation.
+        await expect(page.locator("#live")).to_have_count(0)
         await expect(page.locator(".timeline")).to_contain_text("Change accepted")
 
         await page.goto("/tasks?state=held")

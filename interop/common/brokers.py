@@ -233,6 +233,15 @@ class Broker(Process):
     def ctl(self, *arguments: object) -> str:
         return self.run("ctl", *arguments)
 
+    def ctl_until_done(self, *arguments: object) -> str:
+        """Repeats an idempotent command while it fails. In a cluster, any stall can cause an election that fails it."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while time.monotonic() < deadline:
+            with suppress(AssertionError):
+                return self.ctl(*arguments)
+            time.sleep(0.2)
+        return self.ctl(*arguments)
+
     def ctl_json(self, *arguments: object) -> Any:
         return json.loads(self.ctl(*arguments, "--output", "json"))
 

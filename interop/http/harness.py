@@ -30,8 +30,12 @@ class Api(requests.Session):
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             response = super().request(method, f"{self.broker.http_url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
-            if response.status_code != 503 or not COMPANION_IS_LATE.search(response.text) or time.monotonic() > deadline:
+            if response.status_code != 503 or not self.is_repeated(response) or time.monotonic() > deadline:
                 return response
+            time.sleep(0.05)
+
+    def is_repeated(self, unavailable: requests.Response) -> bool:
+        return bool(COMPANION_IS_LATE.search(unavailable.text))
 
     def call(self, path: str, **body: Any) -> Any:
         return ok(self.post(path, json=body))
@@ -96,6 +100,13 @@ class Api(requests.Session):
             wait_until(lambda: "workers" in self.broker.ctl("topics", "describe", topic))
             connection.shutdown(socket.SHUT_WR)
             assert connection.recv(1024) == b"", "the broker closes the connection without a response"
+
+
+class PatientApi(Api):
+    """Repeats every request that gets 503, as one can during an election."""
+
+    def is_repeated(self, unavailable: requests.Response) -> bool:
+        return True
 
 
 def ok(response: requests.Response) -> Any:

@@ -59,8 +59,8 @@ class Deferred(WorkflowCase):
         return tasks
 
     def assert_no_more(self) -> None:
-        # A deletion waits for all that is still to be published.
-        self.broker.ctl("topics", "delete", self.topic, "--yes")
+        # A deletion succeeds once nothing is left to publish, but may wait only 1 s for that.
+        self.broker.ctl_until_done("topics", "delete", self.topic, "--yes")
         self.assertEqual(self.api.depth(self.target)["ready"], 0)
 
     def seek(self, to: str) -> None:
@@ -94,10 +94,10 @@ class Deferred(WorkflowCase):
 
         job = {f"Danube-Attr-{DEDUP_KEY}": "job", "Danube-Attr-x-danube-dedup-keep": "latest"}
         parent = self.parent(job)
-        settle(self.api, extend=[{"receipt": parent.message["receipt"], "lease_ms": 0}])
+        # After the seek both tasks wait, and are read together.
+        latest = self.api.publish(self.topic, headers=job)
         self.seek(f"offset:{parent.id.partition('@')[2]}")
-        self.api.publish(self.topic, headers=job)
-        self.api.pull(self.topic)
+        self.assertEqual(self.api.pull(self.topic)[0]["id"], latest)
         self.expect(parent, "duplicate", "cancelled")
         self.assert_no_more()
 
@@ -129,8 +129,9 @@ class Deferred(WorkflowCase):
         settle(self.api, record=[self.deferring(parent, "done", "done")], ack=[parent.message["receipt"]])
         wait_until(lambda: "cannot be published yet" in self.api.task(parent.id)["detail"])
         self.assertIn("on done: pending", self.broker.ctl("tasks", "get", parent.id))
-        for command in (["overview"], ["topics", "why", self.topic]):
-            self.assertIn(f"`{parent.id}`: its children cannot be published yet", self.broker.ctl(*command))
+        warning = f"`{parent.id}`: its children cannot be published yet"
+        wait_until(lambda: warning in self.broker.ctl("overview"))
+        wait_until(lambda: warning in self.broker.ctl("topics", "why", self.topic))
         self.broker.restart()
         release(self.api, self.target)
         self.expect(parent, "done", "done", "only before")

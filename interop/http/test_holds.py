@@ -4,7 +4,7 @@ import unittest
 from typing import Any
 
 from brokers import Broker, wait_until
-from harness import Api, assert_becomes, ok
+from harness import Api, PatientApi, assert_becomes, ok
 from parents import fail
 from test_steps import MIB, StepsCase, apply, read, step, take, wait
 
@@ -114,15 +114,15 @@ class Exporting(StepsCase):
 class InCluster(unittest.TestCase):
     def test_all_partitions_are_exported_and_accepted_after_a_move(self) -> None:
         broker = self.enterContext(Broker.cluster())[0]
-        api = self.enterContext(Api(broker))
+        api = self.enterContext(PatientApi(broker))
         topic = "/default/orders"
-        broker.ctl("topics", "create", topic, "--intent", "task_queue", "--partitions", 3)
+        broker.ctl_until_done("topics", "create", topic, "--intent", "task_queue", "--partitions", 3, "--if-not-exists")
         for number, count in enumerate([300, 5, 5]):
             api.call(f"/topics{topic}-part-{number}:batch", messages=[{"text": "order"}] * count)
         leases = api.pull_all(topic, 310)
         hold(api, leases[:2], "another")
         hold(api, leases[2:])
-        broker.ctl("topics", "unload", f"{topic}-part-0")
+        broker.ctl_until_done("topics", "unload", f"{topic}-part-0")
 
         def reasons() -> list[Any]:
             listed = broker.ctl_json("tasks", "list", "--state", "held")

@@ -1,6 +1,7 @@
 """No wait looks completed when its task parks, and `race` has the same winner in every run."""
 
 import asyncio
+import gc
 import unittest
 
 from danube_tasks import worker, workflow
@@ -53,6 +54,8 @@ class Parking(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_park_passes_through_any_two_combinators(self):
         forms = (waited, gathered, grouped, limited, completed)
+        # The futures of earlier tests may log when they are collected.
+        gc.collect()
         with self.assertNoLogs("asyncio"):
             for decorator in (worker, workflow):
                 await asyncio.gather(*(self.check_invisible(decorator, outer, inner) for outer in forms for inner in forms))

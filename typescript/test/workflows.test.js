@@ -159,14 +159,19 @@ for (const flag of ["concurrency", "processes"]) {
   test(`with --${flag}, a deploy holds a task, and a step's timeout fails no attempt`, async (t) => {
     const client = connect(t, broker);
     const task = await waitingOrder(client, flag);
+    // A stall may cost an attempt. If the time of a step counted, "longer" would cost all of them.
     writeFileSync(
       `${flag}.mjs`,
       `import { workflow } from "danube-tasks";
-      export const order = workflow("${flag}", { retries: 0, timeout: 2 }, (ctx) =>
-        ctx.step("hang", () => new Promise(() => {})).catch((error) => error.type));`,
+      const hang = () => new Promise(() => {});
+      export const order = workflow("${flag}", { retries: 20, backoff: 0.001, timeout: 1 }, async (ctx) => [
+        await ctx.step("hang", hang, { retries: 0 }).catch((error) => error.type),
+        await ctx.step("longer", hang, { retries: 0, timeout: 1.5 }).catch((error) => error.type),
+      ]);`,
     );
     const command = launch(t, [CLI, "worker", `${flag}.mjs`, `--${flag}`, "1", "--url", broker.url]);
-    assert.equal(await client.result(await client.submit(flag), { timeout: 60 }), "TimeoutError");
+    const errors = await client.result(await client.submit(flag), { timeout: 60 });
+    assert.deepEqual(errors, ["TimeoutError", "TimeoutError"]);
     const held = await until(async () => (await client.tasks(flag, { state: "held" }))[0]);
     assert.ok(held.heldSince instanceof Date);
     await command.prints("is held: it would run `hang`, but has not reached its recorded `charge`");

@@ -1,8 +1,10 @@
 """Output is never cut short without an error, and an idle stream stays open."""
 
 import asyncio
+import json
 import time
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 from danube_tasks import TaskFailed
 from lab import PATIENCE_S
@@ -10,11 +12,13 @@ from lab import PATIENCE_S
 from scenarios.steps import _parks
 
 KEEPALIVE_S = 15
+PROGRESS_POLL_S = 0.5
 
 
 async def output_beyond_the_limit_raises_in_emit_or_else_fails_its_step_or_its_task(lab):
     await lab.worker("output:overflow")
     task = await lab.client.submit(lab.queue)
+    await _await_end_of_output(lab, task)
     for name in ("step", "task"):
         await _parks(lab, task, f'waiting for signal "{name}"')
         await lab.client.signal(task, name)
@@ -25,6 +29,22 @@ async def output_beyond_the_limit_raises_in_emit_or_else_fails_its_step_or_its_t
     lab.test.assertEqual((late.is_failure, late.value["type"]), (True, "OutputTooLarge"))
     # The broker has refused the next chunk, so it has stored each one that `emit` has taken.
     lab.test.assertEqual(filled.value, (64 << 20) // 200_000)
+
+
+async def _await_end_of_output(lab, task):
+    """Waits while the first delivery makes progress. On a busy machine, 64 MiB of JSON take longer than `PATIENCE_S`."""
+
+    def read():
+        with urlopen(f"{lab.broker.console_url}/v1/tasks{task}", timeout=PATIENCE_S) as response:
+            return json.load(response)
+
+    records = 0
+    async with asyncio.timeout(PATIENCE_S) as limit:
+        while (info := await asyncio.to_thread(read))["state"] in ("waiting", "running"):
+            if info.get("output_records", 0) > records:
+                records = info["output_records"]
+                limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
+            await asyncio.sleep(PROGRESS_POLL_S)
 
 
 async def _await_keepalive(lab, path):
