@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from unittest import mock
 
-from danube_tasks import InvalidPayload, Queue, worker, workflow
+from danube_tasks import InvalidPayload, PermanentError, Queue, StepFailed, worker, workflow
 from danube_tasks._steps.fingerprint import fingerprint_of
 from danube_tasks.testing import Held, Parked, TestContext
 from support import PATIENCE_S, soon
@@ -312,6 +312,28 @@ class Deploys(unittest.IsolatedAsyncioTestCase):
         self.ctx.signal("go")
         with quiet_for(0.2):
             self.assertEqual(await self.deploy(handler), skipping("pay", "charge"))
+
+    async def test_a_failure_lets_a_late_branch_take_its_entry_before_it_is_cancelled(self):
+        decline = mock.AsyncMock(side_effect=PermanentError("declined"))
+
+        async def records_both(ctx):
+            with suppress(StepFailed):
+                await ctx.step("charge", decline)
+            await self.script("reserve !")(ctx)
+
+        async def handler(ctx):
+            try:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(ctx.step("charge", decline))
+                    group.create_task(self.beside("reserve", "")(ctx))
+            except* StepFailed:
+                await self.script("apologise")(ctx)
+
+        # The handler writes the same log if both steps end at once.
+        await self.deploy(records_both)
+        with quiet_for(PATIENCE_S):
+            self.assertIsNone(await self.deploy(handler))
+        self.assertEqual(self.effects, ["reserve", "apologise"])
 
     async def test_a_stall_does_not_use_up_the_wait_for_a_late_branch(self):
         async def stalling(ctx):

@@ -19,7 +19,7 @@ from .._transport.io import Promise, is_blocking, log
 from .._workers.outcome import Held, Parked
 from .late import POLL_S, LateBranches
 from .log import StepLog
-from .loop_tasks import has_other_tasks, observers_of, pass_on_parks
+from .loop_tasks import has_late_sibling, has_other_tasks, observers_of, pass_on_parks
 from .path import START
 from .replay import Moment, Need
 from .store import StepStore
@@ -84,6 +84,8 @@ class Branches:
         self._unwinding = {main}
         self._open: set[tuple[str, str]] = set()
         self._began: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
+        self._tasks_in_calls: set[asyncio.Task[Any]] = set()
+        self._sibling_polls = 0
         self._last_uses: dict[tuple[str, str], _Use] = {}
         # The number of open calls that do not wait, and a counter of its changes.
         self.running = 0
@@ -109,12 +111,16 @@ class Branches:
             use = _Use(self._began.setdefault(task, self._changes), self._changes) if task else None
             if is_exclusive:
                 self._claim(tag, name, use)
+            if task:
+                self._tasks_in_calls.add(task)
             self.has_others = self.has_others or branch != self._main
             self._count(+1)
 
     def leave(self, tag: str, name: str) -> None:
         with self._lock:
             self._open.discard((tag, name))
+            if self._tasks_in_calls:
+                self._tasks_in_calls.discard(running_task())
             self._count(-1)
 
     @contextmanager
@@ -231,6 +237,25 @@ class Branches:
                 self._turns[loop] = Turns(self._catch_up)
             await self._turns[loop].take(end)
             self.entries_passed = max(self.entries_passed, end.entries)
+
+    async def await_siblings(self) -> None:
+        """Call it before a failure is raised, for which a task group would cancel its other branches.
+
+        One of them may have recorded a call just after the failure. Cancelled while it is late, it would leave that unused.
+        """
+        with self.holding_turns():
+            while self._sibling_polls * POLL_S < self.late.quiet_s and self._has_late_sibling():
+                self._sibling_polls += 1
+                self._store.allow(POLL_S)
+                await pause(POLL_S)
+
+    def _has_late_sibling(self) -> bool:
+        task = running_task()
+        path = self._log.replay.path
+        with self._lock:
+            if not (task and self.late.is_enabled and path.next_unused(path.mark)):
+                return False
+            return has_late_sibling(task, self._tasks_in_calls, self._main)
 
     def _look_for_others(self, entries: int) -> None:
         """Notices a branch that has made no call yet, if it may be late for one of these entries."""

@@ -156,6 +156,8 @@ class Steps:
             while not (entry := self._replay.find("step", call.name)):
                 cause = await self._try(call, function, policy, may_insert)
             await self._races.take_turn(call, self._replay.end_of("step", call.name))
+            if entry.is_failure:
+                await self._branches.await_siblings()
         if entry.is_failure:
             raise self._failure_of(entry, cause) from cause
         complaint = f'the value of step "{call.name}" does not fit the return annotation of its function'
@@ -221,6 +223,8 @@ class Steps:
                     ended = await self._waits.await_signal(call, signals, timeout_ms, kind)
                     await self._waits.record_end(call, {**ended, "in_race": True} if racing else ended, may_time_out)
                 await self._races.take_turn(call, self._replay.end_of("wait", call.name))
+                if "signal" not in ended and not may_time_out:
+                    await self._branches.await_siblings()
             except asyncio.CancelledError:
                 if self.returns_signals:
                     with self._lock:
@@ -321,6 +325,8 @@ class Steps:
             if first := next(filter(None, failures), None):
                 await self._record_failed_join(first)
             await self._races.take_turn(None, self._replay.end_of_join(outcomes, first.step if first else None))
+            if first and not return_errors:
+                await self._branches.await_siblings()
         for failure in filter(None, failures):
             self._raised_by("join", failure.step, failure)
         if first and not return_errors:

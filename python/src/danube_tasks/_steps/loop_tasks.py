@@ -7,7 +7,7 @@ not know, a park is still raised in the branch that waits, and further durable c
 import asyncio
 import copy
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -25,6 +25,7 @@ class Observers:
     tasks: list[asyncio.Task[Any]] = field(default_factory=list)
     collectors: list[asyncio.Future[Any]] = field(default_factory=list)
     """Those of `asyncio.wait` and `gather`, which may take an exception for a completion."""
+    groups: list[asyncio.TaskGroup] = field(default_factory=list)
     has_main: bool = False
     has_unknown: bool = False
 
@@ -48,6 +49,8 @@ def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
         if isinstance(future, asyncio.Task):
             found.tasks.append(future)
         for callback, _ in _callbacks(future):
+            if isinstance(group := getattr(callback, "__self__", None), asyncio.TaskGroup):
+                found.groups.append(group)
             observer = _completed_by(callback)
             if observer is None:
                 found.has_unknown |= callback is not retrieve
@@ -59,6 +62,14 @@ def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
                 if getattr(callback, "__qualname__", "").startswith(("_wait.", "gather.")):
                     found.collectors.append(observer)
     return found
+
+
+def has_late_sibling(task: asyncio.Task[Any], in_calls: Iterable[asyncio.Task[Any]], main: int) -> bool:
+    """Returns whether a failure of the task would cancel a member of a task group that awaits none of `in_calls`."""
+    members = {member for group in observers_of(task, main).groups for member in getattr(group, "_tasks", ())}
+    for caller in in_calls if members else ():
+        members.difference_update(observers_of(caller, main).tasks)
+    return any(not member.done() for member in members)
 
 
 def pass_on_parks(main: int) -> None:
