@@ -5,7 +5,7 @@ use super::broker;
 use super::consensus::current_catalog;
 use super::disk::Frame;
 use super::ledger;
-use super::remote::Body;
+use super::remote::{Body, RemoteLog, Rollback};
 use super::world::{Machine, SHARED_STORE, World};
 
 /// Damages one message on the machine's disk, and runs `danube doctor --repair` on it.
@@ -58,18 +58,29 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     log.objects.split_off(&(generation, first_lost));
     log.marker =
         log.marker.filter(|marker| (marker.generation, marker.objects) < (generation, first_lost));
-    let lands_late = log.late_creates.contains(&(generation, first_lost));
     let kept = log.restore().frames.len();
     world.note("remote log put back", format_args!("{node} to {kept}, recorded {recorded_end}"));
-    drop(stores);
     let recorded_end = (recorded_end as usize).min(before.frames.len()).max(kept);
     let unrecorded = &before.frames[recorded_end..];
     let is_noticed = kept < recorded_end;
-    ledger::roll_back(world, &before.frames[kept..recorded_end], is_noticed);
-    // A request that lands late can restore the log up to its recorded end, which hides the rest.
-    ledger::roll_back(world, unrecorded, is_noticed && !lands_late);
+    if is_noticed {
+        let rollback = Rollback { recorded_end, unrecorded: unrecorded.to_vec() };
+        log.rollbacks.insert(generation, rollback);
+    }
+    drop(stores);
+    ledger::roll_back(world, &before.frames[kept..], is_noticed);
     // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));
     ledger::excuse_rolled_back(world, &gone.collect::<Vec<_>>());
+}
+
+/// Updates the ledger after a late write. If that has filled a shortened log up to its recorded
+/// end, the log equals one that has lost only what the catalog had not recorded.
+pub(super) fn note_late_write(world: &World, log: &RemoteLog, generation: u64) {
+    let Some(rollback) = log.rollbacks.get(&generation) else { return };
+    let is_current = log.checkpoints.keys().next_back() == Some(&generation);
+    if is_current && log.restore().frames.len() >= rollback.recorded_end {
+        ledger::roll_back(world, &rollback.unrecorded, false);
+    }
 }

@@ -41,8 +41,16 @@ pub(super) struct RemoteLog {
     pub marker: Option<Marker>,
     /// How many restores and forced recoveries have led to the cluster that writes each generation.
     pub recoveries: BTreeMap<u64, usize>,
-    /// The generation and number of each create that has timed out and is still on its way.
-    pub late_creates: Vec<(u64, u64)>,
+    /// By generation, the rollbacks that have left the log shorter than the catalog records.
+    pub rollbacks: BTreeMap<u64, Rollback>,
+}
+
+/// What the checker knows about a log that went back in time. No broker reads it.
+#[derive(Debug)]
+pub(super) struct Rollback {
+    pub recorded_end: usize,
+    /// The lost frames after that end.
+    pub unrecorded: Vec<Frame>,
 }
 
 /// Records that a generation's objects up to `objects`, with the frames before `end`, were

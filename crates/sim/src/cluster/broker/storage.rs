@@ -1,8 +1,8 @@
 //! Requests to the object store, which can fail before or after they take effect, or land late.
 
-use crate::cluster::Bug;
 use crate::cluster::remote::{Body, Object, RemoteLog, Store, StoredClaim};
 use crate::cluster::world::{Machine, World};
+use crate::cluster::{Bug, damage};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_core::upload::{CreateOutcome, LogFencer, ObjectContent, ObjectRequest};
@@ -104,18 +104,12 @@ impl StoreClient {
             let world = self.world.clone();
             let object = object.clone();
             let store = self.machine.store(world.now());
-            let name = (generation, number);
-            if let Some(log) = world.stores.borrow_mut()[store].generation(node, generation) {
-                log.late_creates.push(name);
-            }
             self.world.spawn(async move {
                 world.sleep(world.below(LATE_MS)).await;
                 let mut stores = world.stores.borrow_mut();
                 let Some(log) = stores[store].generation(node, generation) else { return };
                 log.create(generation, number, object);
-                if let Some(at) = log.late_creates.iter().position(|late| *late == name) {
-                    log.late_creates.swap_remove(at);
-                }
+                damage::note_late_write(&world, log, generation);
             });
         }
         created.unwrap_or(CreateOutcome::Unknown)
