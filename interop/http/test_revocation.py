@@ -93,6 +93,16 @@ class Revocation(unittest.TestCase):
         # `Api` itself takes only paths below `/v1`.
         return ok(super(Api, api).request("POST", self.broker.http_url, json=body, headers=headers, timeout=TIMEOUT_S))
 
+    def test_a_token_that_is_issued_between_two_revocations_is_revoked(self) -> None:
+        topic = self.create_queue("rotation", [])
+        self.broker.grant("rotating", "Lookup")
+        self.revoke("rotating")
+        for form in ([], ["--compact"]):
+            token = self.broker.ctl("security", "tokens", "issue", "--subject", "rotating", *form)
+            self.revoke("rotating")
+            with Api(self.broker, token) as api:
+                self.assertEqual(api.get(f"/topics{topic}:depth").status_code, 401)
+
     def test_a_subscription_frees_what_it_has_read_ahead(self) -> None:
         topic = self.create_queue("ahead", [bytes(MIB // 2)] * 8)
         self.caller("reader").pull(topic, lease_ms=LEASE_MS)

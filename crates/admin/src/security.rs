@@ -15,6 +15,7 @@ use danube_catalog::time_limits::check_duration;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::{control, danube_admin as proto};
+use std::time::Duration;
 
 /// Default token lifetime, in seconds.
 const DEFAULT_TOKEN_TTL_S: u64 = 24 * 60 * 60;
@@ -22,6 +23,9 @@ const DEFAULT_TOKEN_TTL_S: u64 = 24 * 60 * 60;
 const COMPACT_TOKEN_LEVEL: u32 = 20;
 /// Milliseconds per second. Token timestamps are rounded down to whole seconds.
 const SECOND_MS: u64 = 1_000;
+/// The longest wait of a repeated revocation: a second, and another for a broker whose clock is
+/// ahead.
+const REVOCATION_WAIT_MS: u64 = 2 * SECOND_MS;
 
 pub(super) async fn create_role(
     deps: &AdminDeps,
@@ -120,6 +124,13 @@ pub(super) async fn delete_binding(
     Ok(proto::DeleteBindingResponse { success: true })
 }
 
+/// Returns the time with which a new token of `subject` is dated. A token of the same second as a
+/// revocation would count as revoked, so the time can be in the future.
+fn issue_time(view: &Catalog, subject: &PrincipalName, now: WallMs) -> WallMs {
+    let revoked = view.revoked().find(|(name, _)| *name == subject);
+    revoked.map_or(now, |(_, at)| WallMs(now.0.max(at.0 + SECOND_MS)))
+}
+
 pub(super) async fn issue_token(
     deps: &AdminDeps,
     caller: Caller,
@@ -139,10 +150,8 @@ pub(super) async fn issue_token(
     let ttl_s = if request.ttl_seconds == 0 { DEFAULT_TOKEN_TTL_S } else { request.ttl_seconds };
     check_duration("ttl", ttl_s.saturating_mul(SECOND_MS))?;
     let now = Clock::wall();
-    // A token issued in the same second as a revocation would count as revoked, so date it later.
     let view = deps.catalog.view();
-    let revoked = view.revoked().find(|(subject, _)| **subject == principal.name);
-    let from = revoked.map_or(now, |(_, at)| WallMs(now.0.max(at.0 + SECOND_MS)));
+    let from = issue_time(&view, &principal.name, now);
     let ttl_ms = ttl_s.saturating_mul(SECOND_MS);
     let issued = if !caller.wants_compact_token {
         key.issue(principal, from, ttl_ms, true)
@@ -178,6 +187,12 @@ pub(super) async fn revoke_token(
     let message =
         format!("all existing tokens of `{subject}` are revoked; tokens issued later are valid");
     let super_admins = deps.access.security().super_admins.clone();
+    // A revocation covers only tokens with an earlier date, so wait for those that are dated ahead.
+    let now = Clock::wall();
+    let ahead_ms = issue_time(&deps.catalog.view(), &subject, now).0 - now.0;
+    if ahead_ms > 0 {
+        tokio::time::sleep(Duration::from_millis(ahead_ms.min(REVOCATION_WAIT_MS))).await;
+    }
     deps.access.commit_and_wait_as(RevokeSubject { subject, super_admins }, &caller).await?;
     Ok(proto::RevokeTokenResponse { success: true, message })
 }
