@@ -19,9 +19,11 @@ from unittest import mock
 import django
 from brokers import Process, free_address, wait_until
 from danube_tasks import Refused, SyncClient, TaskFailed, outbox
-from danube_tasks.django import UnknownTask, WorkerLost
+from danube_tasks import worker as declare_worker
+from danube_tasks.django import UnknownTask, WorkerLost, enqueue_options
 from danube_tasks.outbox._store import Ending, Stored, Want
 from danube_tasks.outbox._table import SCHEMA
+from danube_tasks.testing import TestContext
 from django.conf import settings
 from django.core import checks
 from django.core.management import CommandError, call_command
@@ -77,6 +79,18 @@ def printed(*arguments: str) -> str:
     return output.getvalue()
 
 
+def check_steps(test: unittest.TestCase, worker: Worker, task: Any) -> None:
+    order = uuid.uuid4().hex
+    result = task.enqueue(order)
+    worker.wait_until(lambda: outbox.task_id(connection, result.id))
+    task_id = outbox.task_id(connection, result.id)
+    worker.wait_until(lambda: client.get(task_id).state == "parked")
+    test.assertEqual(task.get_result(result.id).status, "READY")
+    client.signal(task_id, "shipped", 77)
+    test.assertEqual(worker.until(result).return_value, ["receipt", 77])
+    test.assertEqual((settings.HOME / order).read_text(), "charged\n")
+
+
 class ToOther:
     def db_for_write(self, model: type, **_: Any) -> str:
         return "other"
@@ -120,6 +134,24 @@ class WithoutWorker(unittest.TestCase):
         found = [row.attributes.get("x-danube-priority") for row in rows.order_by("id")]
         self.assertEqual(found, ["bulk", "bulk", None, "high", "high", "urgent", "urgent"])
         self.assertEqual({row.topic for row in rows.all()}, {f"/default/{settings.PREFIX}idle"})
+
+    def test_a_block_gives_its_tasks_a_key(self) -> None:
+        with enqueue_options(key="acme"):
+            with enqueue_options(key=None):
+                results = [tasks.echo.enqueue()]
+            results += [tasks.echo.enqueue(), asyncio.run(tasks.echo.aenqueue())]
+        results.append(tasks.echo.enqueue())
+        keys = [rows.get(ticket=result.id).attributes.get("x-danube-fairness-key") for result in results]
+        self.assertEqual(keys, [None, "acme", "acme", None])
+        with self.assertRaises(TypeError), enqueue_options(key=7):
+            tasks.echo.enqueue()
+
+    def test_steps_need_a_worker_or_a_test_context(self) -> None:
+        with self.assertRaisesRegex(RuntimeError, "no task is running"):
+            tasks.fulfil.call("order")
+        ctx = TestContext(signals={"shipped": 77})
+        handler = declare_worker("default")(lambda _: tasks.fulfil.call("order"))
+        self.assertEqual(ctx.run_sync(handler), ["receipt", 77])
 
     def test_a_bad_task_inserts_nothing(self) -> None:
         with transaction.atomic():
@@ -310,6 +342,10 @@ class WithThreads(unittest.TestCase):
     def test_a_receiver_cannot_fail_a_task(self) -> None:
         self.assertEqual(self.worker.until(tasks.echo.enqueue("break the receiver")).status, "SUCCESSFUL")
 
+    def test_a_task_has_steps(self) -> None:
+        check_steps(self, self.worker, tasks.fulfil)
+        check_steps(self, self.worker, tasks.fulfil_async)
+
     def test_a_running_task(self) -> None:
         result = self.worker.until(tasks.wait_for.enqueue("go"), lambda result: result.status == "RUNNING")
         self.assertEqual((result.attempts, result.finished_at), (1, None))
@@ -394,4 +430,5 @@ class WithProcesses(unittest.TestCase):
         self.assertEqual((result.status, result.attempts, classes_of(result)), ("FAILED", 1, [TimeoutError]))
         with Worker("--queue", "default", "--processes", "1") as worker:
             result = worker.until(tasks.flaky.enqueue(1, "die"))
+            check_steps(self, worker, tasks.fulfil)
         self.assertEqual((result.status, result.attempts, classes_of(result)), ("SUCCESSFUL", 2, [WorkerLost]))

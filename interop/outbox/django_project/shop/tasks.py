@@ -7,6 +7,8 @@ from typing import Any
 
 import django
 from asgiref.sync import sync_to_async
+from danube_tasks import current_task
+from danube_tasks.django import current_context
 from django.conf import settings
 from django.db import connection
 
@@ -86,3 +88,22 @@ def wait_for(name: str) -> None:
     deadline = time.monotonic() + 90
     while not (settings.HOME / name).exists() and time.monotonic() < deadline:
         time.sleep(0.02)
+
+
+def charge(order: str) -> str:
+    query.func()
+    with (settings.HOME / order).open("a") as file:
+        file.write("charged\n")
+    return "receipt"
+
+
+@api.task
+def fulfil(order: str) -> list[Any]:
+    ctx = current_context()
+    return [ctx.step("charge", charge, order), ctx.wait("shipped")]
+
+
+@api.task
+async def fulfil_async(order: str) -> list[Any]:
+    ctx = current_task()
+    return [await ctx.step("charge", sync_to_async(charge), order), await ctx.wait("shipped")]

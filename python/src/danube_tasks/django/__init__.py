@@ -5,5 +5,6 @@
 
 from ._backend import Backend
 from ._errors import UnknownTask, WorkerLost
+from ._extensions import current_context, enqueue_options
 
-__all__ = ["Backend", "UnknownTask", "WorkerLost"]
+__all__ = ["Backend", "UnknownTask", "WorkerLost", "current_context", "enqueue_options"]

@@ -19,6 +19,7 @@ from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoes
 from ._call import TASK_ATTRIBUTE, Call, priority_class
 from ._checks import check_backend
 from ._declared import find_task, import_tasks, remember
+from ._extensions import enqueue_key
 from ._options import Options, parse_options, results_client
 from ._results import Progress, fetch_task, progress_of, refused, task_result
 
@@ -59,6 +60,8 @@ class Backend(BaseTaskBackend):
             raise InvalidTask(f"Queue {task.queue_name!r} is not valid for backend: {refusal}") from None
         call = Call.of(task, args, kwargs, self.alias)
         options: SubmitOptions = {"attributes": {TASK_ATTRIBUTE: call.task}}
+        if (key := enqueue_key.get()) is not None:
+            options["key"] = key
         if call.priority:
             options["priority"] = priority_class(call.priority)
         if call.run_after and call.enqueued_at and call.run_after > call.enqueued_at:
