@@ -9,6 +9,7 @@ from functools import partial
 
 from brokers import Broker
 
+from .client import Refused
 from .deployments import JOURNAL_FILE_BYTES, Cluster, eventually
 
 
@@ -32,13 +33,23 @@ def move(cluster: Cluster, victims: list[Broker]) -> None:
         cluster.admin.tool("unload_broker", broker_id=cluster.ids[broker], max_parallel=32)
         return not cluster.topics_of(broker)
 
+    def unload(topic: str) -> bool:
+        try:
+            return bool(cluster.admin.tool("unload_topic", topic=topic))
+        except Refused:
+            # An idle topic can expire at any moment. Its story checks whether it may.
+            listed = cluster.admin.rpc("TopicAdmin/ListNamespaceTopics", name=topic.split("/")[1])["topics"]
+            if any(each["name"] == topic for each in listed):
+                raise
+            return True
+
     for victim in victims:
         topics = [topic for topic in cluster.topics_of(victim) if not topic.endswith("-dlq")]
         eventually("the broker is drained", partial(drain, victim))
         cluster.operate("activate_broker", broker_id=cluster.ids[victim])
         cluster.wait_until_healthy()
         with ThreadPoolExecutor(8) as pool:
-            list(pool.map(lambda topic: cluster.operate("unload_topic", topic=topic), topics))
+            list(pool.map(lambda topic: eventually(f"{topic} has moved", partial(unload, topic)), topics))
         cluster.wait_until_healthy()
         assert not topics or set(topics) & set(cluster.topics_of(victim)), "no topic has moved back"
 
