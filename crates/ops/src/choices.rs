@@ -11,7 +11,7 @@ use danube_core::Intent;
 use danube_core::intent::{INTENT_NAMES, Persistence, WalSyncMode};
 use danube_core::policy::SubscriptionType;
 use danube_core::schema::{Compatibility, JsonLevel, ProtobufLevel, SchemaType};
-use danube_core::task::STATES;
+use danube_core::task::StateFilter;
 use std::ffi::OsStr;
 
 /// A clap value parser that lists canonical values and also accepts their alternative spellings.
@@ -38,7 +38,7 @@ pub(crate) fn principal_type() -> ChoiceParser {
 }
 
 pub(crate) fn task_state() -> ChoiceParser {
-    let states = STATES.into_iter().chain(["failed", "held"]);
+    let states = StateFilter::named().map(StateFilter::as_str);
     ChoiceParser { canonical: PossibleValuesParser::new(states), accepts: |_| false }
 }
 

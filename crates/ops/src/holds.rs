@@ -3,6 +3,7 @@
 use crate::channel::call;
 use crate::session::Session;
 use crate::view::one_line;
+use danube_core::task::StateFilter;
 use danube_core::text::shell_flag;
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse};
 use schemars::JsonSchema;
@@ -31,7 +32,7 @@ impl HoldReason {
     pub(crate) async fn fetch(session: &Session, topic: &str) -> Option<Vec<HoldReason>> {
         let request = ListTasksRequest {
             topic: topic.to_owned(),
-            state: "held".to_owned(),
+            state: StateFilter::Held.as_str().to_owned(),
             limit: 1,
             ..ListTasksRequest::default()
         };

@@ -1,6 +1,7 @@
 //! Finds the events of tasks in a queue's history, from the newest record backwards. No I/O happens
 //! here.
 
+use danube_core::task::TaskState;
 use danube_core::task::history_index::{RunSummary, cover};
 use danube_core::{Offset, SubscriptionId};
 use danube_wire::proto::stream::TaskError;
@@ -189,7 +190,7 @@ impl HistorySearch {
         }
         let is_full = self.earlier_attempts >= EARLIER_ATTEMPTS_MAX;
         // A failure may have been archived after the link to its retry.
-        let may_have_link = self.is_of_archive && event.state != "done";
+        let may_have_link = self.is_of_archive && event.state() != TaskState::Done;
         let is_last = !may_have_link && number(&event).is_some_and(|number| number <= 1 || is_full);
         self.bytes += event.encoded_len();
         events.push(event);

@@ -4,11 +4,11 @@ use crate::history_search::TaskKey;
 use danube_catalog::Tombstone;
 use danube_core::WallMs;
 use danube_core::delivery::notes::{NoteKind, TaskNote};
-use danube_core::delivery::records::EndReason;
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_wire::proto::task::{Event, TaskEvent};
 
-const CANCELLED: &str = "cancelled";
+/// The kind of the event of a cancellation, which is named after the state that it leads to.
+pub(crate) const CANCELLED: &str = TaskState::Cancelled.as_str();
 
 /// Returns the events up to the time `now` of a task with these notes. `cancellation` is the
 /// tombstone that has ended the task, if one has.
@@ -55,7 +55,7 @@ pub(crate) fn link(
         offset: failed.0,
         subscription: subscription.0,
         // A broker that does not know the link takes the record for the dead letter's.
-        state: EndReason::Replayed.state().to_owned(),
+        state: TaskState::DeadLettered.to_string(),
         at: at.0,
         retry_offset: Some(retry.offset.0),
         events: vec![retried(retry, by, at)],

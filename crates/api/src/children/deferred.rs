@@ -25,7 +25,7 @@ pub(super) fn release(task: &mut Message, parent: &str, end: ParentEnd) {
         task.attributes.remove(name);
     }
     task.attributes.insert(attribute::DEFERRED_BY.to_owned(), parent.to_owned());
-    task.attributes.insert(attribute::PARENT_END.to_owned(), end.state().to_owned());
+    task.attributes.insert(attribute::PARENT_END.to_owned(), end.state().to_string());
     // Its queue sets the time, from which its wait and its deduplication window count.
     task.publish_time = 0;
 }

@@ -1,6 +1,6 @@
 //! Decides what the row of a child means for its parent.
 
-use danube_core::task::{TaskId, has_ended};
+use danube_core::task::{REFUSED_CHILD, TaskId, TaskState, UnknownOutcome};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{StepEntry, Task};
@@ -20,14 +20,14 @@ pub(super) enum Finding {
 
 /// Returns `None` while the task is unfinished, which a blocked one is.
 pub(super) fn of_row(row: Task) -> Option<Finding> {
-    if !has_ended(&row.state) {
+    if !row.state().has_ended() {
         return None;
     }
     if let Ok(original) = row.duplicate_of.parse::<TaskId>() {
         return Some(Finding::DuplicateOf(original.offset));
     }
-    let is_forgotten = row.error.as_ref().is_some_and(|error| error.r#type == "Forgotten");
-    let may_be_dead = row.state == "dead_lettered" || (row.is_expired && is_forgotten);
+    let may_be_dead = row.state() == TaskState::DeadLettered
+        || row.unknown_outcome() == Some(UnknownOutcome::Forgotten);
     let since = WallMs(row.since);
     let remedy = if may_be_dead {
         "retry the child and its parent"
@@ -36,9 +36,9 @@ pub(super) fn of_row(row: Task) -> Option<Finding> {
     };
     let expired =
         || error("ResultExpired", &format!("how the child has ended is no longer kept; {remedy}"));
-    let outcome = match row.state.as_str() {
-        "done" if row.is_expired => failure("discarded", expired()),
-        "done" => {
+    let outcome = match row.state() {
+        TaskState::Done if row.is_expired => failure(TaskState::Discarded, expired()),
+        TaskState::Done => {
             let result = row.result.unwrap_or_default();
             StepEntry {
                 state: row.state,
@@ -56,21 +56,23 @@ pub(super) fn of_row(row: Task) -> Option<Finding> {
 
 /// Returns the outcome of a child that was not published.
 pub(super) fn refused(why: Option<TaskError>) -> StepEntry {
-    failure("refused", why.unwrap_or_else(|| error("Refused", "the child was not published")))
+    let error = why.unwrap_or_else(|| error("Refused", "the child was not published"));
+    let state = REFUSED_CHILD.to_owned();
+    StepEntry { state, is_failure: true, error: Some(error), ..StepEntry::default() }
 }
 
 pub(super) fn lost() -> StepEntry {
-    failure("discarded", error("Lost", "its queue does not have the child any longer"))
+    failure(TaskState::Discarded, error("Lost", "its queue does not have the child any longer"))
 }
 
 pub(super) fn queue_deleted() -> StepEntry {
-    let why = "its queue was deleted, so how it ended is not known";
-    failure("discarded", error("QueueDeleted", why))
+    let cause = UnknownOutcome::QueueDeleted;
+    failure(TaskState::Discarded, error(cause.error_type(), cause.message()))
 }
 
 /// Returns the outcome of a duplicate for whose original the parent would wait forever.
 pub(super) fn circular_duplicate() -> StepEntry {
-    failure("duplicate", error("Duplicate", "the same job as a task that waits for it"))
+    failure(TaskState::Duplicate, error("Duplicate", "the same job as a task that waits for it"))
 }
 
 pub(super) fn error(kind: &str, message: &str) -> TaskError {
@@ -83,28 +85,27 @@ pub(super) fn error(kind: &str, message: &str) -> TaskError {
     }
 }
 
-fn failure(state: &str, error: TaskError) -> StepEntry {
-    let state = state.to_owned();
+fn failure(state: TaskState, error: TaskError) -> StepEntry {
+    let state = state.to_string();
     StepEntry { state, is_failure: true, error: Some(error), ..StepEntry::default() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::task::STATES;
 
     #[test]
     fn every_finished_state_has_an_outcome_and_only_a_kept_success_is_no_failure() {
-        for state in STATES {
+        for state in TaskState::ALL {
             for is_expired in [false, true] {
-                let row = Task { state: state.to_owned(), is_expired, ..Task::default() };
+                let row = Task { state: state.to_string(), is_expired, ..Task::default() };
                 let Some(Finding::Outcome(outcome) | Finding::Dead { outcome, .. }) = of_row(row)
                 else {
-                    assert!(!has_ended(state), "{state}");
+                    assert!(!state.has_ended(), "{state}");
                     continue;
                 };
-                assert!(has_ended(state) && has_ended(&outcome.state), "{state}");
-                assert_eq!(outcome.is_failure, state != "done" || is_expired, "{state}");
+                assert!(state.has_ended() && outcome.state().has_ended(), "{state}");
+                assert_eq!(outcome.is_failure, state != TaskState::Done || is_expired, "{state}");
                 assert_eq!(outcome.is_failure, outcome.state != "done", "{state}");
                 assert_eq!(outcome.is_failure, outcome.error.is_some(), "{state}");
             }

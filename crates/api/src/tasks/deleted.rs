@@ -1,11 +1,10 @@
 //! Answers for the ids of tasks whose queue was deleted. They have expired, whether or not a topic
 //! has that name now.
 
-use super::outcome;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::access::Permission::ReadPayload;
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, UnknownOutcome};
 use danube_core::{Fault, Offset, TopicName};
 use danube_wire::proto::task::{
     GetResultsRequest, GetResultsResponse, ListTasksRequest, ListTasksResponse, Task,
@@ -13,8 +12,7 @@ use danube_wire::proto::task::{
 
 pub(super) fn row(id: &TaskId) -> Task {
     let mut task = Task { id: id.to_string(), ..Task::default() };
-    let why = "its queue was deleted, so how it ended is not known";
-    outcome::set_unknown(&mut task, "QueueDeleted", why);
+    task.set_unknown_outcome(UnknownOutcome::QueueDeleted);
     task
 }
 

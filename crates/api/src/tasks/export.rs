@@ -17,7 +17,7 @@ use danube_broker_topics::topic::{InspectedTask, TaskSelector, TopicHandle};
 use danube_catalog::access::Permission::{Consume, ReadPayload};
 use danube_catalog::{Companion, Topic};
 use danube_core::delivery::{Progress, TaskPhase};
-use danube_core::task::{TaskId, has_ended};
+use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, Offset, SubscriptionName, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ExportTasksRequest, ExportTasksResponse, ExportedTask};
@@ -290,7 +290,7 @@ impl PageReader<'_> {
         let view = self.deps.catalog.view();
         let row =
             row::with_state(self.name, &view, Clock::wall(), row::from_message(message), task);
-        if has_ended(&row.state) {
+        if row.state().has_ended() {
             return Ok(None);
         }
         let mut exported = ExportedTask {

@@ -1,7 +1,8 @@
 //! Completes the rows of tasks with their attempts, errors and results from the queue's history.
 
 use super::outcome::Outcome;
-use super::{row, spans};
+use super::row::{self, Row};
+use super::spans;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
@@ -14,7 +15,7 @@ use danube_catalog::Topic;
 use danube_core::delivery::records::EndReason;
 use danube_core::delivery::{TaskPhase, notes};
 use danube_core::intent::PoisonPolicy;
-use danube_core::task::{Priority, TaskId, has_ended};
+use danube_core::task::{Priority, TaskId, TaskState};
 use danube_core::{Fault, Offset, TopicName, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::Task;
@@ -34,7 +35,7 @@ pub(super) async fn rows(
     messages: &BTreeMap<Offset, Task>,
     detail: Detail,
     budget: &ReadBudget,
-) -> Result<Vec<Task>, Fault> {
+) -> Result<Vec<Row>, Fault> {
     let mut event_bytes = 0;
     tasks.retain(|task| {
         event_bytes += notes::bytes_of(&task.status.notes);
@@ -67,12 +68,13 @@ pub(super) async fn rows(
         // The expiry of mere failures says nothing about a task that was acked.
         history.is_truncated &= search.has_expired_results || !task.status.is_acked;
         let policy = subscription.and_then(|record| record.failure_policy.as_ref());
-        if let Some(last) = history.events.first_mut().filter(|last| last.state == "blocked")
+        if let Some(last) =
+            history.events.first_mut().filter(|last| last.state() == TaskState::Blocked)
             && policy.is_some_and(|policy| policy.poison_policy == PoisonPolicy::DeadLetter)
             && !matches!(task.status.phase, TaskPhase::Finished(Some(EndReason::Discarded(_))))
         {
             // A crash can come between a dead letter and its event.
-            EndReason::DeadLettered.state().clone_into(&mut last.state);
+            last.set_state(TaskState::DeadLettered);
         }
         let outcome = Outcome::decide(&mut task.status, &mut history);
         let mut message = messages.get(&task.offset).cloned().unwrap_or_default();
@@ -88,9 +90,11 @@ pub(super) async fn rows(
         // A first attempt that succeeds without a result may have no event.
         row.attempts = row.attempts.max(is_acked.into());
         let retry = history.retries.first().and_then(|event| event.retry_offset);
+        let has_records = messages.contains_key(&offset) || !history.events.is_empty();
         let mut row = with_history(row, history);
         outcome.explain(name, &mut row);
-        if (matches!(row.state.as_str(), "parked" | "blocked") || has_ended(&row.state))
+        if (matches!(row.state(), TaskState::Parked | TaskState::Blocked)
+            || row.state().has_ended())
             && let Some(obstacle) = deps.topics.spawn_board().obstacle(topic.id, offset)
         {
             let separator = if row.detail.is_empty() { "" } else { "; " };
@@ -113,6 +117,9 @@ pub(super) async fn rows(
             row.history = Vec::new();
             row.events = Vec::new();
         }
+        let is_forgotten =
+            outcome.is_forgotten() || (row.state() == TaskState::Done && !has_records);
+        let mut row = Row { task: row, is_forgotten };
         if let Some(offset) = retry {
             row::link_to_retry(&mut row, &TaskId { topic: name.clone(), offset: Offset(offset) });
         }
@@ -123,14 +130,16 @@ pub(super) async fn rows(
 
 fn with_history(mut task: Task, history: TaskHistory) -> Task {
     let TaskHistory { mut events, is_truncated, retries } = history;
-    let is_finished = has_ended(&task.state);
+    let is_finished = task.state().has_ended();
     task.is_expired = is_finished
         && is_truncated
-        && events.first().is_none_or(|last| task.state == "done" && !has_ended(&last.state));
+        && events
+            .first()
+            .is_none_or(|last| task.state() == TaskState::Done && !last.state().has_ended());
     if let Some(last) = events.first_mut().filter(|_| is_finished) {
         // The subscription remembers only recent tasks that did not succeed.
-        if task.state == "done" && has_ended(&last.state) {
-            task.state.clone_from(&last.state);
+        if task.state() == TaskState::Done && last.state().has_ended() {
+            task.set_state(last.state());
         }
         task.since = last.at;
         task.reported = last.reported;
@@ -163,7 +172,7 @@ fn with_history(mut task: Task, history: TaskHistory) -> Task {
         task.events = task_events::merge(task.events, link.events);
     }
     if let Some(last) = task.history.last() {
-        task.error = last.error.clone().filter(|_| task.state != "done");
+        task.error = last.error.clone().filter(|_| task.state() != TaskState::Done);
         if is_finished {
             task.attempts = last.number;
             task.worker = last.worker.clone();

@@ -6,8 +6,9 @@
 //! omitted.
 
 use super::key_search::{self, KeySearch, Matches};
+use super::row::{self, Row};
 use super::unsubscribed::{self, UNSUBSCRIBED_CHECKED_MAX};
-use super::{held, history, results, row};
+use super::{held, history, results};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::ReadBudget;
@@ -16,7 +17,7 @@ use danube_broker_topics::scan::{self, SEARCHED_BYTES_MAX, SEARCHED_MAX};
 use danube_broker_topics::topic::{FeatureMark, TaskSelector};
 use danube_catalog::access::Permission::ReadPayload;
 use danube_catalog::{Topic, TopicRole};
-use danube_core::task::{FAILED_STATES, STATES, TaskId, has_ended};
+use danube_core::task::{StateFilter, TaskId, TaskState};
 use danube_core::{Delivery, Fault, Intent, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
@@ -24,8 +25,6 @@ use danube_wire::record::Record;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The filter that selects held tasks, whatever their state.
-const HELD: &str = "held";
 /// Default number of tasks in a response.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
@@ -40,13 +39,7 @@ pub(super) async fn call(
     caller: Caller,
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
-    if !STATES.iter().any(|state| selects(&request, state)) {
-        let state = request.state.escape_debug();
-        let valid = STATES.join(", ");
-        return Err(Fault::invalid(format!(
-            "unknown task state `{state}`; expected one of {valid}, failed, held"
-        )));
-    }
+    StateFilter::parse(&request.state)?;
     let task_id: Option<TaskId> = Some(&request.task)
         .filter(|entry| !entry.is_empty())
         .map(|entry| entry.parse())
@@ -112,31 +105,27 @@ fn is_owner(deps: &TaskDeps, id: &TaskId) -> bool {
     deps.catalog.view().topic(&id.topic).is_some_and(|topic| topic.owner == deps.catalog.node())
 }
 
-fn selects(request: &ListTasksRequest, state: &str) -> bool {
-    match request.state.as_str() {
-        "" | HELD => true,
-        "failed" => FAILED_STATES.contains(&state),
-        only => only == state,
-    }
+/// Returns the request's filter. [`call`] has refused an invalid one.
+fn filter(request: &ListTasksRequest) -> StateFilter {
+    StateFilter::parse(&request.state).unwrap_or(StateFilter::Any)
 }
 
 /// Returns whether the request asks for the latest of the tasks that have failed or finished.
 fn wants_latest(request: &ListTasksRequest) -> bool {
-    request.task.is_empty()
-        && request.root.is_empty()
-        && (request.state == "failed" || has_ended(&request.state))
+    request.task.is_empty() && request.root.is_empty() && filter(request).is_outcome()
 }
 
 /// Returns whether the request asks for all held tasks.
 fn wants_held(request: &ListTasksRequest) -> bool {
-    request.state == HELD
+    filter(request) == StateFilter::Held
         && request.task.is_empty()
         && request.root.is_empty()
         && request.key.is_empty()
 }
 
 fn latest(request: &ListTasksRequest, len_max: usize) -> TaskSelector {
-    let states = STATES.into_iter().filter(|state| selects(request, state)).collect();
+    let states =
+        TaskState::ALL.into_iter().filter(|state| filter(request).selects(*state)).collect();
     TaskSelector::Latest { states, len_max }
 }
 
@@ -213,7 +202,7 @@ impl PartitionTaskQuery<'_> {
             None if wants_held(request) => TaskSelector::At(self.count_held(response)),
             None if wants_latest(request) => latest(request, limit(request)),
             None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
-                TaskSelector::Unfinished(if request.state.is_empty() {
+                TaskSelector::Unfinished(if filter(request) == StateFilter::Any {
                     limit(request)
                 } else {
                     LIMIT_MAX
@@ -227,7 +216,7 @@ impl PartitionTaskQuery<'_> {
             selection => matches!(selection, TaskSelector::Unfinished(_)),
         };
         let checks_each = matches!(selection, TaskSelector::Latest { .. })
-            && unsubscribed::may_hide(&request.state, topic, &self.log);
+            && unsubscribed::may_hide(filter(request), topic, &self.log);
         let handle = deps.topics.get(name).await?;
         let mut inspected = handle.inspect_tasks(selection).await?;
         if checks_each {
@@ -270,14 +259,12 @@ impl PartitionTaskQuery<'_> {
                 count - rows.len()
             ));
         }
-        for mut task in rows {
-            let is_forgotten = super::outcome::is_unknown(&task)
-                || (task.state == "done" && task.priority.is_empty() && task.since == 0);
-            if (wants_unfinished && has_ended(&task.state))
+        for Row { mut task, is_forgotten } in rows {
+            if (wants_unfinished && task.state().has_ended())
                 || (wants_latest(request) && is_forgotten)
-                || (request.state == HELD && task.held_since == 0)
+                || (filter(request) == StateFilter::Held && task.held_since == 0)
                 || !by_key.accepts(&task)
-                || (checks_each && !selects(request, &task.state))
+                || (checks_each && !filter(request).selects(task.state()))
             {
                 continue;
             }
@@ -286,7 +273,9 @@ impl PartitionTaskQuery<'_> {
                 task.spans = Vec::new();
             }
             *response.states.entry(task.state.clone()).or_default() += 1;
-            response.tasks.extend(Some(task).filter(|entry| selects(request, &entry.state)));
+            response
+                .tasks
+                .extend(Some(task).filter(|entry| filter(request).selects(entry.state())));
         }
         response.topics.push(name.to_string());
         Ok(())
@@ -388,7 +377,6 @@ fn limit(request: &ListTasksRequest) -> usize {
 }
 
 fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksResponse) {
-    let rank = |task: &Task| STATES.iter().position(|entry| *entry == task.state);
     let latest_first = |task: &Task| {
         let offset = task.id.parse().ok().map(|id: TaskId| id.offset);
         Reverse((task.since.max(task.published), offset))
@@ -397,11 +385,11 @@ fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksRespons
         response.tasks.sort_by_cached_key(latest_first);
     } else if !request.key.is_empty() {
         response.tasks.sort_by_cached_key(|task| {
-            let is_finished = has_ended(&task.state);
-            (is_finished, rank(task).filter(|_| !is_finished), latest_first(task))
+            let is_finished = task.state().has_ended();
+            (is_finished, (!is_finished).then(|| task.state()), latest_first(task))
         });
     } else if request.task.is_empty() {
-        response.tasks.sort_by_cached_key(|task| (rank(task), task.published));
+        response.tasks.sort_by_cached_key(|task| (task.state(), task.published));
     }
     response.tasks.truncate(limit(request));
     response.gaps.truncate(GAPS_MAX);

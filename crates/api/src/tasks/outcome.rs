@@ -7,12 +7,10 @@
 use danube_broker_topics::history_search::TaskHistory;
 use danube_core::delivery::records::EndReason;
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
-use danube_core::task::{DiscardReason, TaskId, has_ended};
+use danube_core::task::{DiscardReason, TaskId, TaskState, UnknownOutcome};
 use danube_core::{Offset, TopicName};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::Task;
-
-const UNKNOWN: &str = "the broker no longer knows whether a consumer acknowledged it";
 
 pub(super) struct Outcome {
     discard: Option<DiscardReason>,
@@ -25,7 +23,7 @@ pub(super) struct Outcome {
 impl Outcome {
     /// Makes `status` and `history` agree.
     pub(super) fn decide(status: &mut TaskDeliveryStatus, history: &mut TaskHistory) -> Outcome {
-        let end = history.events.first().filter(|last| has_ended(&last.state));
+        let end = history.events.first().filter(|last| last.state().has_ended());
         // A task that has run keeps its outcome if a seek brings it back and it is then discarded,
         // or if its subscription is deleted.
         if let TaskPhase::Finished(None | Some(EndReason::Discarded(_))) = status.phase
@@ -47,8 +45,13 @@ impl Outcome {
         outcome
     }
 
+    /// Returns whether neither the subscription nor the history knows how the task has ended.
+    pub(super) fn is_forgotten(&self) -> bool {
+        self.is_unknown && !self.is_recorded
+    }
+
     /// Completes the row of a task of `topic`, which already has its history.
-    pub(super) fn explain(self, topic: &TopicName, task: &mut Task) {
+    pub(super) fn explain(&self, topic: &TopicName, task: &mut Task) {
         if let Some(reason) = self.discard {
             task.error = Some(error(reason.error_type(), reason.message()));
             task.is_expired = false;
@@ -57,11 +60,11 @@ impl Outcome {
             }
             return;
         }
-        match task.state.as_str() {
-            "done" if self.is_unknown && !self.is_recorded => {
-                set_unknown(task, "Forgotten", UNKNOWN)
+        match task.state() {
+            TaskState::Done if self.is_forgotten() => {
+                task.set_unknown_outcome(UnknownOutcome::Forgotten)
             }
-            "duplicate" => {
+            TaskState::Duplicate => {
                 let original =
                     self.duplicate_of.map(|offset| TaskId { topic: topic.clone(), offset });
                 task.duplicate_of = original.map(|id| id.to_string()).unwrap_or_default();
@@ -72,11 +75,13 @@ impl Outcome {
                 task.error = Some(error("Duplicate", &task.detail));
                 task.is_expired = false;
             }
-            "cancelled" if task.error.is_none() => {
+            TaskState::Cancelled if task.error.is_none() => {
                 let reason = if task.detail.is_empty() { "no reason given" } else { &task.detail };
                 task.error = Some(error("Cancelled", reason));
             }
-            "dead_lettered" | "dropped" if task.error.is_none() && !task.is_expired => {
+            TaskState::DeadLettered | TaskState::Dropped
+                if task.error.is_none() && !task.is_expired =>
+            {
                 task.error = Some(error("", "it used up its attempts"));
             }
             _ => {}
@@ -84,32 +89,19 @@ impl Outcome {
     }
 }
 
-/// Says in the row of a finished task why its outcome is unknown.
-pub(super) fn set_unknown(task: &mut Task, error_type: &str, why: &str) {
-    "discarded".clone_into(&mut task.state);
-    why.clone_into(&mut task.detail);
-    task.error = Some(error(error_type, why));
-    task.is_expired = true;
-    task.since = 0;
-}
-
-pub(super) fn is_unknown(task: &Task) -> bool {
-    task.is_expired && task.state == "discarded"
-}
-
 /// Returns whether a row reports an end that a former owner could have wrong. It goes on expiring
 /// tasks and leases by its clock, but cannot make up an ack.
 pub(super) fn needs_owner(task: &Task) -> bool {
-    match task.state.as_str() {
-        "done" => task.is_expired,
-        state => state == "blocked" || has_ended(state),
+    match task.state() {
+        TaskState::Done => task.is_expired,
+        state => state == TaskState::Blocked || state.has_ended(),
     }
 }
 
 /// Changes a row for the clients of earlier releases, which raise `ResultExpired` only for `done`.
 pub(super) fn unknown_as_done(task: &mut Task) {
-    if is_unknown(task) {
-        "done".clone_into(&mut task.state);
+    if task.unknown_outcome().is_some() {
+        task.set_state(TaskState::Done);
         task.error = None;
     }
 }
@@ -135,9 +127,11 @@ mod tests {
     fn a_forgotten_outcome_is_done_only_for_earlier_clients() {
         assert_eq!(expired_row(true).state, "done");
         let mut forgotten = expired_row(false);
-        assert!(is_unknown(&forgotten));
-        assert_eq!(forgotten.error, Some(error("Forgotten", UNKNOWN)));
+        let why = UnknownOutcome::Forgotten.message();
+        assert_eq!(forgotten.state, "discarded");
+        assert_eq!(forgotten.unknown_outcome(), Some(UnknownOutcome::Forgotten));
+        assert_eq!(forgotten.error, Some(error("Forgotten", why)));
         unknown_as_done(&mut forgotten);
-        assert_eq!(forgotten, Task { detail: UNKNOWN.to_owned(), ..expired_row(true) });
+        assert_eq!(forgotten, Task { detail: why.to_owned(), ..expired_row(true) });
     }
 }

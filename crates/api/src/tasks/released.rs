@@ -5,6 +5,7 @@
 
 use danube_broker_access::guard::CallContext;
 use danube_broker_access::workers::user_agent;
+use danube_core::task::TaskState;
 use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,8 +34,10 @@ impl ResultsClient {
     /// know for an unfinished one, and would ask again without a pause.
     pub(super) fn adapt_response(self, mut response: GetResultsResponse) -> GetResultsResponse {
         if self == ResultsClient::ReleasedCommandLine {
-            for task in response.tasks.iter_mut().filter(|task| task.state == "discarded") {
-                "dropped".clone_into(&mut task.state);
+            for task in
+                response.tasks.iter_mut().filter(|task| task.state() == TaskState::Discarded)
+            {
+                task.set_state(TaskState::Dropped);
             }
         }
         response

@@ -119,8 +119,9 @@ pub(super) async fn look_up(
         let offsets = incomplete.map(|task| task.offset).collect();
         let budget = read_budget();
         let messages = read_messages(&log, offsets, &budget).await?.into_iter().collect();
-        let mut tasks =
+        let rows =
             history::rows(deps, &name, topic, tasks, &messages, Detail::Full, &budget).await?;
+        let mut tasks = Vec::from_iter(rows.into_iter().map(|row| row.task));
         add_missing_summaries(&log, &mut tasks, &budget).await?;
         if !unknown.is_empty() || tasks.iter().any(outcome::needs_owner) {
             deps.topics.confirm_ownership(&name).await?;

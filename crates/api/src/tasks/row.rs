@@ -6,7 +6,7 @@ use danube_catalog::{Catalog, Tombstone};
 use danube_core::delivery::records::{EndReason, Hold, ParkState};
 use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
-use danube_core::task::{KEY_LEN_MAX, TaskId, attribute, has_ended, lineage};
+use danube_core::task::{KEY_LEN_MAX, TaskId, TaskState, attribute, lineage};
 use danube_core::{TopicName, WallMs};
 use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
@@ -14,6 +14,14 @@ use danube_wire::record::Record;
 /// How long the recheck of a held task runs until it shows as running, in milliseconds. By then it
 /// has probably passed its hold, and is in a new step.
 const RECHECK_MS: u64 = 10_000;
+
+/// A task as clients receive it, and what only its broker knows about it.
+pub(super) struct Row {
+    pub(super) task: proto::Task,
+    /// Whether the task has finished, and either its outcome is unknown or only its ack is left.
+    /// Listings of finished tasks leave it out.
+    pub(super) is_forgotten: bool,
+}
 
 /// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
 pub(super) fn from_message(record: &Record) -> proto::Task {
@@ -74,7 +82,7 @@ pub(super) fn with_state(
     let due = WallMs(message.until);
     let never = WallMs(0);
     let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
-    let waiting = |what: String| ("waiting", format!("for {what}"), published, never);
+    let waiting = |what: String| (TaskState::Waiting, format!("for {what}"), published, never);
     let ended = |state| (state, String::new(), never, never);
     let is_retried = phase == TaskPhase::Finished(Some(EndReason::Replayed));
     let tombstone = cancellation(catalog, topic, &id, &message);
@@ -83,46 +91,50 @@ pub(super) fn with_state(
         None => pause.since.is_some(),
     });
     let (state, detail, since, until) = match (phase, tombstone) {
-        (TaskPhase::Finished(None), _) => ended("done"),
-        (TaskPhase::Finished(Some(EndReason::Duplicate)), _) => ended("duplicate"),
-        (TaskPhase::Finished(Some(EndReason::DeadLettered)), _) => ended("dead_lettered"),
-        (TaskPhase::Finished(Some(EndReason::Dropped)), _) => ended("dropped"),
+        (TaskPhase::Finished(None), _) => ended(TaskState::Done),
+        (TaskPhase::Finished(Some(EndReason::Duplicate)), _) => ended(TaskState::Duplicate),
+        (TaskPhase::Finished(Some(EndReason::DeadLettered)), _) => ended(TaskState::DeadLettered),
+        (TaskPhase::Finished(Some(EndReason::Dropped)), _) => ended(TaskState::Dropped),
         (TaskPhase::Finished(Some(EndReason::Discarded(reason))), _) => {
-            ("discarded", reason.message().to_owned(), never, never)
+            (TaskState::Discarded, reason.message().to_owned(), never, never)
         }
         (TaskPhase::Finished(Some(EndReason::Replayed)), _) => {
-            ("dead_lettered", "retried as a new task".to_owned(), never, never)
+            (TaskState::DeadLettered, "retried as a new task".to_owned(), never, never)
         }
         // A tombstone also cancels tasks that no subscription has read yet.
-        (_, Some(tombstone)) => ("cancelled", tombstone.reason.clone(), tombstone.at, never),
-        (TaskPhase::Finished(Some(EndReason::Cancelled)), _) => ended("cancelled"),
+        (_, Some(tombstone)) => {
+            (TaskState::Cancelled, tombstone.reason.clone(), tombstone.at, never)
+        }
+        (TaskPhase::Finished(Some(EndReason::Cancelled)), _) => ended(TaskState::Cancelled),
         (TaskPhase::Running { lease: Some((since, until)), .. }, _) => {
-            ("running", failed, since, until)
+            (TaskState::Running, failed, since, until)
         }
         (TaskPhase::Running { lease: None, .. }, _) => {
             waiting("its worker to receive it".to_owned())
         }
         (TaskPhase::Parked(value), _) => {
-            ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
+            (TaskState::Parked, value.reason.to_string(), value.since, value.until.unwrap_or(never))
         }
-        (TaskPhase::Blocked | TaskPhase::Exhausted, _) => ("blocked", failed, never, never),
-        (TaskPhase::Retrying(at), _) => ("retrying", failed, never, at),
+        (TaskPhase::Blocked | TaskPhase::Exhausted, _) => {
+            (TaskState::Blocked, failed, never, never)
+        }
+        (TaskPhase::Retrying(at), _) => (TaskState::Retrying, failed, never, at),
         (TaskPhase::Limited(limit), _) => waiting(limit.to_string()),
         (TaskPhase::Following(offset), _) => {
             waiting(format!("its duplicate {topic}@{offset} to finish"))
         }
-        (TaskPhase::Waiting, _) if now < due => ("delayed", String::new(), published, due),
+        (TaskPhase::Waiting, _) if now < due => (TaskState::Delayed, String::new(), published, due),
         (TaskPhase::Waiting, _) if is_paused => waiting("its queue to be resumed".to_owned()),
         (TaskPhase::Waiting, _) => waiting("a worker".to_owned()),
     };
     let checkpoint_bytes = match saved.checkpoint.len() {
-        0 if !has_ended(state) => message.checkpoint_bytes,
+        0 if !state.has_ended() => message.checkpoint_bytes,
         len => len as u32,
     };
     proto::Task {
         id,
         subscription: inspected.subscription.map(|value| value.to_string()).unwrap_or_default(),
-        state: state.to_owned(),
+        state: state.to_string(),
         detail,
         worker: inspected.worker.unwrap_or_default(),
         since: since.0,
@@ -134,10 +146,13 @@ pub(super) fn with_state(
         steps: heads.steps_len(),
         output_records: heads.output_len(),
         is_retried,
-        events: task_events::of(&notes, tombstone.filter(|_| state == "cancelled"), now),
-        yes_or_no: state == "parked" && saved.is_yes_or_no,
-        awaits: awaited.filter(|_| state == "parked").map_or("", Awaited::as_str).to_owned(),
-        held_since: saved.hold.filter(|_| !has_ended(state)).map_or(0, |hold| hold.since.0),
+        events: task_events::of(&notes, tombstone.filter(|_| state == TaskState::Cancelled), now),
+        yes_or_no: state == TaskState::Parked && saved.is_yes_or_no,
+        awaits: awaited
+            .filter(|_| state == TaskState::Parked)
+            .map_or("", Awaited::as_str)
+            .to_owned(),
+        held_since: saved.hold.filter(|_| !state.has_ended()).map_or(0, |hold| hold.since.0),
         ..message
     }
 }
@@ -158,14 +173,15 @@ fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
 }
 
 /// Names the retry in the row of a task, unless a seek has run the task again since.
-pub(super) fn link_to_retry(task: &mut proto::Task, retry: &TaskId) {
-    let dead = EndReason::Replayed.state();
+pub(super) fn link_to_retry(row: &mut Row, retry: &TaskId) {
+    let task = &mut row.task;
     // The link is younger than the records of the failure, and so outlasts them.
-    if task.state == dead || task.is_expired {
-        if super::outcome::is_unknown(task) {
+    if task.state() == TaskState::DeadLettered || task.is_expired {
+        if row.is_forgotten {
+            row.is_forgotten = false;
             task.error = None;
         }
-        dead.clone_into(&mut task.state);
+        task.set_state(TaskState::DeadLettered);
         task.detail = format!("retried as {retry}");
         task.retried_as = retry.to_string();
         task.is_retried = true;

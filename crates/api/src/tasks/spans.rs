@@ -2,7 +2,8 @@
 //! happens here.
 
 use danube_core::WallMs;
-use danube_core::task::has_ended;
+use danube_core::delivery::notes::NoteKind;
+use danube_core::task::{SpanKind, TaskState};
 use danube_wire::proto::task::{Span, Task};
 
 /// Sets the spans and durations of a task that has its attempts and events. `queued` is when it
@@ -11,10 +12,10 @@ use danube_wire::proto::task::{Span, Task};
 pub(super) fn add(task: &mut Task, queued: WallMs, due: WallMs, now: WallMs) {
     let mut spans = activities(task, now.0);
     if has_all_attempts(task) {
-        task.ran_ms = total(&spans, &["running", "failed"]);
+        task.ran_ms = total(&spans, &[SpanKind::Running, SpanKind::Failed]);
         if queued.0 > 0 {
             spans = with_waits(task, spans, queued.0, due.0, now.0);
-            task.waited_ms = total(&spans, &["waiting"]).or(Some(0));
+            task.waited_ms = total(&spans, &[SpanKind::Waiting]).or(Some(0));
         }
     }
     task.spans = spans;
@@ -22,42 +23,44 @@ pub(super) fn add(task: &mut Task, queued: WallMs, due: WallMs, now: WallMs) {
 
 /// Returns a span. The times are from the clocks of a producer and of several brokers, so they may
 /// be out of order.
-fn span(kind: &str, started: u64, ended: u64) -> Span {
-    Span { kind: kind.to_owned(), started, ended: ended.max(started) }
+fn span(kind: SpanKind, started: u64, ended: u64) -> Span {
+    Span { kind: kind.as_str().to_owned(), started, ended: ended.max(started) }
 }
 
 /// Returns the runs and parks of a task, oldest first.
 fn activities(task: &Task, now: u64) -> Vec<Span> {
     let mut spans = Vec::new();
     for attempt in task.history.iter().filter(|attempt| attempt.started > 0) {
-        let kind = if attempt.error.is_some() { "failed" } else { "running" };
+        let kind = if attempt.error.is_some() { SpanKind::Failed } else { SpanKind::Running };
         spans.push(span(kind, attempt.started, attempt.ended));
     }
     for (index, event) in task.events.iter().enumerate() {
         if event.started > 0 {
-            spans.push(span("running", event.started, event.at));
+            spans.push(span(SpanKind::Running, event.started, event.at));
         }
-        if event.kind == "parked" {
-            let open_until = if task.state == "parked" { now } else { task.since };
+        if event.kind == NoteKind::Parked.as_str() {
+            let open_until = if task.state() == TaskState::Parked { now } else { task.since };
             let ended = task.events.get(index + 1).map_or(open_until, |next| next.at);
-            spans.push(span("parked", event.at, ended));
+            spans.push(span(SpanKind::Parked, event.at, ended));
         }
     }
-    if task.state == "running" && task.since > 0 {
-        spans.push(span("running", task.since, now));
+    if task.state() == TaskState::Running && task.since > 0 {
+        spans.push(span(SpanKind::Running, task.since, now));
     }
     spans.sort_by_key(|span| (span.started, span.ended));
     spans
 }
 
 fn has_all_attempts(task: &Task) -> bool {
-    let ended_attempts = match task.state.as_str() {
-        "running" => task.attempts.saturating_sub(1),
-        "done" | "blocked" | "dead_lettered" | "dropped" => task.attempts.max(1),
+    let ended_attempts = match task.state() {
+        TaskState::Running => task.attempts.saturating_sub(1),
+        TaskState::Done | TaskState::Blocked | TaskState::DeadLettered | TaskState::Dropped => {
+            task.attempts.max(1)
+        }
         _ => task.attempts,
     };
     let timed = task.history.iter().filter(|attempt| attempt.started > 0).count();
-    timed >= ended_attempts as usize && (task.since > 0 || !has_ended(&task.state))
+    timed >= ended_attempts as usize && (task.since > 0 || !task.state().has_ended())
 }
 
 /// Fills the time before, between and after `activities`.
@@ -71,22 +74,27 @@ fn with_waits(task: &Task, activities: Vec<Span>, queued: u64, due: u64, now: u6
         idle_since = idle_since.max(activity.ended);
         spans.push(activity);
     }
-    match task.state.as_str() {
-        "waiting" | "delayed" | "retrying" => spans.extend(waits(idle_since, now, due)),
-        "cancelled" | "duplicate" | "discarded" => spans.extend(waits(idle_since, task.since, due)),
+    match task.state() {
+        TaskState::Waiting | TaskState::Delayed | TaskState::Retrying => {
+            spans.extend(waits(idle_since, now, due))
+        }
+        TaskState::Cancelled | TaskState::Duplicate | TaskState::Discarded => {
+            spans.extend(waits(idle_since, task.since, due))
+        }
         _ => {}
     }
     spans
 }
 
 fn waits(from: u64, to: u64, due: u64) -> impl Iterator<Item = Span> {
-    let parts = [span("delayed", from, due.min(to)), span("waiting", due.max(from), to)];
+    let parts =
+        [span(SpanKind::Delayed, from, due.min(to)), span(SpanKind::Waiting, due.max(from), to)];
     parts.into_iter().filter(|part| part.started < part.ended)
 }
 
 /// Returns the length of the spans of these kinds, if there are any.
-fn total(spans: &[Span], kinds: &[&str]) -> Option<u64> {
-    let matching = spans.iter().filter(|span| kinds.contains(&span.kind.as_str()));
+fn total(spans: &[Span], kinds: &[SpanKind]) -> Option<u64> {
+    let matching = spans.iter().filter(|span| kinds.iter().any(|kind| kind.as_str() == span.kind));
     matching.map(|span| span.ended - span.started).reduce(u64::saturating_add)
 }
 

@@ -7,8 +7,7 @@ use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::task_logs::{LogQuery, PagedEntry, steps_lost};
 use danube_core::delivery::TaskPhase;
-use danube_core::delivery::records::EndReason;
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_core::{Fault, FaultKind, SubscriptionName};
 use danube_wire::proto::task::{
     GetResultsRequest, ReadStepsRequest, ReadStepsResponse, SignalTaskRequest, SignalTaskResponse,
@@ -78,7 +77,7 @@ async fn last_retry(
         return Err(Fault::not_found(format!("task `{task}` does not exist")));
     }
     let Some(row) = found.tasks.pop() else { return Ok(None) };
-    if row.state == EndReason::Cancelled.state() {
+    if row.state() == TaskState::Cancelled {
         return Err(Fault::precondition(format!("task `{task}` has ended: it was cancelled")));
     }
     Ok(row.retried_as.parse().ok())

@@ -5,7 +5,7 @@ use danube_broker_topics::topic::{FeatureMark, TaskInspection, TaskSelector, Top
 use danube_catalog::Topic;
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::records::EndReason;
-use danube_core::task::DiscardReason;
+use danube_core::task::{DiscardReason, StateFilter, TaskState};
 use danube_core::{Fault, Offset};
 use danube_store::TopicLog;
 use std::collections::BTreeSet;
@@ -14,12 +14,16 @@ use std::ops::Range;
 /// Number of latest tasks that are checked. A live page of the console repeats the check.
 pub(super) const UNSUBSCRIBED_CHECKED_MAX: usize = 200;
 
-/// Returns whether the topic may have tasks in `state` that its actor does not list.
-pub(super) fn may_hide(state: &str, topic: &Topic, log: &TopicLog) -> bool {
+/// Returns whether the topic may have tasks for `filter` that its actor does not list.
+pub(super) fn may_hide(filter: StateFilter, topic: &Topic, log: &TopicLog) -> bool {
     topic.subscriptions.is_empty()
-        && match state {
-            "cancelled" => !topic.cancelled.is_empty() || FeatureMark::Trees.is_in(log),
-            "discarded" => log.bounds().start > topic.ids_from || FeatureMark::Expiry.is_in(log),
+        && match filter {
+            StateFilter::Only(TaskState::Cancelled) => {
+                !topic.cancelled.is_empty() || FeatureMark::Trees.is_in(log)
+            }
+            StateFilter::Only(TaskState::Discarded) => {
+                log.bounds().start > topic.ids_from || FeatureMark::Expiry.is_in(log)
+            }
             _ => false,
         }
 }

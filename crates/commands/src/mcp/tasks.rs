@@ -2,7 +2,7 @@
 //!
 //! An MCP task's id is the Danube task's id, so the server keeps no state and a handle outlives it.
 
-use danube_core::task::result_error_type;
+use danube_core::task::{TaskState, result_error_type};
 use danube_ops::view::time;
 use rmcp::model::{
     CallToolResult, DetailedTask, ErrorData, InputResponses, Task, TaskPayload, TaskStatus,
@@ -37,9 +37,9 @@ pub(super) fn handle(outcome: &Value) -> Task {
 pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, ErrorData> {
     let outcome = content(&result)?.clone();
     let malformed = |error: serde_json::Error| ErrorData::internal_error(error.to_string(), None);
-    let payload = match outcome["state"].as_str() {
-        Some("cancelled") => TaskPayload::Cancelled,
-        Some("parked") if takes_input(&outcome) => {
+    let payload = match state_of(&outcome) {
+        TaskState::Cancelled => TaskPayload::Cancelled,
+        TaskState::Parked if takes_input(&outcome) => {
             let request = serde_json::from_value(question(&outcome)).map_err(malformed)?;
             TaskPayload::InputRequired {
                 input_requests: [(question_key(&outcome), request)].into(),
@@ -48,7 +48,7 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
         state if outcome["is_finished"] == true => {
             let is_lost = outcome["is_expired"] == true
                 || outcome["result"]["content_type"].as_str().and_then(result_error_type).is_some();
-            result.is_error = Some(state != Some("done") || is_lost);
+            result.is_error = Some(state != TaskState::Done || is_lost);
             TaskPayload::Completed {
                 result: serde_json::from_value(json!(result)).map_err(malformed)?,
             }
@@ -58,9 +58,14 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
     Ok(DetailedTask::new(handle(&outcome), payload))
 }
 
+fn state_of(outcome: &Value) -> TaskState {
+    TaskState::from_name(outcome["state"].as_str().unwrap_or_default())
+}
+
 /// Returns whether the task waits for an answer, or for a signal whose name is known.
 fn takes_input(outcome: &Value) -> bool {
-    outcome["state"] == "parked" && (outcome["awaits"].is_null() || !signals(outcome).is_empty())
+    state_of(outcome) == TaskState::Parked
+        && (outcome["awaits"].is_null() || !signals(outcome).is_empty())
 }
 
 fn signals(outcome: &Value) -> &[Value] {

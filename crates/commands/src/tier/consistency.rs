@@ -9,6 +9,7 @@ mod dead_letters;
 
 use danube_catalog::{Catalog, Companion, Topic, is_audit_topic};
 use danube_core::delivery::task_log::LogHeads;
+use danube_core::task::TaskState;
 use danube_core::{Fault, NodeId, Offset, TopicName, WallMs};
 use danube_store::{ReadBatch, ReadLimit, Store, TopicLog};
 use danube_wire::task_event::StoredEvent;
@@ -171,7 +172,7 @@ impl OpenBackup {
                 }
                 self.check_heads(queue, task, heads_of(&event), found);
                 if let Some(head) = heads_of(&event).steps
-                    && event.state == "done"
+                    && event.state() == TaskState::Done
                     && event.at >= since.0
                 {
                     self.check_children(queue, task, head, Some(&event), found)?;

@@ -1,6 +1,7 @@
 //! Tasks with their attempts and events, and schedules.
 
 use super::task_logs::{TaskResult, TaskSteps};
+use danube_ops::tasks::TaskState;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -88,9 +89,13 @@ pub(crate) struct Task {
 }
 
 impl Task {
+    pub(crate) fn state(&self) -> TaskState {
+        TaskState::from_name(&self.state)
+    }
+
     /// Returns whether the task cannot continue without an answer or a signal.
     pub(crate) fn needs_input(&self) -> bool {
-        danube_ops::tasks::needs_input(&self.state, self.awaits.as_deref())
+        danube_ops::tasks::needs_input(self.state(), self.awaits.as_deref())
     }
 
     /// Returns whether the task is parked with a question.
@@ -109,7 +114,7 @@ impl Task {
 
     /// Returns the step whose error has put the task in its state.
     pub(crate) fn failed_step(&self) -> Option<&str> {
-        self.error.as_ref()?.step.as_deref().filter(|_| danube_ops::tasks::is_failing(&self.state))
+        self.error.as_ref()?.step.as_deref().filter(|_| self.state().is_failing())
     }
 
     /// Returns the topic partition that holds the task.

@@ -3,6 +3,7 @@
 use crate::display::{StatusLevel, chip, count, number, span};
 use crate::model::{Depth, TopicRow, TopicStats};
 use crate::request::with_query;
+use danube_ops::tasks::{StateFilter, TaskState};
 use maud::{Markup, html};
 
 /// Renders the tiles of a `dl.tiles`.
@@ -58,7 +59,7 @@ pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Markup {
 
 /// Returns the address of the list of a queue's held tasks.
 pub(super) fn held_path(queue: &str) -> String {
-    with_query("/tasks", &[("state", "held"), ("queue", queue)])
+    with_query("/tasks", &[("state", StateFilter::Held.as_str()), ("queue", queue)])
 }
 
 /// Renders the state of a topic whose backlog is not being worked on, if it is one.
@@ -81,7 +82,11 @@ pub(super) fn standstill(row: &TopicRow) -> Option<Markup> {
     if depth.ready + depth.running + depth.retrying > 0 {
         return None;
     }
-    let states = [("paused", depth.paused), ("parked", depth.parked), ("delayed", depth.delayed)];
+    let states = [
+        ("paused", depth.paused),
+        (TaskState::Parked.as_str(), depth.parked),
+        (TaskState::Delayed.as_str(), depth.delayed),
+    ];
     let (state, tasks) = states.into_iter().find(|(_, tasks)| *tasks > 0)?;
     Some(chip(StatusLevel::Info, &format!("{} {state}", number(tasks))))
 }

@@ -13,6 +13,7 @@ use crate::model::{AttentionItem, BrokerOverview};
 use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
+use danube_ops::tasks::TaskState;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -139,7 +140,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
         (_, "held") => (super::depth::held_path(line.topic), "Review the change"),
         (_, "awaiting_answer") => (
-            with_query("/tasks", &[("state", "parked"), ("queue", line.topic)]),
+            with_query("/tasks", &[("state", TaskState::Parked.as_str()), ("queue", line.topic)]),
             "Review and answer",
         ),
         (Some(name), code) => {

@@ -5,29 +5,29 @@ use super::DeliveryEngine;
 use super::progress::Progress;
 use super::records::EndReason;
 use crate::ids::Offset;
-use crate::task::DiscardReason;
+use crate::task::{DiscardReason, TaskState};
 use std::ops::Range;
 
 impl DeliveryEngine {
     /// Returns the number of tasks that the subscription remembers in `state`, which is `blocked`
     /// or a finished state. The arguments are those of [`latest_in`](Self::latest_in).
-    pub fn count_in(&self, state: &str, start: Offset, gaps: &[Range<Offset>]) -> u64 {
+    pub fn count_in(&self, state: TaskState, start: Offset, gaps: &[Range<Offset>]) -> u64 {
         match state {
-            "blocked" => {
+            TaskState::Blocked => {
                 self.progress.failures().filter(|(offset, _)| self.is_stuck(*offset)).count() as u64
             }
-            "done" => count_done(&self.progress, start, gaps),
+            TaskState::Done => count_done(&self.progress, start, gaps),
             _ => count_unacked(&self.progress, state),
         }
     }
 }
 
 /// Returns whether a listing of `state` has the tasks that ended for `reason`.
-pub(super) fn is_listed(reason: EndReason, state: &str) -> bool {
+pub(super) fn is_listed(reason: EndReason, state: TaskState) -> bool {
     reason.state() == state && ![EndReason::Replayed, DiscardReason::Lost.into()].contains(&reason)
 }
 
-fn count_unacked(progress: &Progress, state: &str) -> u64 {
+fn count_unacked(progress: &Progress, state: TaskState) -> u64 {
     let tasks = progress.tasks();
     let singles = tasks.end_reasons.values().filter(|reason| is_listed(**reason, state)).count();
     let ranges = tasks.outcomes.ranges().filter(|range| is_listed(range.reason, state));

@@ -8,6 +8,7 @@ use super::records::{EndReason, Lease};
 use super::task_log::{LogHeads, TaskLog};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, WallMs};
+use crate::task::TaskState;
 use crate::task::lineage::ids;
 use std::sync::Arc;
 
@@ -43,12 +44,12 @@ pub enum Ending {
 }
 
 impl Ending {
-    /// Returns the task's [state](crate::task::STATES) after this ending.
-    pub fn state(&self) -> &'static str {
+    /// Returns the task's state after this ending.
+    pub fn state(&self) -> TaskState {
         match self {
-            Ending::Succeeded { .. } => "done",
-            Ending::Failed { is_final: false, .. } => "retrying",
-            Ending::Failed { is_final: true, .. } => "blocked",
+            Ending::Succeeded { .. } => TaskState::Done,
+            Ending::Failed { is_final: false, .. } => TaskState::Retrying,
+            Ending::Failed { is_final: true, .. } => TaskState::Blocked,
             Ending::Unacked(reason) => reason.state(),
         }
     }

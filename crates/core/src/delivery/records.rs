@@ -16,7 +16,7 @@ use super::task_log::{
 };
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
-use crate::task::{DiscardReason, KeyHash};
+use crate::task::{DiscardReason, KeyHash, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -196,14 +196,14 @@ impl From<DiscardReason> for EndReason {
 }
 
 impl EndReason {
-    /// Returns the [state](crate::task::STATES) of a task that ended for this reason.
-    pub fn state(self) -> &'static str {
+    /// Returns the state of a task that ended for this reason.
+    pub fn state(self) -> TaskState {
         match self {
-            EndReason::Cancelled => "cancelled",
-            EndReason::Duplicate => "duplicate",
-            EndReason::DeadLettered | EndReason::Replayed => "dead_lettered",
-            EndReason::Dropped => "dropped",
-            EndReason::Discarded(_) => "discarded",
+            EndReason::Cancelled => TaskState::Cancelled,
+            EndReason::Duplicate => TaskState::Duplicate,
+            EndReason::DeadLettered | EndReason::Replayed => TaskState::DeadLettered,
+            EndReason::Dropped => TaskState::Dropped,
+            EndReason::Discarded(_) => TaskState::Discarded,
         }
     }
 }

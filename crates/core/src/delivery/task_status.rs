@@ -11,6 +11,7 @@ use super::slot::SlotState;
 use super::task_log::TaskLog;
 use super::true_status::RunnerRank;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
+use crate::task::TaskState;
 use std::ops::Range;
 
 /// The status of a task in one subscription.
@@ -163,19 +164,19 @@ impl DeliveryEngine {
     /// lost offsets, most of which never were tasks.
     pub fn latest_in(
         &self,
-        state: &str,
+        state: TaskState,
         start: Offset,
         gaps: &[Range<Offset>],
         len_max: usize,
     ) -> Vec<Offset> {
         let progress = &self.progress;
         let reasons = &self.progress.tasks().end_reasons;
-        if state == "blocked" {
+        if state == TaskState::Blocked {
             let blocked = progress.failures().rev().filter(|(offset, _)| self.is_stuck(*offset));
             return blocked.map(|(offset, _)| offset).take(len_max).collect();
         }
         let outcomes = &progress.tasks().outcomes;
-        if state != "done" {
+        if state != TaskState::Done {
             let is_listed = |reason: &EndReason| super::ended_counts::is_listed(*reason, state);
             let singles = reasons.iter().rev().filter(|(_, reason)| is_listed(reason));
             let mut latest: Vec<_> = singles.map(|(offset, _)| *offset).take(len_max).collect();

@@ -10,6 +10,7 @@ mod discard;
 pub mod history_index;
 pub mod lineage;
 mod policy;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ pub use policy::{
     EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy,
     READ_AHEAD,
 };
+pub use state::{REFUSED_CHILD, SpanKind, StateFilter, TaskState, UnknownOutcome};
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
@@ -51,31 +53,6 @@ pub const KEY_LEN_MAX: usize = 512;
 /// On a non-reliable topic, such a subscription is not persisted and ends with its consumer. The
 /// upstream Danube clients create one per request.
 pub const REPLY_SUBSCRIPTION: &str = "rr-sub-";
-
-/// The user-visible task states, in display order. `dead_lettered` and the states after it are
-/// final.
-pub const STATES: [&str; 12] = [
-    "running",
-    "parked",
-    "blocked",
-    "retrying",
-    "waiting",
-    "delayed",
-    "dead_lettered",
-    "dropped",
-    "discarded",
-    "cancelled",
-    "duplicate",
-    "done",
-];
-
-/// The states of a task that has failed for good.
-pub const FAILED_STATES: [&str; 3] = ["blocked", "dead_lettered", "dropped"];
-
-/// Returns whether `state`, one of [`STATES`], is a final task state.
-pub fn has_ended(state: &str) -> bool {
-    STATES[6..].contains(&state)
-}
 
 /// The permanent id of a task: its topic partition and offset, written as `/default/jobs@17`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{duration, one_line, time};
 use danube_catalog::access::{self, Effect};
+use danube_core::task::TaskState;
 use danube_core::text::shell_word;
 use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
@@ -133,7 +134,7 @@ fn lines(detailed: &DetailedTask) -> String {
         let kind = if result.content_type.is_empty() { "not stated" } else { &result.content_type };
         format!("{kind}, {} bytes, shown as {}", result.bytes, result.encoding)
     };
-    let is_unrecorded = task.state == "done" && history.is_empty() && !is_expired;
+    let is_unrecorded = task.state() == TaskState::Done && history.is_empty() && !is_expired;
     let fields = [
         ("task", Some(task.id.clone())),
         ("subscription", task.subscription.clone()),

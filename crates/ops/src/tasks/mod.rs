@@ -26,7 +26,9 @@ mod wait;
 
 pub use accept::Accept;
 pub use cancel::Cancel;
-pub use danube_core::task::{FAILED_STATES, STATES, TaskId, has_ended, result_error_type};
+pub use danube_core::task::{
+    REFUSED_CHILD, SpanKind, StateFilter, TaskId, TaskState, result_error_type,
+};
 pub use depth::GetDepth;
 pub use export::Export;
 pub use get::Get;
@@ -163,15 +165,14 @@ pub struct Task {
 }
 
 impl Task {
+    fn state(&self) -> TaskState {
+        TaskState::from_name(&self.state)
+    }
+
     /// Returns the step whose error has put the task in its state.
     fn failed_step(&self) -> Option<&str> {
-        self.error.as_ref()?.step.as_deref().filter(|_| is_failing(&self.state))
+        self.error.as_ref()?.step.as_deref().filter(|_| self.state().is_failing())
     }
-}
-
-/// Returns whether a task is in `state` because of its last error.
-pub fn is_failing(state: &str) -> bool {
-    state == "retrying" || FAILED_STATES.contains(&state)
 }
 
 impl From<wire::Task> for Task {
@@ -246,9 +247,9 @@ impl From<ListTasksResponse> for TaskList {
 
 impl TaskList {
     /// Describes the number of tasks in `state`. The broker counts held tasks as parked.
-    fn count_text(&self, state: &str) -> Option<String> {
-        let count = *self.states.get(state)?;
-        let listed = || self.tasks.iter().filter(|task| task.state == state);
+    fn count_text(&self, state: TaskState) -> Option<String> {
+        let count = *self.states.get(state.as_str())?;
+        let listed = || self.tasks.iter().filter(|task| task.state() == state);
         let held = listed().filter(|task| task.wait.is_hold()).count() as u64;
         Some(if held == 0 {
             format!("{count} {state}")
@@ -303,7 +304,7 @@ impl Output for TaskList {
                     .join("; "),
             ]);
         }
-        let counts = STATES.iter().filter_map(|state| self.count_text(state));
+        let counts = TaskState::ALL.into_iter().filter_map(|state| self.count_text(state));
         let mut lines =
             vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
         lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));

@@ -10,7 +10,7 @@ use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
-use danube_core::task::{FAILED_STATES, TaskId, has_ended, result_error_type};
+use danube_core::task::{TaskId, TaskState, result_error_type};
 use danube_wire::proto::task::{self as wire, GetResultsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -87,8 +87,8 @@ impl WaitArg {
             match response.map(|found| found.tasks.into_iter().next()) {
                 Ok(Some(task)) => {
                     let awaits = Wait::of(&task).awaits;
-                    let stops = self.stop_if_parked && needs_input(&task.state, awaits.as_deref());
-                    if is_final(&task.state) || stops || left.is_zero() {
+                    let stops = self.stop_if_parked && needs_input(task.state(), awaits.as_deref());
+                    if is_final(task.state()) || stops || left.is_zero() {
                         return Ok(task.into());
                     }
                     request.wait_ms = left.min(POLL).as_millis() as u64 + 1;
@@ -110,8 +110,8 @@ impl WaitArg {
     }
 }
 
-fn is_final(state: &str) -> bool {
-    has_ended(state) || FAILED_STATES.contains(&state)
+fn is_final(state: TaskState) -> bool {
+    state.has_ended() || state.has_failed()
 }
 
 /// A task with its result or error. Times are in milliseconds since the Unix epoch.
@@ -159,8 +159,12 @@ impl TaskOutcome {
         }
     }
 
+    fn state(&self) -> TaskState {
+        TaskState::from_name(&self.state)
+    }
+
     fn summary(&self) -> String {
-        let is_cause = self.state == "discarded" || FAILED_STATES.contains(&self.state.as_str());
+        let is_cause = self.state() == TaskState::Discarded || self.state().has_failed();
         let error = self.error.as_ref().filter(|_| is_cause);
         let why = error.map(TaskError::summary).or_else(|| self.detail.as_deref().map(one_line));
         let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
@@ -176,7 +180,7 @@ impl From<wire::Task> for TaskOutcome {
             wait: Wait::of(&task),
             task: task.id,
             retried_as: text(task.retried_as),
-            is_finished: is_final(&task.state),
+            is_finished: is_final(TaskState::from_name(&task.state)),
             state: task.state,
             detail: text(task.detail),
             yes_or_no: task.yes_or_no,
@@ -212,7 +216,7 @@ impl Output for TaskOutcome {
                 Some("the result is binary, and is shown in base64".to_owned())
             }
             None if self.pending() => Some(format!("no result yet: {}", self.summary())),
-            None if self.state == "done" && !self.is_expired => {
+            None if self.state() == TaskState::Done && !self.is_expired => {
                 Some(format!("task `{}` is done and returned nothing", self.task))
             }
             _ => None,
@@ -234,7 +238,7 @@ impl Output for TaskOutcome {
         {
             return Some(format!("{}, but {error}: {}", self.summary(), one_line(&why.payload)));
         }
-        if self.is_expired && self.state == "discarded" {
+        if self.is_expired && self.state() == TaskState::Discarded {
             let why = self.detail.as_deref().map(one_line).unwrap_or_default();
             return Some(format!("task `{}` has expired: {why}", self.task));
         }
@@ -245,6 +249,6 @@ impl Output for TaskOutcome {
                 self.task
             ));
         }
-        (self.is_finished && self.state != "done").then(|| self.summary())
+        (self.is_finished && self.state() != TaskState::Done).then(|| self.summary())
     }
 }

@@ -7,7 +7,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::retry_steps::{RetriedSteps, RetryStepsArgs, needs_upgrade};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_wire::proto::control::{ReplayDeadLettersRequest, ReplayDeadLettersResponse};
 use danube_wire::proto::task::{Task, UnblockTaskRequest};
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_AS};
@@ -71,18 +71,18 @@ impl Operation for Retry {
         tasks.retain(|task| {
             self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
         });
-        if let Some(task) = tasks.iter().find(|task| task.state == "blocked") {
+        if let Some(task) = tasks.iter().find(|task| task.state() == TaskState::Blocked) {
             return unblock(session, &id, task, self.steps).await;
         }
         // A dead letter can outlive the record of its task's failure. That task has expired, or
         // an earlier release reports it as `done`.
         let may_be_dead = |task: &&Task| {
-            task.is_expired || matches!(task.state.as_str(), "dead_lettered" | "done")
+            task.is_expired || matches!(task.state(), TaskState::DeadLettered | TaskState::Done)
         };
         for task in tasks.iter().filter(may_be_dead) {
             let mut request = dead_letters_of(&id, task);
             let mut offset = find_dead_letter(session, &id, &request).await?;
-            if offset.is_none() && task.state == "dead_lettered" {
+            if offset.is_none() && task.state() == TaskState::DeadLettered {
                 // A replay may have brought the task from another queue.
                 request.to = Some(request.name.clone());
                 offset = find_dead_letter(session, &id, &request).await?;
@@ -115,10 +115,15 @@ impl Operation for Retry {
                 steps: letter.plan.map(RetriedSteps::from),
             });
         }
-        Err(match tasks.first().map(|task| Wait::of(task).shown_state(&task.state)) {
+        Err(match tasks.first() {
             None => refusal(&id, "its topic has no such subscription"),
-            Some("dead_lettered") => refusal(&id, "its dead letter is no longer kept"),
-            Some(state) => refusal(&id, &format!("it is {state} and has no dead letter")),
+            Some(task) if task.state() == TaskState::DeadLettered => {
+                refusal(&id, "its dead letter is no longer kept")
+            }
+            Some(task) => {
+                let state = Wait::of(task).shown_state(&task.state);
+                refusal(&id, &format!("it is {state} and has no dead letter"))
+            }
         })
     }
 }

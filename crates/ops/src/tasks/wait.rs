@@ -1,6 +1,7 @@
 //! What a task that is parked on its step log waits for.
 
 use danube_core::delivery::task_log::{Awaited, SIGNAL_REASON};
+use danube_core::task::{StateFilter, TaskState};
 use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,7 +32,7 @@ impl Wait {
 
     /// Returns the task's `state` as text output shows it. In JSON, a held task is `parked`.
     pub(super) fn shown_state<'a>(&self, state: &'a str) -> &'a str {
-        if self.is_hold() { "held" } else { state }
+        if self.is_hold() { StateFilter::Held.as_str() } else { state }
     }
 
     pub(super) fn is_for_signal(&self) -> bool {
@@ -40,8 +41,8 @@ impl Wait {
 }
 
 /// Returns whether a task in `state` cannot continue without an answer or a signal.
-pub fn needs_input(state: &str, awaits: Option<&str>) -> bool {
-    state == "parked" && awaits.is_none_or(|awaits| awaits == Awaited::Signal.as_str())
+pub fn needs_input(state: TaskState, awaits: Option<&str>) -> bool {
+    state == TaskState::Parked && awaits.is_none_or(|awaits| awaits == Awaited::Signal.as_str())
 }
 
 /// Parses a reason such as `waiting for signal "a" or "b"`. Other text may follow the names.

@@ -12,6 +12,7 @@ use crate::session::Session;
 use danube_catalog::{DEFAULT_NAMESPACE, KEPT_BY_DEFAULT_MS};
 use danube_core::input::qualified_topic;
 use danube_core::quantity::{duration_ms, finite_duration_ms, size};
+use danube_core::task::{StateFilter, TaskState};
 use danube_core::{NamespaceName, TopicName};
 use danube_wire::proto::control::{DescribeTopicRequest, ExplainTopicRequest, ExplainedSetting};
 use danube_wire::proto::task::ListTasksRequest;
@@ -168,9 +169,9 @@ impl RetentionChange {
 
     async fn may_have_results(&self, session: &Session) -> Result<bool, OpError> {
         let mut tasks = session.tasks().await?;
-        for state in ["done", "failed"] {
+        for filter in [StateFilter::Only(TaskState::Done), StateFilter::Failed] {
             let topic = self.topic.to_string();
-            let state = state.to_owned();
+            let state = filter.as_str().to_owned();
             let request = ListTasksRequest { topic, state, limit: 1, ..Default::default() };
             let listed = call(tasks.list_tasks(request)).await;
             if !listed.is_ok_and(|listed| listed.tasks.is_empty() && listed.gaps.is_empty()) {

@@ -7,7 +7,7 @@ use crate::names::qualified;
 use crate::session::consumer::Waiting;
 use crate::task_error::TaskError;
 use crate::{Client, Error, FaultKind};
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -114,18 +114,23 @@ impl TaskInfo {
 
     fn into_result(self, task: String) -> Result<Option<TaskResult>, Error> {
         let TaskInfo { state, detail, .. } = self;
-        let error = match (state.as_str(), self.error) {
-            ("done" | "discarded", _) if self.is_expired => {
+        let error = match (TaskState::from_name(&state), self.error) {
+            (TaskState::Done | TaskState::Discarded, _) if self.is_expired => {
                 return Err(Error::ResultExpired { task });
             }
-            ("done", _) => match self.result.as_ref().and_then(TaskResult::refusal) {
+            (TaskState::Done, _) => match self.result.as_ref().and_then(TaskResult::refusal) {
                 Some(error) => error,
                 None => return Ok(self.result),
             },
             // The error of an earlier attempt is not why a task was cancelled.
-            ("blocked" | "dead_lettered" | "dropped" | "discarded" | "duplicate", Some(error)) => {
-                error
-            }
+            (
+                TaskState::Blocked
+                | TaskState::DeadLettered
+                | TaskState::Dropped
+                | TaskState::Discarded
+                | TaskState::Duplicate,
+                Some(error),
+            ) => error,
             _ if detail.is_empty() => TaskError::new("", "it has no result"),
             _ => TaskError::new("", detail),
         };

@@ -6,6 +6,7 @@
 use super::block_registry::REST;
 use super::broker_stats::{BrokerWideStats, Sample, SampleValue};
 use danube_core::delivery::Depth;
+use danube_core::task::TaskState;
 use danube_core::{SubscriptionName, TopicName};
 use std::cmp::Reverse;
 
@@ -58,10 +59,10 @@ impl BrokerWideStats {
         };
         let states = [
             of_state("ready", |depth| depth.ready),
-            of_state("running", |depth| depth.running),
-            of_state("delayed", |depth| depth.delayed),
-            of_state("parked", |depth| depth.parked),
-            of_state("blocked", |depth| depth.blocked),
+            of_state(TaskState::Running.as_str(), |depth| depth.running),
+            of_state(TaskState::Delayed.as_str(), |depth| depth.delayed),
+            of_state(TaskState::Parked.as_str(), |depth| depth.parked),
+            of_state(TaskState::Blocked.as_str(), |depth| depth.blocked),
             of_state("paused", |depth| depth.paused),
         ];
         states.concat()

@@ -10,7 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::check_task;
 use danube_core::delivery::TaskDeliveryStatus;
-use danube_core::task::{TaskOptions, attribute};
+use danube_core::task::{TaskOptions, TaskState, attribute};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName, WallMs};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
@@ -57,7 +57,7 @@ pub enum TaskSelector {
     Unfinished(usize),
     /// The latest tasks in each of these states, which are `blocked` or finished.
     Latest {
-        states: Vec<&'static str>,
+        states: Vec<TaskState>,
         len_max: usize,
     },
     /// Like `At`, and notifies the call when one of the tasks finishes or becomes blocked.

@@ -4,7 +4,7 @@ use super::call::Call;
 use super::json::tasks as json;
 use super::response::json_response;
 use axum::response::Response;
-use danube_core::task::{DiscardReason, TaskId};
+use danube_core::task::{DiscardReason, TaskId, TaskState};
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::task as proto;
 use std::ops::RangeInclusive;
@@ -68,8 +68,8 @@ pub(super) async fn results(call: Call) -> Result<Response, Fault> {
 fn lost_as_expired(task: proto::Task) -> proto::Task {
     let reason =
         task.error.as_ref().and_then(|error| DiscardReason::from_error_type(&error.r#type));
-    if task.state == "discarded" && reason == Some(DiscardReason::Lost) {
-        return proto::Task { state: "done".to_owned(), is_expired: true, ..task };
+    if task.state() == TaskState::Discarded && reason == Some(DiscardReason::Lost) {
+        return proto::Task { state: TaskState::Done.to_string(), is_expired: true, ..task };
     }
     task
 }
@@ -105,6 +105,7 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         state: call.query.text("state"),
         limit: call.query.number("limit", LIMIT)? as u32,
         key: call.query.text("key"),
+        ..proto::ListTasksRequest::default()
     };
     let listed = call.backend.tasks.list_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::TaskList {
@@ -134,7 +135,7 @@ async fn cancel_tree(
     reason: Option<String>,
 ) -> Result<Response, Fault> {
     let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
-    let proto::CancelTasksResponse { interrupted, is_incomplete } =
+    let proto::CancelTasksResponse { interrupted, is_incomplete, .. } =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
 }

@@ -2,7 +2,7 @@
 //! [published again](crate::children::shared).
 
 use super::{ChildId, Ending, ParentId, Watches};
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_core::{Offset, TopicName};
 use danube_wire::proto::task::StepEntry;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ impl Watches {
         outcome: &Arc<StepEntry>,
     ) -> bool {
         let child = self.child_mut(parent, id);
-        let child = child.filter(|child| child.is_duplicate && outcome.state == "cancelled");
+        let child =
+            child.filter(|child| child.is_duplicate && outcome.state() == TaskState::Cancelled);
         let Some(child) = child else { return false };
         let Some(offset) = child.watched.take() else { return false };
         child.cancelled_original = Some(offset);

@@ -13,7 +13,7 @@ use danube_broker_access::shares::ReadBudget;
 use danube_broker_topics::task_logs::{Follow, LogQuery, TaskLogs};
 use danube_catalog::access::Permission;
 use danube_core::delivery::TaskPhase;
-use danube_core::task::{TaskId, has_ended};
+use danube_core::task::{TaskId, TaskState};
 use danube_core::{Fault, SubscriptionName};
 use danube_wire::proto::task::{
     GetResultsRequest, OutputEvent, ReadOutputRequest, ReadOutputResponse, Task,
@@ -184,9 +184,9 @@ impl Read<'_> {
             results::Awaited::FinishedOrBlocked,
         )
         .await?;
-        let is_over = |row: &Task| match row.state.as_str() {
-            "blocked" => stays_blocked,
-            state => has_ended(state),
+        let is_over = |row: &Task| match row.state() {
+            TaskState::Blocked => stays_blocked,
+            state => state.has_ended(),
         };
         Ok(found.tasks.pop().filter(is_over).map(end_of))
     }

@@ -7,6 +7,7 @@ use danube_broker_topics::topic::{ClientDisposition, ClientSettlement, TaskSelec
 use danube_core::delivery::records::EndReason;
 use danube_core::delivery::{AttemptId, TaskPhase};
 use danube_core::ownership::DrainReason;
+use danube_core::task::TaskState;
 use danube_core::{ConsumerId, Epoch, Fault, Offset, SubscriptionId, TopicId};
 use danube_wire::proto::stream::{TaskError, TaskResult};
 
@@ -170,7 +171,7 @@ async fn a_task_whose_dead_letter_was_interrupted_has_failed_without_a_worker() 
     drop(stream);
     fixture.parts.topics.drain(fixture.queue(), DrainReason::Unload).await;
     let queue = fixture.parts.topics.get(&topic(JOBS)).await.unwrap();
-    let failed = TaskSelector::Latest { states: vec!["blocked"], len_max: 1 };
+    let failed = TaskSelector::Latest { states: vec![TaskState::Blocked], len_max: 1 };
     assert_eq!(
         queue.inspect_tasks(failed).await.unwrap().tasks[0].status.phase,
         TaskPhase::Exhausted

@@ -7,7 +7,7 @@ use crate::form::{self, button};
 use crate::model::Task;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use danube_ops::tasks::has_ended;
+use danube_ops::tasks::TaskState;
 use maud::{Markup, html};
 
 fn selector(task: &Task) -> Vec<(&str, &str)> {
@@ -35,19 +35,19 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
         fields.push(("reason", reason));
         button(shared, expect_op(("tasks", "accept")), &fields, here, "Accept …")
     };
-    let is_unfinished = !has_ended(&task.state);
+    let is_unfinished = !task.state().has_ended();
     html! {
         @if task.needs_answer() { (answer("yes", "Approve")) (answer("no", "Reject")) }
         @else if let Some(reason) = task.hold_reason() { (accept(reason)) }
         @else if task.is_retried { (chip(StatusLevel::Info, "retried as a new task")) }
-        @else if task.state == "dead_lettered" { (retry()) }
+        @else if task.state() == TaskState::DeadLettered { (retry()) }
         @else if let Some(subscription) = &task.subscription {
-            @if task.state == "blocked" {
+            @if task.state() == TaskState::Blocked {
                 (retry()) a.action href=(topic_path(
                     task.topic(), &["subscriptions", subscription]
                 )) { "Resolve" }
             }
-            @if is_unfinished && task.state != "parked" {
+            @if is_unfinished && task.state() != TaskState::Parked {
                 (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …"))
             }
         }
@@ -61,7 +61,7 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
 
 /// Renders a link to the options of a retry, if `task` has steps and can be retried.
 pub(super) fn retry_link(task: &Task, here: &str) -> Markup {
-    let has_failed = task.state == "blocked" || task.state == "dead_lettered";
+    let has_failed = task.state() == TaskState::Blocked || task.state() == TaskState::DeadLettered;
     html! {
         @if has_failed && !task.is_retried && task.steps.is_some() {
             (form::link(expect_op(("tasks", "retry")), &selector(task), here, "Retry from …"))

@@ -1,6 +1,7 @@
 //! Draws the spans of tasks as bars on a common time axis, in SVG.
 
 use crate::model::{Task, TaskSpan};
+use danube_ops::tasks::SpanKind;
 use danube_ops::view::duration;
 use maud::{Markup, html};
 
@@ -17,11 +18,11 @@ const STEP_SECONDS: [u64; 17] =
 const DAY_MS: u64 = 86_400_000;
 /// The kinds of spans with their labels, in the order of the legend.
 const KINDS: [(&str, &str); 5] = [
-    ("delayed", "Delayed"),
-    ("waiting", "Waiting"),
-    ("running", "Running"),
-    ("failed", "Failed attempt"),
-    ("parked", "Parked"),
+    (SpanKind::Delayed.as_str(), "Delayed"),
+    (SpanKind::Waiting.as_str(), "Waiting"),
+    (SpanKind::Running.as_str(), "Running"),
+    (SpanKind::Failed.as_str(), "Failed attempt"),
+    (SpanKind::Parked.as_str(), "Parked"),
 ];
 
 /// The period that the bars of a page share, in Unix milliseconds.
@@ -81,8 +82,9 @@ impl Axis {
             _ => "No times".to_owned(),
         };
         // Draw the waits first, so that none of them covers a short attempt.
-        let (waits, others): (Vec<&TaskSpan>, Vec<&TaskSpan>) =
-            spans.iter().partition(|span| matches!(span.kind.as_str(), "delayed" | "waiting"));
+        let (waits, others): (Vec<&TaskSpan>, Vec<&TaskSpan>) = spans.iter().partition(|span| {
+            matches!(SpanKind::from_name(&span.kind), Some(SpanKind::Delayed | SpanKind::Waiting))
+        });
         html! {
             svg.spans viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
             aria-label=(label) {
@@ -100,10 +102,10 @@ impl Axis {
 
 /// Renders one span. The kinds differ in height or outline as well as in colour.
 fn shape(kind: &str, left: u64, width: u64, length: &str) -> Markup {
-    let height = match kind {
-        "delayed" => 2,
-        "waiting" => 4,
-        "parked" => 8,
+    let height = match SpanKind::from_name(kind) {
+        Some(SpanKind::Delayed) => 2,
+        Some(SpanKind::Waiting) => 4,
+        Some(SpanKind::Parked) => 8,
         _ => 12,
     };
     let label = KINDS.iter().find(|(name, _)| *name == kind).map_or(kind, |(_, label)| *label);

@@ -4,7 +4,7 @@ use super::navigation::LISTS;
 use crate::display::number;
 use crate::model::{BrokerOverview, QueueDepth, Tasks};
 use crate::state::ConsoleState;
-use danube_ops::tasks::{FAILED_STATES, has_ended};
+use danube_ops::tasks::{StateFilter, TaskState};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const TOPICS_MAX: u64 = 100;
 const LISTED_LEN: u64 = 1_000;
 
 /// The text of each known count, by the state that its tab selects.
-pub(super) type TabCounts = BTreeMap<Option<&'static str>, String>;
+pub(super) type TabCounts = BTreeMap<StateFilter, String>;
 
 /// Counts the tasks of `topic`, which may be a pattern, or of all queues. Omits a count that cannot
 /// be read; the tab's own page reports the cause.
@@ -23,11 +23,11 @@ pub(super) async fn read(shared: &ConsoleState, topic: Option<&str>) -> TabCount
     let depth = shared.admin.read::<QueueDepth>(("tasks", "depth"), json!({"topic": topic})).await;
     let mut counts = depth.map(|depth| of_unfinished(&depth.data)).unwrap_or_default();
     if topic.is_some_and(|topic| !topic.contains('*')) || has_few_topics(shared).await {
-        let states = LISTS.into_iter().filter_map(|(_, state)| state);
-        let ended: Vec<_> = states.filter(|state| *state == "failed" || has_ended(state)).collect();
-        for state in ended {
-            if let Some(count) = count_ended(shared, topic, state).await {
-                counts.insert(Some(state), count);
+        for (_, state) in LISTS {
+            if state.is_outcome()
+                && let Some(count) = count_ended(shared, topic, state).await
+            {
+                counts.insert(state, count);
             }
         }
     }
@@ -36,21 +36,21 @@ pub(super) async fn read(shared: &ConsoleState, topic: Option<&str>) -> TabCount
 
 /// Counts the tasks that a search by key has found.
 pub(super) fn of_search(found: &Tasks) -> TabCounts {
-    let count = |tab: Option<&str>| {
-        let is_in_tab = |state: &str| match tab {
-            None => true,
-            Some("failed") => FAILED_STATES.contains(&state),
-            Some(only) => only == state,
-        };
-        let counts = found.states.iter().filter(|(state, _)| is_in_tab(state));
+    let count = |tab: StateFilter| {
+        let counts =
+            found.states.iter().filter(|(state, _)| tab.selects(TaskState::from_name(state)));
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
     // A search counts held tasks as parked.
-    let tabs = LISTS.into_iter().filter(|(_, state)| *state != Some("held"));
+    let tabs = LISTS.into_iter().filter(|(_, state)| *state != StateFilter::Held);
     tabs.map(|(_, state)| (state, count(state))).collect()
 }
 
-async fn count_ended(shared: &ConsoleState, topic: Option<&str>, state: &str) -> Option<String> {
+async fn count_ended(
+    shared: &ConsoleState,
+    topic: Option<&str>,
+    state: StateFilter,
+) -> Option<String> {
     if let Some(total) = list(shared, topic, state, 1).await?.total {
         return Some(number(total));
     }
@@ -62,10 +62,10 @@ async fn count_ended(shared: &ConsoleState, topic: Option<&str>, state: &str) ->
 async fn list(
     shared: &ConsoleState,
     topic: Option<&str>,
-    state: &str,
+    state: StateFilter,
     limit: u64,
 ) -> Option<Tasks> {
-    let arguments = json!({"state": state, "topic": topic, "limit": limit});
+    let arguments = json!({"state": state.as_str(), "topic": topic, "limit": limit});
     Some(shared.admin.read::<Tasks>(("tasks", "list"), arguments).await.ok()?.data)
 }
 
@@ -78,18 +78,20 @@ fn of_unfinished(depth: &QueueDepth) -> TabCounts {
     let waiting = depth.ready + depth.paused;
     let all = waiting + depth.running + depth.delayed + depth.parked + depth.blocked;
     let counts = [
-        (None, all),
-        (Some("running"), depth.running),
-        (Some("waiting"), waiting),
-        (Some("delayed"), depth.delayed.saturating_sub(depth.retrying)),
-        (Some("retrying"), depth.retrying),
-        (Some("parked"), depth.parked),
-        (Some("held"), depth.held),
+        (StateFilter::Any, all),
+        (StateFilter::Only(TaskState::Running), depth.running),
+        (StateFilter::Only(TaskState::Waiting), waiting),
+        (StateFilter::Only(TaskState::Delayed), depth.delayed.saturating_sub(depth.retrying)),
+        (StateFilter::Only(TaskState::Retrying), depth.retrying),
+        (StateFilter::Only(TaskState::Parked), depth.parked),
+        (StateFilter::Held, depth.held),
     ];
     let described = counts.map(|(state, count)| match state {
         // The part of the backlog that the broker has not examined yet counts as waiting.
-        Some("waiting") if depth.is_estimate => (state, format!("about {}", number(count))),
-        Some("delayed") if depth.is_estimate => (state, text(count, true)),
+        StateFilter::Only(TaskState::Waiting) if depth.is_estimate => {
+            (state, format!("about {}", number(count)))
+        }
+        StateFilter::Only(TaskState::Delayed) if depth.is_estimate => (state, text(count, true)),
         _ => (state, text(count, depth.unknown_partitions > 0)),
     });
     described.into()

@@ -14,7 +14,7 @@ use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::{has_ended, result_error_type};
+use danube_ops::tasks::{StateFilter, TaskState, result_error_type};
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
@@ -55,12 +55,12 @@ pub(super) async fn show(
         section: SECTION,
         breadcrumbs: vec![
             ("Tasks".to_owned(), SECTION.to_owned()),
-            (queue.to_owned(), list_path(None, Scope::of_queue(queue))),
+            (queue.to_owned(), list_path(StateFilter::Any, Scope::of_queue(queue))),
         ],
         commands: vec![command],
         ..ConsolePage::default()
     };
-    if data.tasks.iter().all(|task| has_ended(&task.state)) {
+    if data.tasks.iter().all(|task| task.state().has_ended()) {
         return Ok(ConsolePage { body: content, is_final: true, ..page });
     }
     // Without JavaScript, a reload would discard an answer that is being typed.
@@ -93,7 +93,7 @@ pub(in crate::pages) async fn question(shared: &ConsoleState, id: &str) -> Optio
 async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleError> {
     let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
     let mut message = messages::read(shared, topic, offset).await;
-    if message.is_err() && task.state == "dead_lettered" {
+    if message.is_err() && task.state() == TaskState::DeadLettered {
         message = dead_letter(shared, task, offset).await.map_or(message, Ok);
     }
     let content = match message {
@@ -134,10 +134,10 @@ async fn dead_letter(
 
 fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     let here = task_path(&task.id);
-    let until = match task.state.as_str() {
-        "running" => "Lease expires",
-        "parked" if task.hold_reason().is_some() => "Next replay",
-        "parked" if task.awaits.as_deref() != Some("time") => "Times out",
+    let until = match task.state() {
+        TaskState::Running => "Lease expires",
+        TaskState::Parked if task.hold_reason().is_some() => "Next replay",
+        TaskState::Parked if task.awaits.as_deref() != Some("time") => "Times out",
         _ => "Due",
     };
     let keys = [
@@ -195,7 +195,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
                 }
                 (actions::buttons(shared, task, &here))
                 (actions::retry_link(task, &here))
-                @if task.steps.is_some() && !task.needs_signal() && !has_ended(&task.state) {
+                @if task.steps.is_some() && !task.needs_signal() && !task.state().has_ended() {
                     (actions::signal_link(task, &here))
                 }
                 a.action href=(tree_path(task.root.as_ref().unwrap_or(&task.id))) { "Tree" }
@@ -228,7 +228,7 @@ fn outcome(task: &Task) -> Markup {
             }
         } @else if let Some(error) = &task.error {
             h2 {
-                @if has_ended(&task.state) { "Error" } @else { "Last error" }
+                @if task.state().has_ended() { "Error" } @else { "Last error" }
                 @if let Some(step) = &error.step { " in step " q { (step) } }
             }
             p { strong { (error.summary()) } }
@@ -242,7 +242,7 @@ fn outcome(task: &Task) -> Markup {
         } @else if task.is_expired {
             h2 { "Result" }
             p.quiet { "The result or error of this task is no longer stored." }
-        } @else if task.state == "done" {
+        } @else if task.state() == TaskState::Done {
             h2 { "Result" }
             p.quiet { "The task returned no result." }
         }

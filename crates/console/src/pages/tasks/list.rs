@@ -1,7 +1,7 @@
 //! The table of the tasks in one state, or with one key.
 
 use super::counts::{self, TabCounts};
-use super::navigation::{SECTION, Scope, key_path, list_path, tabs, tree_path};
+use super::navigation::{SECTION, Scope, key_path, list_path, state_param, tabs, tree_path};
 use super::status::{short_detail, task_chip};
 use super::{actions, held};
 use crate::admin::{OpResult, expect_op};
@@ -15,6 +15,7 @@ use crate::problem::ConsoleError;
 use crate::request::{PageRequest, append_param};
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
+use danube_ops::tasks::StateFilter;
 use danube_ops::text::excerpt;
 use danube_ops::view::duration;
 use maud::{Markup, html};
@@ -34,7 +35,8 @@ pub(super) async fn show(
     scope: Scope<'_>,
 ) -> Result<ConsolePage, ConsoleError> {
     let Scope { queue, key } = scope;
-    let state = request.query("state");
+    let state = StateFilter::parse(request.query("state").unwrap_or_default())
+        .map_err(|fault| ConsoleError::invalid(fault.message))?;
     let limit = request.query("limit").and_then(|text| text.parse::<usize>().ok());
     let limit = limit.unwrap_or(ROWS_DEFAULT).clamp(1, ROWS_MAX);
     let path = list_path(state, scope);
@@ -47,7 +49,8 @@ pub(super) async fn show(
         ..ConsolePage::default()
     };
     let topic = queue.map(|queue| shared.qualify(queue));
-    let arguments = json!({"state": state, "topic": topic, "key": key, "limit": limit});
+    let arguments =
+        json!({"state": state_param(state), "topic": topic, "key": key, "limit": limit});
     let listed = shared.admin.read::<Tasks>(("tasks", "list"), arguments).await;
     let OpResult { mut data, command } = match (listed, queue) {
         (Err(problem), Some(queue))
@@ -109,10 +112,12 @@ pub(super) async fn show(
     Ok(ConsolePage { tabs, live: Some(live), body, ..page })
 }
 
-pub(super) fn search_form(state: Option<&str>, scope: Scope<'_>) -> Markup {
+pub(super) fn search_form(state: StateFilter, scope: Scope<'_>) -> Markup {
     html! {
         form.search method="get" action=(SECTION) role="search" {
-            @if let Some(state) = state { input type="hidden" name="state" value=(state); }
+            @if let Some(state) = state_param(state) {
+                input type="hidden" name="state" value=(state);
+            }
             div {
                 label for="queue" { "Queue" }
                 input #queue type="search" name="queue"
@@ -138,7 +143,7 @@ pub(super) fn search_form(state: Option<&str>, scope: Scope<'_>) -> Markup {
 /// Renders links to the queues whose name contains `text`, if there are any.
 async fn similar_queues(
     shared: &ConsoleState,
-    state: Option<&str>,
+    state: StateFilter,
     text: &str,
     key: Option<&str>,
 ) -> Option<Markup> {

@@ -3,23 +3,24 @@
 use super::counts::TabCounts;
 use crate::layout::Tab;
 use crate::request::with_query;
+use danube_ops::tasks::{StateFilter, TaskState};
 
 pub(super) const SECTION: &str = "/tasks";
 pub(super) const SCHEDULES: &str = "/tasks/schedules";
 
 /// The label of each list, and the state that it selects.
-pub(super) const LISTS: [(&str, Option<&str>); 11] = [
-    ("Unfinished", None),
-    ("Running", Some("running")),
-    ("Waiting", Some("waiting")),
-    ("Delayed", Some("delayed")),
-    ("Retrying", Some("retrying")),
-    ("Parked", Some("parked")),
-    ("Held", Some("held")),
-    ("Failed", Some("failed")),
-    ("Done", Some("done")),
-    ("Cancelled", Some("cancelled")),
-    ("Discarded", Some("discarded")),
+pub(super) const LISTS: [(&str, StateFilter); 11] = [
+    ("Unfinished", StateFilter::Any),
+    ("Running", StateFilter::Only(TaskState::Running)),
+    ("Waiting", StateFilter::Only(TaskState::Waiting)),
+    ("Delayed", StateFilter::Only(TaskState::Delayed)),
+    ("Retrying", StateFilter::Only(TaskState::Retrying)),
+    ("Parked", StateFilter::Only(TaskState::Parked)),
+    ("Held", StateFilter::Held),
+    ("Failed", StateFilter::Failed),
+    ("Done", StateFilter::Only(TaskState::Done)),
+    ("Cancelled", StateFilter::Only(TaskState::Cancelled)),
+    ("Discarded", StateFilter::Only(TaskState::Discarded)),
 ];
 
 /// The search that all tabs share.
@@ -36,14 +37,20 @@ impl<'a> Scope<'a> {
     }
 }
 
-pub(super) fn list_path(state: Option<&str>, scope: Scope<'_>) -> String {
+/// Returns the `state` of an address or an operation.
+pub(super) fn state_param(state: StateFilter) -> Option<&'static str> {
+    (state != StateFilter::Any).then_some(state.as_str())
+}
+
+pub(super) fn list_path(state: StateFilter, scope: Scope<'_>) -> String {
+    let state = state_param(state);
     let pairs = [("state", state), ("queue", scope.queue), ("key", scope.key)].into_iter();
     let pairs: Vec<_> = pairs.filter_map(|(name, value)| Some((name, value?))).collect();
     with_query(SECTION, &pairs)
 }
 
 pub(super) fn key_path(key: &str) -> String {
-    list_path(None, Scope { queue: None, key: Some(key) })
+    list_path(StateFilter::Any, Scope { queue: None, key: Some(key) })
 }
 
 pub(super) fn tree_path(root: &str) -> String {
@@ -54,7 +61,7 @@ pub(super) fn tree_path(root: &str) -> String {
 pub(super) fn tabs(here: &str, scope: Scope<'_>, counts: &TabCounts) -> Vec<Tab> {
     let lists = LISTS.into_iter().map(|(name, state)| {
         // A search by key includes finished tasks.
-        let name = if state.is_none() && scope.key.is_some() { "All" } else { name };
+        let name = if state == StateFilter::Any && scope.key.is_some() { "All" } else { name };
         (name, list_path(state, scope), counts.get(&state).cloned().unwrap_or_default())
     });
     let all = lists.chain([("Schedules", SCHEDULES.to_owned(), String::new())]);

@@ -10,6 +10,7 @@ use crate::links::table_header;
 use crate::model::Schedules;
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
+use danube_ops::tasks::StateFilter;
 use maud::html;
 use serde_json::json;
 
@@ -37,7 +38,7 @@ pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage,
                     tr {
                         th scope="row" { (schedule.name) }
                         td data-label="Queue" {
-                            a href=(list_path(None, Scope::of_queue(&schedule.topic))) {
+                            a href=(list_path(StateFilter::Any, Scope::of_queue(&schedule.topic))) {
                                 (schedule.topic)
                             }
                         }

@@ -3,6 +3,7 @@
 use super::held;
 use crate::display::{StatusLevel, chip};
 use crate::model::Task;
+use danube_ops::tasks::{REFUSED_CHILD, TaskState};
 use danube_ops::text::excerpt;
 use maud::{Markup, html};
 
@@ -17,7 +18,8 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
     }
     let detail = task.detail.as_ref()?;
     Some(html! {
-        @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) }
+        @if task.state() == TaskState::Parked { (detail) }
+        @else { (excerpt(detail, ERROR_LEN_MAX)) }
     })
 }
 
@@ -26,7 +28,7 @@ pub(super) fn task_chip(task: &Task) -> Markup {
     if task.hold_reason().is_some() {
         return chip(StatusLevel::Warn, "held");
     }
-    if task.state == "parked" && !task.needs_input() {
+    if task.state() == TaskState::Parked && !task.needs_input() {
         return chip(StatusLevel::Info, &label(&task.state));
     }
     state_chip(&task.state)
@@ -41,10 +43,11 @@ pub(super) fn label(state: &str) -> String {
 }
 
 pub(super) fn level(state: &str) -> StatusLevel {
-    match state {
-        "running" | "done" => StatusLevel::Good,
-        "parked" | "retrying" | "discarded" => StatusLevel::Warn,
-        "blocked" | "dead_lettered" | "dropped" | "refused" => StatusLevel::Bad,
+    match TaskState::from_name(state) {
+        TaskState::Running | TaskState::Done => StatusLevel::Good,
+        TaskState::Parked | TaskState::Retrying | TaskState::Discarded => StatusLevel::Warn,
+        TaskState::Blocked | TaskState::DeadLettered | TaskState::Dropped => StatusLevel::Bad,
+        _ if state == REFUSED_CHILD => StatusLevel::Bad,
         _ => StatusLevel::Info,
     }
 }

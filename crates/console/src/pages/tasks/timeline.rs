@@ -5,6 +5,7 @@ use super::{steps, traceback};
 use crate::display::{capitalize, sentence, time};
 use crate::links::task_path;
 use crate::model::{Task, TaskAttempt, TaskEvent};
+use danube_ops::tasks::TaskState;
 use danube_ops::view::duration;
 use maud::{Markup, html};
 
@@ -31,12 +32,13 @@ pub(super) fn render(task: &Task) -> Markup {
     }
     let state = html! {
         strong { (capitalize(&label(&task.state))) }
-        @if let ("running", Some(worker)) = (task.state.as_str(), &task.worker) {
+        @if let (TaskState::Running, Some(worker)) = (task.state(), &task.worker) {
             " attempt " (task.attempts) " on " (worker)
         }
     };
     // For a waiting task, `since` is its publish time even if it has run before.
-    let state = Event { at: task.since.filter(|_| task.state != "waiting"), description: state };
+    let state =
+        Event { at: task.since.filter(|_| task.state() != TaskState::Waiting), description: state };
     match task.events.last() {
         // The event says the same as the state, and more.
         Some(last) if last.kind == task.state => {}
@@ -48,7 +50,7 @@ pub(super) fn render(task: &Task) -> Markup {
     if task.reported.is_some() {
         let description =
             html! { strong { "Progress" } " " (task.status.as_deref().unwrap_or("checkpoint")) };
-        let last = events.len() - usize::from(task.state != "running");
+        let last = events.len() - usize::from(task.state() != TaskState::Running);
         let later = (1..=last)
             .find(|index| events.get(*index).is_some_and(|event| event.at > task.reported));
         events.insert(later.unwrap_or(last), Event { at: task.reported, description });

@@ -13,7 +13,7 @@ use crate::model::{Task, Tasks};
 use crate::problem::ConsoleError;
 use crate::request::append_param;
 use crate::state::ConsoleState;
-use danube_ops::tasks::{STATES, has_ended};
+use danube_ops::tasks::{StateFilter, TaskState};
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
@@ -51,7 +51,7 @@ pub(super) async fn show(
                 ". Other text is the name of a tree."
             }
         };
-        let top = list::search_form(None, Scope::default());
+        let top = list::search_form(StateFilter::Any, Scope::default());
         return Ok(ConsolePage { top, live: Some(live), ..page });
     }
     let whole = tree_path(root);
@@ -61,14 +61,14 @@ pub(super) async fn show(
     let live = html! {
         div.bar {
             (state_links(&data, &whole, state))
-            @if data.states.keys().any(|state| !has_ended(state)) {
+            @if data.states.keys().any(|state| !TaskState::from_name(state).has_ended()) {
                 (button(shared, cancel, &[("root", root)], &here, "Cancel this tree …"))
             }
         }
         (list::gaps(&data))
         @if let Some(axis) = axis { (totals(&data.tasks, axis)) (legend(&data.tasks)) }
         (table(shared, &data.tasks, axis, state, &here))
-        @if data.tasks.iter().any(|task| task.state == "done" && task.ran_ms.is_none()) {
+        @if data.tasks.iter().any(|task| task.state() == TaskState::Done && task.ran_ms.is_none()) {
             p.quiet {
                 "Some tasks have no times. A queue records them once a worker has returned a \
                  result, or with the setting " code { "keep_finished" } "."
@@ -80,7 +80,9 @@ pub(super) async fn show(
 
 /// Renders the number of tasks in each state, as links that show only those tasks.
 fn state_links(tasks: &Tasks, whole: &str, selected: Option<&str>) -> Markup {
-    let counts = STATES.iter().filter_map(|state| Some((*state, *tasks.states.get(*state)?)));
+    let mut counts =
+        Vec::from_iter(tasks.states.iter().map(|(state, count)| (state.as_str(), *count)));
+    counts.sort_by_key(|(state, _)| TaskState::from_name(state));
     html! {
         nav.states aria-label="Tasks by state" {
             a href=(whole) aria-current=[selected.is_none().then_some("page")] {
@@ -163,10 +165,12 @@ fn table(
 /// Renders what is unusual about a task, and the actions of one that cannot go on by itself.
 /// Most tasks have neither, so that a long tree takes one line for each.
 fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
-    let is_usual = matches!(task.state.as_str(), "waiting" | "running" | "done");
+    let is_usual =
+        matches!(task.state(), TaskState::Waiting | TaskState::Running | TaskState::Done);
     let needs_action = task.needs_input()
-        || (matches!(task.state.as_str(), "blocked" | "dead_lettered") && !task.is_retried);
-    let progress = task.status.as_ref().filter(|_| task.state == "running");
+        || (matches!(task.state(), TaskState::Blocked | TaskState::DeadLettered)
+            && !task.is_retried);
+    let progress = task.status.as_ref().filter(|_| task.state() == TaskState::Running);
     html! {
         @if let Some(failed) = &task.retry_of { span.remark { "retry of " (failed) } }
         @if task.attempts > 1 { span.remark { (task.attempts) " attempts" } }

@@ -10,7 +10,7 @@ use super::{PendingSpawn, SpawnId};
 use crate::delivery::records::{EndReason, TaskStep};
 use crate::fault::Fault;
 use crate::ids::Offset;
-use crate::task::{DiscardReason, KeyHash};
+use crate::task::{DiscardReason, KeyHash, TaskState};
 use crate::text::excerpt;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +25,10 @@ pub enum ParentEnd {
 }
 
 impl ParentEnd {
-    /// Returns the parent's [state](crate::task::STATES).
-    pub fn state(self) -> &'static str {
+    /// Returns the parent's state.
+    pub fn state(self) -> TaskState {
         match self {
-            ParentEnd::Done => "done",
+            ParentEnd::Done => TaskState::Done,
             ParentEnd::Unacked(reason) => reason.state(),
         }
     }

@@ -3,6 +3,7 @@
 use super::super::records::EndReason;
 use super::super::*;
 use super::script::config;
+use crate::task::TaskState;
 
 /// An engine on a log of ten messages, and the progress that its journal gives.
 struct Queue {
@@ -43,7 +44,7 @@ impl Queue {
             let status = self.engine.true_status(Tick(0), offset, Offset(start), &self.missing);
             match status.phase {
                 TaskPhase::Finished(Some(EndReason::Discarded(reason))) => reason.error_type(),
-                TaskPhase::Finished(Some(reason)) => reason.state(),
+                TaskPhase::Finished(Some(reason)) => reason.state().as_str(),
                 TaskPhase::Finished(None) if status.is_acked => "done",
                 TaskPhase::Finished(None) => "unknown",
                 _ => "waiting",
@@ -64,8 +65,11 @@ fn only_the_unfinished_messages_are_discarded() {
         let mut queue = Queue::new(OutcomeRecords::Rare);
         queue.send(event);
         assert_eq!(queue.states(0), format!("done cancelled {reason} {reason} done waiting"));
-        assert_eq!(queue.engine.latest_in("done", Offset(0), &[], 9), [4, 0].map(Offset));
-        assert_eq!(queue.engine.latest_in("discarded", Offset(0), &[], 9), [3, 2].map(Offset));
+        assert_eq!(queue.engine.latest_in(TaskState::Done, Offset(0), &[], 9), [4, 0].map(Offset));
+        assert_eq!(
+            queue.engine.latest_in(TaskState::Discarded, Offset(0), &[], 9),
+            [3, 2].map(Offset)
+        );
     }
 }
 

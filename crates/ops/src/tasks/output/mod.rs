@@ -15,6 +15,7 @@ use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
+use danube_core::task::TaskState;
 use danube_core::text::shell_flag;
 use danube_wire::proto::task::{OutputEvent, ReadOutputRequest};
 use parts::Collector;
@@ -162,7 +163,7 @@ impl Output for TaskOutput {
     fn notes(&self) -> Vec<String> {
         let task = &self.task;
         let note = match (self.state.as_deref(), &self.error_type) {
-            (Some("done"), _) => None,
+            (Some(state), _) if TaskState::from_name(state) == TaskState::Done => None,
             (Some(state), None) => Some(format!("task `{task}` is {state}")),
             (Some(state), Some(kind)) => {
                 Some(format!("task `{task}` is {state} ({})", one_line(kind)))

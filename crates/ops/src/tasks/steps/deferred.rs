@@ -55,5 +55,5 @@ fn end_of(task: &Task) -> Option<ParentEnd> {
         [EndReason::DeadLettered, EndReason::Dropped, EndReason::Cancelled, EndReason::Duplicate];
     let unacked =
         reasons.into_iter().chain(discard.map(EndReason::Discarded)).map(ParentEnd::Unacked);
-    unacked.chain([ParentEnd::Done]).find(|end| end.state() == task.state)
+    unacked.chain([ParentEnd::Done]).find(|end| end.state() == task.state())
 }

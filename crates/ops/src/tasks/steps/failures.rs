@@ -1,7 +1,7 @@
 //! Tells the failure that has ended a task from those that its handler has tolerated.
 
 use super::timeline::Step;
-use danube_core::task::FAILED_STATES;
+use danube_core::task::TaskState;
 use danube_wire::proto::task::{StepEntry, Task};
 use danube_wire::task_log::{kind, tag};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 /// Marks the failures among `rows`. `end` is the entry in which a workflow has named its cause.
 pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) {
-    let has_failed = FAILED_STATES.contains(&task.state.as_str());
+    let has_failed = task.state().has_failed();
     let cause = find_cause(rows, task, end).filter(|_| has_failed);
     let is_call = |row: &Step| ![kind::SIGNAL, tag::ACCEPT, tag::RACE].contains(&row.kind.as_str());
     // A recorded failure is permanent, and a client need not say which one it has passed on.
@@ -18,7 +18,7 @@ pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) 
     let tolerated = match cause {
         Some(cause) => cause,
         None if may_be_any && end.is_none() => 0,
-        None if has_failed || task.state == "done" => rows.len(),
+        None if has_failed || task.state() == TaskState::Done => rows.len(),
         None => rows.iter().rposition(is_call).unwrap_or(0),
     };
     let mut later_names = HashSet::new();

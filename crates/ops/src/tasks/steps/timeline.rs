@@ -6,6 +6,7 @@ use crate::tasks::history::{TaskError, TaskResult, text};
 use crate::tasks::traceback::user_frames;
 use crate::tasks::wait::Wait;
 use crate::view::{Table, duration, one_line, time};
+use danube_core::task::TaskState;
 use danube_core::text::{excerpt, truncate};
 use danube_wire::proto::stream;
 use danube_wire::proto::task::{ReadStepsResponse, StepEntry, Task};
@@ -334,7 +335,9 @@ impl Children {
             }
             *self.states.entry(child.state.clone()).or_default() += 1;
         }
-        self.listed.sort_by_key(|child| (child.state == "done", !child.has_outcome));
+        self.listed.sort_by_key(|child| {
+            (TaskState::from_name(&child.state) == TaskState::Done, !child.has_outcome)
+        });
         self.listed.truncate(LISTED_CHILDREN_MAX);
     }
 

@@ -16,7 +16,7 @@ use danube_catalog::Tombstones;
 use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::LOG_STATE_BYTES;
 use danube_core::delivery::{MissingOffsets, TaskPhase};
-use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId};
+use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId, TaskState};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -226,7 +226,7 @@ impl ReliableTopic {
                     .iter()
                     .flat_map(|state| {
                         engine.latest_in(
-                            state,
+                            *state,
                             engine.first_covered(*start),
                             &missing.gaps,
                             *len_max,
@@ -253,7 +253,9 @@ impl ReliableTopic {
             let first_waiting = missing.log_start.max(missing.unsubscribed_from);
             inspection.backlog = self.log.count_in(first_waiting..self.tail);
             let offsets = match selector {
-                TaskSelector::Latest { states, len_max } if states.contains(&"cancelled") => {
+                TaskSelector::Latest { states, len_max }
+                    if states.contains(&TaskState::Cancelled) =>
+                {
                     let roots = self
                         .cancelled
                         .since(&Tombstones::default())
@@ -306,11 +308,11 @@ impl ReliableTopic {
     }
 
     /// Counts the tasks in `states` over all subscriptions, unless the count is implausible.
-    fn count_in(&self, states: &[&str], gaps: &[Range<Offset>]) -> Option<u64> {
+    fn count_in(&self, states: &[TaskState], gaps: &[Range<Offset>]) -> Option<u64> {
         let mut total = 0;
         for sub in self.subscriptions.by_name() {
             for state in states {
-                let count = sub.engine.count_in(state, sub.engine.first_covered(sub.start), gaps);
+                let count = sub.engine.count_in(*state, sub.engine.first_covered(sub.start), gaps);
                 if count >= IMPLAUSIBLE_COUNT {
                     return None;
                 }

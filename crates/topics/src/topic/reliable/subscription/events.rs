@@ -7,7 +7,7 @@ use crate::topic::reliable::history::Need;
 use danube_catalog::Tombstone;
 use danube_core::delivery::history::{Ending, HistoryEntry};
 use danube_core::delivery::records::EndReason;
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{Attempt, TaskEvent};
@@ -26,7 +26,7 @@ impl ReliableSubscription {
         let is_cancelled = ending == Ending::Unacked(EndReason::Cancelled);
         let tombstone = is_cancelled.then(|| self.tombstone(turn, offset, &lineage));
         let mut events = task_events::of(&notes, tombstone.flatten().as_ref(), now);
-        let state = ending.state().to_owned();
+        let state = ending.state();
         let discard_type = match ending {
             Ending::Unacked(EndReason::Discarded(reason)) => reason.error_type(),
             _ => "",
@@ -64,7 +64,7 @@ impl ReliableSubscription {
             self.puller(lease.consumer, offset).or_else(|| self.names.get(&lease.consumer))
         });
         if let Some(lease) = &lease
-            && let Some(last) = events.last_mut().filter(|last| last.kind == "cancelled")
+            && let Some(last) = events.last_mut().filter(|last| last.kind == task_events::CANCELLED)
         {
             last.started = lease.since.0;
             last.worker = worker.map(ToString::to_string).unwrap_or_default();
@@ -80,7 +80,7 @@ impl ReliableSubscription {
         let mut event = TaskEvent {
             offset: offset.0,
             subscription: self.id.0,
-            state,
+            state: state.as_str().to_owned(),
             at: now.0,
             attempt,
             result,
@@ -93,11 +93,11 @@ impl ReliableSubscription {
         };
         task_log::set_heads(&mut event, heads);
         // The heads are a finished task's only way to its logs.
-        let need = match event.state.as_str() {
-            "retrying" => Need::Optional,
+        let need = match state {
+            TaskState::Retrying => Need::Optional,
             _ if is_reported => Need::Required,
             _ if heads.is_empty() => Need::Optional,
-            "done" => Need::Required,
+            TaskState::Done => Need::Required,
             _ => Need::Kept,
         };
         turn.history.push(event, need);
