@@ -5,6 +5,9 @@ use super::slot::{Slot, SlotState};
 use crate::ids::{Offset, Tick};
 use std::sync::Arc;
 
+/// Maximum number of failing messages listed in a subscription's description.
+pub const FAILING_LEN_MAX: usize = 20;
+
 /// A message whose delivery has failed at least once and that is still pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailingMessage {

@@ -92,7 +92,7 @@ pub use dedup::DEDUP_KEYS_MAX;
 pub use depth::{Depth, DepthCount};
 pub use effect::{DeliveryNotice, EngineEffect};
 pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOptions, TaskHeartbeat};
-pub use failing::FailingMessage;
+pub use failing::{FAILING_LEN_MAX, FailingMessage};
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
 pub use lease::RECONNECT_GRACE_MS_MAX;

@@ -26,6 +26,7 @@ mod wait;
 
 pub use accept::Accept;
 pub use cancel::Cancel;
+pub use danube_core::delivery::FAILING_LEN_MAX;
 pub use danube_core::task::{
     REFUSED_CHILD, SpanKind, StateFilter, TaskId, TaskState, result_error_type,
 };

@@ -4,13 +4,10 @@ use super::reads::limit;
 use super::{ReliableSubscription, Turn};
 use crate::topic::describe::SubscriptionDescription;
 use crate::topic::reliable::Completion;
-use danube_core::delivery::{DeliveryStats, WaitReason};
+use danube_core::delivery::{DeliveryStats, FAILING_LEN_MAX, WaitReason};
 use danube_core::{Offset, Tick, WallMs};
 use danube_store::{ReadBatch, ReadError};
 use danube_wire::record::Record;
-
-/// Maximum number of failing messages listed in a subscription's description.
-const FAILING_LEN_MAX: usize = 20;
 
 impl ReliableSubscription {
     /// Checks whether delivery has stalled although it could proceed, and if so logs an error and
