@@ -22,6 +22,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 PACKAGES = {
     "Queues": "danube.queue.v1",
     "Tasks": "danube.task.v1",
+    "TaskAdmin": "danube.task.v1",
     "Stream": "danube.stream.v1",
     "Control": "danube.control.v1",
     "ProducerService": "danube",

@@ -34,11 +34,17 @@ class AdministeredStory(PulledStory):
         self.tool("purge_topic", topic=topic, up_to=position, confirm=True)
         self.changed()
 
-    @operation(0.3)
-    def pause(self) -> None:
+    @operation(0.3, "http", "rpc", "tool")
+    def pause(self, way: str) -> None:
         subscription = self.pick(self.subscriptions)
         target = {"topic": subscription.topic, "subscription": self.one_of(None, subscription.name)}
-        self.tool("pause_topic", **target)
+        match way:
+            case "http":
+                self.post(f"/topics{subscription.topic}:pause", subscription=target["subscription"], is_paused=True)
+            case "rpc":
+                self.rpc("TaskAdmin/SetQueuePaused", **target, is_paused=True)
+            case "tool":
+                self.tool("pause_topic", **target)
         self.pauses.append(target)
 
     @operation(4)

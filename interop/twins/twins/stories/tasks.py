@@ -65,9 +65,17 @@ class QueueStory(AdministeredStory):
         self.post("/settle", extend=[{"receipt": self.take_lease().receipt, "lease_ms": 1}])
         self.await_background_work()
 
-    @operation(2)
-    def retry(self) -> None:
-        self.tool("retry_task", task=self.task_in("failed", self.fail), from_start=self.chance(0.2))
+    @operation(2, "http", "rpc", "tool")
+    def retry(self, way: str) -> None:
+        task = self.task_in("failed", self.fail)
+        from_start = self.chance(0.2)
+        match way:
+            case "http":
+                self.post(f"/tasks{task}:retry", from_start=from_start)
+            case "rpc":
+                self.rpc("TaskAdmin/RetryTask", task=task, from_start=from_start)
+            case "tool":
+                self.tool("retry_task", task=task, from_start=from_start)
         self.changed()
 
     @operation(1, "http", "rpc", "tool")
