@@ -231,6 +231,7 @@ class Tokens(OutputCase):
         padded = task.replace("@", "@0")
         for topic, root in ((self.topic, other), (self.topic, "tree"), ("/default/other", task), (self.topic, padded)):
             self.assert_error(holder.post(f"/topics{topic}:cancel", json={"root": root}), 403, "only for task")
+        self.api.publish(f"{self.topic}-unnamed", headers={"Danube-Attr-x-danube-parent-msg-id": task})
         self.assertEqual(holder.call(f"/tasks{task}:cancel"), {"interrupted": 1})
         holder.call(f"{self.path}:cancel", root=task)
         self.assertEqual([self.api.task(each)["state"] for each in (task, other)], ["cancelled", "running"])

@@ -64,7 +64,7 @@ class TaskSearch(BrokerCase):
         self.assertCountEqual(self.ids(key="acme"), [routed, *fair, once])
         self.assertEqual(self.ids(key="order-4"), [fair[4]])
         self.assertEqual(self.ids(key="k" * 600), [long])
-        self.assertEqual(self.listed(key="acm"), {"tasks": [], "states": {}, "topics": [], "gaps": []})
+        self.assertEqual(self.listed(key="acm"), {"tasks": [], "states": {}, "topics": [], "gaps": [], "is_truncated": False})
         found = self.broker.ctl_json("tasks", "list", "--key", "order-4")["tasks"]
         self.assertEqual([(task["id"], task["key"], task["routing_key"]) for task in found], [(fair[4], "acme", "order-4")])
 

@@ -64,11 +64,14 @@ fn require_accepted(response: ApplyManifestResponse) -> Result<ApplyManifestResp
         return Err(Fault::invalid(format!("the manifest cannot be applied: {problems}")));
     }
     if response.refused {
-        let refused_items =
-            response.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
-        let refused_items =
-            refused_items.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
-        let refused_items = refused_items.collect::<Vec<_>>().join("; ");
+        let mut refused = response.items.iter().filter(|item| !item.why.is_empty());
+        let named = refused.by_ref().take(PROBLEMS_MAX);
+        let named = named.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
+        let mut refused_items = named.collect::<Vec<_>>().join("; ");
+        let others = refused.count();
+        if others > 0 {
+            refused_items += &format!("; and {others} more");
+        }
         return Err(Fault::precondition(format!("nothing was changed: {refused_items}")));
     }
     Ok(response)

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct HoldReason {
     reason: String,
-    count: u64,
+    pub(crate) count: u64,
 }
 
 impl HoldReason {

@@ -211,6 +211,9 @@ impl Operation for Overview {
             for held in reasons.iter().take(EXPLAINED_HOLDS) {
                 item.why = format!("{}; {}", item.why, held.summary());
             }
+            if reasons.len() > EXPLAINED_HOLDS {
+                item.why += "; others are held for rarer reasons";
+            }
         }
         Ok(overview)
     }

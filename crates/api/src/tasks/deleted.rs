@@ -56,6 +56,7 @@ pub(super) async fn list(
         tasks: vec![row(&id)],
         // A client cancels a tree on these topics, and so learns that its root has expired.
         topics: vec![id.topic.to_string()],
+        knows_paging: true,
         ..ListTasksResponse::default()
     })
 }

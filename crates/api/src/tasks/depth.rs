@@ -1,7 +1,7 @@
 //! `Tasks/GetDepth`: adds up the depth of a topic or a pattern. Each broker counts the partitions
 //! that it owns.
 
-use super::list::is_queue;
+use super::scope::is_queue;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::access::Permission::Lookup;

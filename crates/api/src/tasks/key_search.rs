@@ -214,6 +214,7 @@ impl<'a> KeySearch<'a> {
                 self.skipped
             );
             response.gaps.insert(0, note);
+            response.is_truncated = true;
         }
     }
 }

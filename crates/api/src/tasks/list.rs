@@ -5,8 +5,11 @@
 //! publish for the sake of an occasional query. Reads are bounded, and the response states what was
 //! omitted.
 
-use super::key_search::{self, KeySearch, Matches};
+use super::key_search::{KeySearch, Matches};
+use super::list_merge::sort_and_truncate;
+use super::paging::{self, PartitionScan, ScanBudget, TaskQuery};
 use super::row::{self, Row};
+use super::scope::Scope;
 use super::unsubscribed::{self, UNSUBSCRIBED_CHECKED_MAX};
 use super::{held, history, results};
 use crate::tasks::deps::TaskDeps;
@@ -14,24 +17,21 @@ use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_topics::history_search::Detail;
 use danube_broker_topics::scan::{self, SEARCHED_BYTES_MAX, SEARCHED_MAX};
-use danube_broker_topics::topic::{FeatureMark, TaskSelector};
+use danube_broker_topics::topic::TaskSelector;
+use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
-use danube_catalog::{Topic, TopicRole};
 use danube_core::task::{StateFilter, TaskId, TaskState};
-use danube_core::{Delivery, Fault, Intent, Offset, Position, TopicName, TopicPattern};
+use danube_core::{Fault, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use danube_wire::record::Record;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Default number of tasks in a response.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-/// Maximum number of notes about omitted results in a response.
-const GAPS_MAX: usize = 20;
 /// Ends the note about a broker that has not answered.
-const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
+pub(super) const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
 pub(super) async fn call(
@@ -39,7 +39,7 @@ pub(super) async fn call(
     caller: Caller,
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
-    StateFilter::parse(&request.state)?;
+    let query = TaskQuery::parse(&request, &deps.catalog.view())?;
     let task_id: Option<TaskId> = Some(&request.task)
         .filter(|entry| !entry.is_empty())
         .map(|entry| entry.parse())
@@ -53,9 +53,19 @@ pub(super) async fn call(
     }
     let budget = deps.access.shares().read_budget(caller.holder());
     budget.hold().await?;
+    let scope = match (&task_id, pattern) {
+        (Some(id), _) => Scope::Task(id.clone()),
+        (None, Some(pattern)) => Scope::Topics(pattern),
+        (None, None) => {
+            Scope::Queues { root: request.root.parse().ok().map(|id: TaskId| id.topic) }
+        }
+    };
+    if !request.cursor.is_empty() {
+        return paging::local_part(deps, &caller, &request, &scope, &query, &budget).await;
+    }
     let view = deps.catalog.view();
-    let mut response = ListTasksResponse::default();
-    let root = request.root.parse::<TaskId>().ok();
+    let mut response = ListTasksResponse { knows_paging: true, ..ListTasksResponse::default() };
+    let mut work = ScanBudget::new();
     let mut by_key = KeySearch::new(&request.key);
     let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
     response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
@@ -64,23 +74,27 @@ pub(super) async fn call(
         && response.gaps.is_empty();
     response.total = is_counted.then_some(0);
     for (name, topic) in view.topics().filter(|(name, entry)| {
-        entry.owner == deps.catalog.node()
-            && entry.delivery == Delivery::Reliable
-            && view.topic_role(name) != TopicRole::Companion
+        entry.owner == deps.catalog.node() && scope.may_select(&view, name, entry)
     }) {
         let log = deps.topics.log_of(name, topic)?;
-        let is_selected = match (&task_id, &pattern) {
-            (Some(id), _) => id.topic == *name && id.offset < scan::issued_end(&log),
-            (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
-            (None, None) => {
-                is_queue(view.topic_role(name), topic, &log)
-                    || root.as_ref().is_some_and(|entry| entry.topic == *name)
-            }
-        };
-        if is_selected && caller.check(&deps.access, ReadPayload, name).is_ok() {
-            let search =
-                PartitionTaskQuery { deps, name, topic, log, request: &request, budget: &budget };
-            if let Err(fault) = search.add_to(&mut response, task_id.as_ref(), &mut by_key).await {
+        if scope.selects(&view, name, topic, &log)
+            && caller.check(&deps.access, ReadPayload, name).is_ok()
+        {
+            let search = PartitionTaskQuery {
+                deps,
+                name,
+                topic,
+                log,
+                request: &request,
+                query: &query,
+                budget: &budget,
+            };
+            let added = if query.filter.input.is_some() {
+                search.add_scanned(&mut response, &mut work).await
+            } else {
+                search.add_to(&mut response, task_id.as_ref(), &mut by_key, &mut work).await
+            };
+            if let Err(fault) = added {
                 response.gaps.push(fault.message);
                 response.total = None;
             }
@@ -106,12 +120,12 @@ fn is_owner(deps: &TaskDeps, id: &TaskId) -> bool {
 }
 
 /// Returns the request's filter. [`call`] has refused an invalid one.
-fn filter(request: &ListTasksRequest) -> StateFilter {
+pub(super) fn filter(request: &ListTasksRequest) -> StateFilter {
     StateFilter::parse(&request.state).unwrap_or(StateFilter::Any)
 }
 
 /// Returns whether the request asks for the latest of the tasks that have failed or finished.
-fn wants_latest(request: &ListTasksRequest) -> bool {
+pub(super) fn wants_latest(request: &ListTasksRequest) -> bool {
     request.task.is_empty() && request.root.is_empty() && filter(request).is_outcome()
 }
 
@@ -127,17 +141,6 @@ fn latest(request: &ListTasksRequest, len_max: usize) -> TaskSelector {
     let states =
         TaskState::ALL.into_iter().filter(|state| filter(request).selects(*state)).collect();
     TaskSelector::Latest { states, len_max }
-}
-
-/// Checks whether a topic is a task queue that has had a task. Decides which topics are listed when
-/// the request names none.
-pub(super) fn is_queue(role: TopicRole, topic: &Topic, log: &TopicLog) -> bool {
-    let is_declared =
-        topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
-            || !topic.overrides.queue.is_empty();
-    log.end() > Offset(0)
-        && role != TopicRole::DeadLetters
-        && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
 }
 
 /// Checks that a task has been published.
@@ -166,6 +169,7 @@ struct PartitionTaskQuery<'a> {
     topic: &'a Topic,
     log: TopicLog,
     request: &'a ListTasksRequest,
+    query: &'a TaskQuery,
     /// It is held for the whole call.
     budget: &'a ReadBudget,
 }
@@ -176,13 +180,14 @@ impl PartitionTaskQuery<'_> {
         response: &mut ListTasksResponse,
         task_id: Option<&TaskId>,
         by_key: &mut KeySearch<'_>,
+        work: &mut ScanBudget,
     ) -> Result<(), Fault> {
         let PartitionTaskQuery { deps, name, topic, request, .. } = *self;
         let mut messages = BTreeMap::new();
         let selection = match task_id {
             Some(id) => TaskSelector::At(vec![id.offset]),
             None if !request.root.is_empty() => {
-                messages = self.scan_tree(&mut response.gaps).await?;
+                messages = self.scan_tree(response).await?;
                 let root_id = request
                     .root
                     .parse::<TaskId>()
@@ -195,6 +200,7 @@ impl PartitionTaskQuery<'_> {
             }
             None if !request.key.is_empty() => {
                 let found = self.find_by_key(by_key).await?;
+                response.is_truncated |= found.gap.is_some();
                 response.gaps.extend(found.gap);
                 messages = found.messages;
                 TaskSelector::At(found.offsets.into_iter().collect())
@@ -222,11 +228,16 @@ impl PartitionTaskQuery<'_> {
         if checks_each {
             inspected = unsubscribed::inspect(&handle, topic, &self.log, inspected).await?;
             if inspected.total.is_none() {
+                response.is_truncated = true;
                 response.gaps.push(format!(
                     "`{name}` has no subscription, so only its latest \
                      {UNSUBSCRIBED_CHECKED_MAX} tasks were checked"
                 ));
             }
+        }
+        if wants_latest(request) && request.key.is_empty() {
+            let at_most = inspected.total.unwrap_or(inspected.tasks.len() as u64 + 1);
+            response.is_truncated |= at_most > limit(request) as u64;
         }
         if task_id.is_some() {
             results::sort_by_runner(topic, &mut inspected.tasks);
@@ -234,13 +245,18 @@ impl PartitionTaskQuery<'_> {
         if !wants_held(request) {
             response.total = response.total.zip(inspected.total).map(|(sum, count)| sum + count);
         }
-        if wants_unfinished && inspected.backlog > inspected.tasks.len() as u64 {
+        let is_sample = wants_unfinished && inspected.backlog > inspected.tasks.len() as u64;
+        let needs_scan = is_sample && filter(request) != StateFilter::Any;
+        response.is_truncated |= is_sample && !needs_scan;
+        if is_sample {
+            let verb = if needs_scan { "counted by state" } else { "inspected" };
             response.gaps.push(format!(
-                "`{name}` has {} unfinished tasks; only {} were inspected",
+                "`{name}` has {} unfinished tasks; only {} were {verb}",
                 inspected.backlog,
                 inspected.tasks.len()
             ));
         }
+        let listed_before = response.tasks.len();
         let unread = inspected
             .tasks
             .iter()
@@ -254,6 +270,7 @@ impl PartitionTaskQuery<'_> {
             history::rows(deps, name, topic, inspected.tasks, &messages, detail, self.budget)
                 .await?;
         if rows.len() < count {
+            response.is_truncated = true;
             response.gaps.push(format!(
                 "the results of {} more subscriptions are too large to include",
                 count - rows.len()
@@ -278,6 +295,37 @@ impl PartitionTaskQuery<'_> {
                 .extend(Some(task).filter(|entry| filter(request).selects(entry.state())));
         }
         response.topics.push(name.to_string());
+        if needs_scan && response.tasks.len() - listed_before <= limit(request) {
+            self.add_scanned(response, work).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the first tasks that match all filters, unless `response` has them already.
+    async fn add_scanned(
+        &self,
+        response: &mut ListTasksResponse,
+        work: &mut ScanBudget,
+    ) -> Result<(), Fault> {
+        let PartitionTaskQuery { deps, name, topic, request, query, budget, .. } = *self;
+        let scan = PartitionScan { deps, name, topic, log: &self.log, query, memory: budget };
+        let mut found = scan.first(limit(request), work).await?;
+        response.is_truncated |= found.is_truncated();
+        if found.is_truncated() && found.tasks.len() < limit(request) {
+            response.gaps.push(format!("the search of `{name}` ran out of time; use a cursor"));
+        }
+        response.gaps.extend(found.gap);
+        if !found.tasks.is_empty() {
+            response.topics.push(name.to_string());
+            response.topics.dedup();
+        }
+        let listed =
+            BTreeSet::from_iter(response.tasks.iter().map(|task| (&task.id, &task.subscription)));
+        found.tasks.retain(|task| !listed.contains(&(&task.id, &task.subscription)));
+        for task in found.tasks {
+            *response.states.entry(task.state.clone()).or_default() += 1;
+            response.tasks.push(task);
+        }
         Ok(())
     }
 
@@ -288,6 +336,7 @@ impl PartitionTaskQuery<'_> {
         for task in &held {
             *response.hold_reasons.entry(task.reason.to_string()).or_default() += 1;
         }
+        response.is_truncated |= held.len() > limit(self.request);
         let offsets = BTreeSet::from_iter(held.iter().map(|task| task.offset));
         offsets.into_iter().take(limit(self.request)).collect()
     }
@@ -317,9 +366,12 @@ impl PartitionTaskQuery<'_> {
         Ok(found)
     }
 
-    /// Scans the newest part of the log for the tasks of the requested tree. Adds a note to `gaps`
+    /// Scans the newest part of the log for the tasks of the requested tree. Notes in `response`
     /// if the scan was incomplete.
-    async fn scan_tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
+    async fn scan_tree(
+        &self,
+        response: &mut ListTasksResponse,
+    ) -> Result<BTreeMap<Offset, Task>, Fault> {
         let root = &self.request.root;
         let mut names = vec![root.clone()];
         if let Ok(id) = root.parse::<TaskId>() {
@@ -346,7 +398,10 @@ impl PartitionTaskQuery<'_> {
             }
         }
         if bounds.start < first || next < bounds.next {
-            gaps.push(format!("only offsets {first} to {next} of `{}` were searched", self.name));
+            response.is_truncated = true;
+            response
+                .gaps
+                .push(format!("only offsets {first} to {next} of `{}` were searched", self.name));
         }
         Ok(found)
     }
@@ -372,93 +427,6 @@ pub(super) async fn read_messages(
     Ok(found)
 }
 
-fn limit(request: &ListTasksRequest) -> usize {
+pub(super) fn limit(request: &ListTasksRequest) -> usize {
     if request.limit == 0 { DEFAULT_LIMIT } else { LIMIT_MAX.min(request.limit as usize) }
-}
-
-fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksResponse) {
-    let latest_first = |task: &Task| {
-        let offset = task.id.parse().ok().map(|id: TaskId| id.offset);
-        Reverse((task.since.max(task.published), offset))
-    };
-    if wants_latest(request) {
-        response.tasks.sort_by_cached_key(latest_first);
-    } else if !request.key.is_empty() {
-        response.tasks.sort_by_cached_key(|task| {
-            let is_finished = task.state().has_ended();
-            (is_finished, (!is_finished).then(|| task.state()), latest_first(task))
-        });
-    } else if request.task.is_empty() {
-        response.tasks.sort_by_cached_key(|task| (task.state(), task.published));
-    }
-    response.tasks.truncate(limit(request));
-    response.gaps.truncate(GAPS_MAX);
-    response.hold_reasons =
-        held::most_frequent(std::mem::take(&mut response.hold_reasons)).collect();
-}
-
-pub(super) fn merge(
-    request: &ListTasksRequest,
-    responses: Vec<ListTasksResponse>,
-) -> ListTasksResponse {
-    let is_by_key = !request.key.is_empty();
-    let total = responses.iter().map(|response| response.total).sum();
-    let mut all = ListTasksResponse { is_by_key, total, ..ListTasksResponse::default() };
-    for response in responses {
-        let ListTasksResponse { tasks, states, topics, gaps, hold_reasons, .. } =
-            if is_by_key { key_search::checked(response) } else { response };
-        states
-            .into_iter()
-            .for_each(|(state, count)| *all.states.entry(state).or_default() += count);
-        for (reason, count) in hold_reasons {
-            *all.hold_reasons.entry(reason).or_default() += count;
-        }
-        all.tasks.extend(tasks);
-        all.topics.extend(topics);
-        all.gaps.extend(gaps);
-    }
-    if !request.task.is_empty() && !all.tasks.is_empty() {
-        // The task's owner has answered, and no other broker has a part in it.
-        all.gaps.retain(|gap| !gap.ends_with(UNRESPONSIVE));
-    }
-    // Make the order independent of which broker owns which partition.
-    all.topics.sort();
-    all.gaps.dedup();
-    all.tasks.sort_by_cached_key(|task| task.id.parse().ok().map(|id: TaskId| id.topic));
-    sort_and_truncate(request, &mut all);
-    all
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn response(id: &str, is_by_key: bool, total: Option<u64>) -> ListTasksResponse {
-        ListTasksResponse {
-            tasks: vec![Task { id: id.into(), state: "waiting".into(), ..Task::default() }],
-            states: [("waiting".to_owned(), 1)].into(),
-            is_by_key,
-            total,
-            ..ListTasksResponse::default()
-        }
-    }
-
-    #[test]
-    fn the_tasks_of_a_broker_that_ignores_the_key_are_left_out() {
-        let request = ListTasksRequest { key: "acme".into(), ..ListTasksRequest::default() };
-        let responses = vec![response("/a/new@0", true, None), response("/a/old@0", false, None)];
-        let merged = merge(&request, responses);
-        assert_eq!(Vec::from_iter(merged.tasks.iter().map(|task| &task.id)), ["/a/new@0"]);
-        assert_eq!(merged.states["waiting"], 1);
-        assert!(merged.is_by_key && merged.gaps[0].contains("earlier release"), "{merged:?}");
-    }
-
-    #[test]
-    fn a_total_needs_the_count_of_every_broker() {
-        let total = |other| {
-            let responses = [Some(200), other].map(|total| response("/a/b@0", false, total));
-            merge(&ListTasksRequest::default(), responses.into()).total
-        };
-        assert_eq!([total(Some(5)), total(None)], [Some(205), None]);
-    }
 }

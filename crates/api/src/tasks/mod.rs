@@ -12,8 +12,10 @@ mod held;
 mod history;
 mod key_search;
 mod list;
+mod list_merge;
 mod outcome;
 mod output;
+mod paging;
 mod park;
 mod probe;
 mod released;
@@ -21,6 +23,7 @@ mod results;
 mod retries;
 mod row;
 mod schedule;
+mod scope;
 mod spans;
 mod steps;
 mod token;
@@ -71,9 +74,18 @@ impl TaskService {
             }
             let is_expired_tree =
                 !context.is_forwarded() && deleted::names_expired(&self.deps, &request.root).await;
-            let for_root = is_expired_tree.then(|| request.clone());
-            let listed =
-                dispatcher.gathered(&METHOD, context, request, |_| {}, list::merge, handler).await;
+            let for_root =
+                (is_expired_tree && !paging::is_by_input(&request)).then(|| request.clone());
+            let for_page =
+                (!request.cursor.is_empty() && !context.is_forwarded()).then(|| request.clone());
+            let listed = dispatcher
+                .gathered(&METHOD, context, request, |_| {}, list_merge::merge, handler)
+                .await;
+            let knows_retry_options = self.deps.catalog.check_workflows().is_ok();
+            if let Some(request) = for_page {
+                let page = paging::join::page(&request, listed?)?;
+                return Ok(proto::ListTasksResponse { knows_retry_options, ..page });
+            }
             // Tasks of the tree may have outlived its root in other queues.
             let has_tasks = listed.as_ref().is_ok_and(|listed| !listed.topics.is_empty());
             if let Some(request) = for_root.filter(|_| !has_tasks)
@@ -81,8 +93,7 @@ impl TaskService {
             {
                 return Ok(root);
             }
-            let knows_retry_options = self.deps.catalog.check_workflows().is_ok();
-            Ok(proto::ListTasksResponse { knows_retry_options, ..listed? })
+            Ok(proto::ListTasksResponse { knows_retry_options, knows_paging: true, ..listed? })
         })
     }
 
@@ -202,6 +213,10 @@ impl TaskService {
         |deps, caller, request| park::resume(deps, caller, request)
     );
     typed!(
+        "Tasks", unblock_task, proto::UnblockTaskRequest => proto::Changed,
+        |deps, caller, request| park::unblock(deps, caller, request)
+    );
+    typed!(
         "Tasks", probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse,
         |deps, _, request| probe::call(deps, request)
     );
@@ -254,9 +269,7 @@ impl Tasks for TaskService {
     adapter!(cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse);
     unary_with_caller!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
     adapter!(resume_task, proto::ResumeTaskRequest => proto::Changed);
-    unary_with_caller!(
-        "Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed
-    );
+    adapter!(unblock_task, proto::UnblockTaskRequest => proto::Changed);
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
     adapter!(accept_change, proto::AcceptChangeRequest => proto::AcceptChangeResponse);
     adapter!(export_tasks, proto::ExportTasksRequest => proto::ExportTasksResponse);

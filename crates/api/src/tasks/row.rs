@@ -4,7 +4,7 @@ use danube_broker_topics::task_events;
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::{Catalog, Tombstone};
 use danube_core::delivery::records::{EndReason, Hold, ParkState};
-use danube_core::delivery::task_log::Awaited;
+use danube_core::delivery::task_log::{Awaited, SignalNames};
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, TaskState, attribute, lineage};
 use danube_core::{TopicName, WallMs};
@@ -131,7 +131,7 @@ pub(super) fn with_state(
         0 if !state.has_ended() => message.checkpoint_bytes,
         len => len as u32,
     };
-    proto::Task {
+    with_signals(proto::Task {
         id,
         subscription: inspected.subscription.map(|value| value.to_string()).unwrap_or_default(),
         state: state.to_string(),
@@ -154,7 +154,16 @@ pub(super) fn with_state(
             .to_owned(),
         held_since: saved.hold.filter(|_| !state.has_ended()).map_or(0, |hold| hold.since.0),
         ..message
+    })
+}
+
+/// Adds the signals that a task waits for, which its detail names.
+pub(super) fn with_signals(task: proto::Task) -> proto::Task {
+    if task.awaits != Awaited::Signal.as_str() {
+        return task;
     }
+    let SignalNames { names, is_complete } = SignalNames::parse(&task.detail);
+    proto::Task { signals: names, has_unnamed_signals: !is_complete, ..task }
 }
 
 /// Shows a held task as parked, also during its rechecks.

@@ -78,6 +78,7 @@ mod stream;
 mod survey;
 mod suspects;
 pub mod task_log;
+mod task_scan;
 mod task_status;
 #[cfg(test)]
 mod tests;
@@ -110,6 +111,7 @@ pub use stall::OVERDUE_MS;
 pub use state_limit::StateLimit;
 pub use survey::Survey;
 pub use suspects::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
+pub use task_scan::{InputFilter, ScannedTasks, TaskFilter, TaskScan};
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
@@ -491,6 +493,7 @@ impl DeliveryEngine {
                 self.on_noted(offset, &notes, bytes_elsewhere, out);
             }
             EngineEvent::Logged(draft) => return self.on_logged(&draft, out),
+            EngineEvent::OutputCopied(copy) => return self.on_output_copied(&copy, out),
             EngineEvent::LogRewritten(rewrite) => return self.on_log_rewritten(&rewrite, out),
             EngineEvent::LogInherited { offset, log } => self.on_log_inherited(offset, *log, out),
             EngineEvent::SpawnEnded(id) => self.record(TaskStep::Spawning(id, None).into(), out),

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a summary can include tasks that its records do not have, but never omits one.
 
+use crate::ids::Offset;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
@@ -35,6 +36,20 @@ pub fn cover(mut offsets: Vec<u64>) -> Vec<RangeInclusive<u64>> {
         .chunk_by(|low, high| high - low <= bridged)
         .map(|run| run[0]..=run[run.len() - 1])
         .collect()
+}
+
+/// Returns the offsets of all `ranges` as ascending and disjoint ranges.
+pub fn union(mut ranges: Vec<RangeInclusive<u64>>) -> Vec<Range<Offset>> {
+    ranges.sort_unstable_by_key(|range| *range.start());
+    let mut merged: Vec<Range<Offset>> = Vec::new();
+    for range in ranges {
+        let range = Offset(*range.start())..Offset(range.end().saturating_add(1));
+        match merged.last_mut() {
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            _ => merged.push(range),
+        }
+    }
+    merged
 }
 
 /// The summaries of the parts of a log that have been read, by their end offset.
@@ -74,6 +89,12 @@ mod tests {
     #[test]
     fn a_straggler_does_not_widen_the_range_of_the_others() {
         assert_eq!(cover((9_000..9_200).chain([7, 7]).collect()), [7..=7, 9_000..=9_199]);
+    }
+
+    #[test]
+    fn a_union_joins_ranges_that_touch() {
+        let joined = union(vec![9..=9, 2..=3, 0..=5, 6..=7]);
+        assert_eq!(joined, [Offset(0)..Offset(8), Offset(9)..Offset(10)]);
     }
 
     proptest! {

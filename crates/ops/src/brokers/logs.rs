@@ -52,7 +52,11 @@ pub struct Logs {
 /// Log lines, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct BrokerLogRows(Vec<BrokerLogRow>);
+pub struct BrokerLogRows {
+    rows: Vec<BrokerLogRow>,
+    #[serde(skip)]
+    has_earlier: bool,
+}
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct BrokerLogRow {
@@ -83,13 +87,16 @@ impl Operation for Logs {
             target: self.target,
             contains: self.contains,
             since_ms: since.map_or(0, |at| at.0),
-            limit: self.limit,
+            // One more shows whether there are earlier ones.
+            limit: self.limit.saturating_add(1),
         };
         let mut brokers = session.brokers().await?;
         let response = call(brokers.get_broker_logs(request)).await;
         let response = response.map_err(|status| channel::error("cannot read the log", &status))?;
         super::check_broker_id(self.broker, response.broker_id)?;
-        Ok(BrokerLogRows(response.entries.into_iter().map(BrokerLogRow::from).collect()))
+        let surplus = response.entries.len().saturating_sub(self.limit as usize);
+        let rows = response.entries.into_iter().skip(surplus).map(BrokerLogRow::from).collect();
+        Ok(BrokerLogRows { rows, has_earlier: surplus > 0 })
     }
 }
 
@@ -107,13 +114,18 @@ impl From<LogEntry> for BrokerLogRow {
 
 impl Output for BrokerLogRows {
     fn text(&self) -> String {
-        let lines = self.0.iter().map(|BrokerLogRow { at, level, target, message, fields }| {
+        let lines = self.rows.iter().map(|BrokerLogRow { at, level, target, message, fields }| {
             let at = Rfc3339(WallMs(*at));
             let fields = fields.iter().map(|(name, value)| format!(" {name}={}", one_line(value)));
             let fields: String = fields.collect();
             format!("{at} {level:5} {target}: {}{fields}", one_line(message))
         });
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let note = "there are earlier lines; --limit shows more";
+        Vec::from_iter(self.has_earlier.then(|| note.to_owned()))
     }
 }
 
@@ -133,7 +145,8 @@ mod tests {
                 fields: [("topic".into(), "/n/t".into()), ("by".into(), "a\nb".into())].into(),
             })
         };
-        let lines = BrokerLogRows(vec![line("INFO", "created"), line("ERROR", "two\nlines")]);
+        let rows = vec![line("INFO", "created"), line("ERROR", "two\nlines")];
+        let lines = BrokerLogRows { rows, has_earlier: false };
         expect![[r"
             2026-11-30T12:00:00.250Z INFO  danube_broker::admin: created by=a\nb topic=/n/t
             2026-11-30T12:00:00.250Z ERROR danube_broker::admin: two\nlines by=a\nb topic=/n/t"]]

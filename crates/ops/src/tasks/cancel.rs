@@ -1,6 +1,6 @@
 //! `tasks cancel`: cancels a task tree across topics.
 
-use super::{TopicScopeArg, find, resolve_root};
+use super::{TaskArg, TaskId, TopicScopeArg, find, resolve_root};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -13,6 +13,7 @@ use danube_wire::proto::task::{CancelTasksRequest, ListTasksRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
+use tonic::Code;
 
 const INCOMPLETE: &str = "not all descendants could be found, or the caller may not consume from \
                           their queues; cancel the tree by its root, or the task on those queues";
@@ -49,6 +50,10 @@ impl Operation for Cancel {
     }
 
     async fn run(mut self, session: &Session) -> Result<Cancelled, OpError> {
+        if let Some(id) = self.unreadable_task(session).await? {
+            self.root = id.to_string();
+            self.within.topic = Some(id.topic.base().to_string());
+        }
         self.root = resolve_root(session, &self.root, &self.within).await?;
         let search =
             ListTasksRequest { root: self.root.clone(), limit: 1, ..self.within.request()? };
@@ -61,7 +66,7 @@ impl Operation for Cancel {
         // to a topic that had no task of this tree.
         loop {
             let found = find(session, search.clone()).await?;
-            let before = done.topics.len();
+            let before = done.requested.len();
             done.add_gaps(found.gaps);
             for partition in found.topics {
                 self.cancel_on(
@@ -71,7 +76,7 @@ impl Operation for Cancel {
                 )
                 .await?;
             }
-            match done.topics.len() {
+            match done.requested.len() {
                 0 => return Err(self.nothing_found(&done.gaps)),
                 now if now == before => return Ok(done),
                 _ => {}
@@ -81,6 +86,29 @@ impl Operation for Cancel {
 }
 
 impl Cancel {
+    /// Returns the task that the root names, if the caller may not search for it. Cancelling it on
+    /// its own queue needs only `Consume`, and the broker then finds its descendants.
+    async fn unreadable_task(&self, session: &Session) -> Result<Option<TaskId>, OpError> {
+        let task = TaskArg { task: self.root.clone() };
+        let Ok(id) = task.id() else { return Ok(None) };
+        let topic = self.within.request()?.topic;
+        if !["", id.topic.as_str(), id.topic.base().as_str()].contains(&topic.as_str()) {
+            return Ok(None);
+        }
+        let mut tasks = session.tasks().await?;
+        let lookup = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
+        let found = call(tasks.list_tasks(lookup)).await;
+        if !found.is_err_and(|status| status.code() == Code::PermissionDenied) {
+            return Ok(None);
+        }
+        // A tree may have a name such as `jobs@17`.
+        let tree =
+            ListTasksRequest { root: self.root.clone(), limit: 1, topic, ..Default::default() };
+        let is_tree = !self.root.starts_with('/')
+            && find(session, tree).await.is_ok_and(|found| !found.tasks.is_empty());
+        Ok((!is_tree).then_some(id))
+    }
+
     /// Returns the error for a search without a result. With `gaps`, the tree may still exist.
     fn nothing_found(&self, gaps: &[String]) -> OpError {
         let event = format!("no task of `{}` was found", self.root);
@@ -98,7 +126,8 @@ impl Cancel {
         topic: String,
         done: &mut Cancelled,
     ) -> Result<(), OpError> {
-        if done.topics.insert(topic.clone()) {
+        if done.requested.insert(topic.clone()) {
+            done.topics.insert(topic.clone());
             let context = format!("`{}` cannot be cancelled on `{topic}`", self.root);
             let request = CancelTasksRequest {
                 topic,
@@ -109,6 +138,7 @@ impl Cancel {
                 call(session.tasks().await?.cancel_tasks(session.request(request))).await;
             let response = response.map_err(|status| channel::error(&context, &status))?;
             done.interrupted += response.interrupted;
+            done.topics.extend(response.topics);
             if response.is_incomplete {
                 done.add_gaps(vec![INCOMPLETE.to_owned()]);
             }
@@ -123,6 +153,9 @@ pub struct Cancelled {
     root: String,
     /// Topics on which the cancellation was recorded, so that no further task of the tree starts.
     topics: BTreeSet<String>,
+    /// Those that this command has named. The broker has found descendants on the others.
+    #[serde(skip)]
+    requested: BTreeSet<String>,
     /// Number of running tasks that were interrupted.
     interrupted: u32,
     /// Topics or brokers that could not be searched; tasks of the tree may still run there.

@@ -1,4 +1,4 @@
-//! `tasks list`: lists tasks by state or by key.
+//! `tasks list`: lists tasks by state, key or awaited signal.
 
 use super::{TaskList, TopicScopeArg, find};
 use crate::choices;
@@ -22,6 +22,16 @@ pub struct List {
     /// whose message or history is still stored
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// Show only tasks that wait for the signal with this name
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    signal: Option<String>,
+    /// Show only tasks that wait for an answer or for any signal
+    #[arg(long)]
+    needs_input: bool,
+    /// List in pages, ordered by ID: `start`, and then each page's next_cursor with the same
+    /// filters
+    #[arg(long, value_name = "CURSOR", value_parser = NonEmptyStringValueParser::new())]
+    cursor: Option<String>,
     /// Maximum number of tasks to show
     #[arg(
         long,
@@ -42,16 +52,32 @@ impl Operation for List {
     };
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let state = self.state.unwrap_or_default();
         let is_by_key = self.key.is_some();
-        let key = self.key.unwrap_or_default();
-        let request = ListTasksRequest { state, key, limit: self.limit, ..self.within.request()? };
-        let found = find(session, request).await?;
+        let needs_paging = self.cursor.is_some() || self.signal.is_some() || self.needs_input;
+        let request = ListTasksRequest {
+            state: self.state.unwrap_or_default(),
+            key: self.key.unwrap_or_default(),
+            signal: self.signal.unwrap_or_default(),
+            needs_input: self.needs_input,
+            cursor: self.cursor.unwrap_or_default(),
+            limit: self.limit,
+            ..self.within.request()?
+        };
+        let mut found = find(session, request).await?;
+        if !found.knows_paging {
+            if needs_paging {
+                return Err(OpError::refused(
+                    "the broker runs a version without --cursor, --signal and --needs-input; \
+                     upgrade it",
+                ));
+            }
+            found.is_truncated = found.tasks.len() >= self.limit as usize;
+        }
         if is_by_key && !found.is_by_key {
             return Err(OpError::refused(
                 "the broker runs a version that cannot search tasks by key; upgrade it",
             ));
         }
-        Ok(found.into())
+        Ok(TaskList { has_pages: found.knows_paging, ..found.into() })
     }
 }

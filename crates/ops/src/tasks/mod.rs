@@ -16,6 +16,7 @@ mod retry;
 mod schedule;
 mod schedules;
 mod signal;
+mod step;
 mod steps;
 mod submit;
 mod timing;
@@ -42,6 +43,7 @@ pub use retry::Retry;
 pub use schedule::Schedule;
 pub use schedules::Schedules;
 pub use signal::Signal;
+pub use step::GetStep;
 pub use submit::Submit;
 pub use traceback::user_frames;
 pub use tree::Tree;
@@ -232,6 +234,13 @@ pub struct TaskList {
     /// The topics or brokers that could not be searched. If there are any, the list may be
     /// incomplete.
     gaps: Vec<String>,
+    /// Whether more tasks may match, because a limit was reached.
+    is_truncated: bool,
+    /// With a cursor: that of the next page, even after an empty one. Null after the last.
+    next_cursor: Option<String>,
+    /// Whether the command and the broker take a cursor.
+    #[serde(skip)]
+    has_pages: bool,
 }
 
 impl From<ListTasksResponse> for TaskList {
@@ -242,7 +251,17 @@ impl From<ListTasksResponse> for TaskList {
         let queue = queues.pop_first().filter(|_| queues.is_empty());
         let tasks = found.tasks.into_iter().map(Task::from).collect();
         let states = found.states.into_iter().collect();
-        TaskList { tasks, states, total: found.total, hold_reasons, queue, gaps: found.gaps }
+        TaskList {
+            tasks,
+            states,
+            total: found.total,
+            hold_reasons,
+            queue,
+            gaps: found.gaps,
+            is_truncated: found.is_truncated,
+            next_cursor: text(found.next_cursor),
+            has_pages: false,
+        }
     }
 }
 
@@ -306,8 +325,8 @@ impl Output for TaskList {
             ]);
         }
         let counts = TaskState::ALL.into_iter().filter_map(|state| self.count_text(state));
-        let mut lines =
-            vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
+        let none = if self.is_truncated { "no such tasks so far" } else { "no such tasks" };
+        let mut lines = vec![if self.tasks.is_empty() { none.to_owned() } else { table.render() }];
         lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));
         let total = self.total.filter(|total| *total > self.tasks.len() as u64);
         lines.extend(total.map(|total| format!("{total} in total")));
@@ -318,6 +337,23 @@ impl Output for TaskList {
         }
         lines.extend(self.gaps.iter().cloned());
         lines.join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let explained: u64 = self.hold_reasons.iter().map(|held| held.count).sum();
+        if let Some(total) = self.total.filter(|total| (1..*total).contains(&explained)) {
+            notes.push(format!("{} tasks are held for rarer reasons", total - explained));
+        }
+        if self.is_truncated {
+            let remedy = match &self.next_cursor {
+                Some(cursor) => format!("; continue with --cursor {cursor}"),
+                None if self.has_pages => "; --cursor start lists all of them in pages".to_owned(),
+                None => String::new(),
+            };
+            notes.push(format!("more tasks may match{remedy}"));
+        }
+        notes
     }
 }
 

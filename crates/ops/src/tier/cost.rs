@@ -36,6 +36,8 @@ pub struct DailyStorageCost {
     bytes: u64,
     /// Usage by topic, most expensive first.
     topics: Vec<TopicStorageCost>,
+    /// Whether there are topics beyond the limit.
+    has_more: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -57,11 +59,14 @@ impl Operation for Cost {
 
     async fn run(self, session: &Session) -> Result<DailyStorageCost, OpError> {
         let mut control = session.control().await?;
-        let request = DescribeStorageRequest { costs: self.limit };
+        let request = DescribeStorageRequest { costs: self.limit + 1 };
         let response = call(control.describe_storage(request)).await;
         let response = response
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;
-        Ok(DailyStorageCost::new(response))
+        let mut cost = DailyStorageCost::new(response);
+        cost.has_more = cost.topics.len() > self.limit as usize;
+        cost.topics.truncate(self.limit as usize);
+        Ok(cost)
     }
 }
 
@@ -84,6 +89,7 @@ impl DailyStorageCost {
             reads: daily(response.reads),
             bytes: daily(response.bytes),
             topics: topics.collect(),
+            has_more: false,
         }
     }
 }
@@ -105,6 +111,12 @@ impl Output for DailyStorageCost {
             self.reads,
             megabytes(self.bytes),
             measured_ms / 1000
+        )
+    }
+
+    fn notes(&self) -> Vec<String> {
+        Vec::from_iter(
+            self.has_more.then(|| "there are more topics; --limit shows them".to_owned()),
         )
     }
 }

@@ -64,6 +64,9 @@ pub struct Messages {
     messages: Vec<MessageView>,
     #[serde(skip)]
     cut: bool,
+    /// Whether there are as many messages as were requested.
+    #[serde(skip)]
+    is_full: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -116,8 +119,9 @@ impl Operation for Peek {
         if form != AvroJson::Natural {
             decode_again(&mut response.messages, form, &topic, session).await?;
         }
+        let is_full = response.messages.len() >= self.count as usize;
         let messages = response.messages.into_iter().map(MessageView::from).collect();
-        Ok(Messages { messages, cut: response.cut })
+        Ok(Messages { messages, cut: response.cut, is_full })
     }
 }
 
@@ -217,6 +221,9 @@ impl Output for Messages {
                 "the response reached its size limit; continue with --from offset:{}",
                 last.offset.saturating_add(1)
             )],
+            _ if self.is_full => {
+                vec!["there may be more messages; -n and --from show others".to_owned()]
+            }
             _ => Vec::new(),
         }
     }
@@ -263,6 +270,7 @@ mod tests {
                 message(9, &[0xff]),
             ],
             cut: true,
+            is_full: false,
         };
         expect![[r#"
             TOPIC       OFFSET  PUBLISHED                 KEY   SIZE  ATTRIBUTES  ENCODING  PAYLOAD

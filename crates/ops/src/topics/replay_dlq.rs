@@ -120,6 +120,9 @@ pub struct ReplayReport {
     warnings: Vec<String>,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
     letters: Vec<DeadLetterOutcome>,
+    /// Whether `--limit` has ended the replay before its last dead letter.
+    #[serde(skip)]
+    is_limited: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -192,6 +195,7 @@ impl Operation for ReplayDlq {
             let refused = if self.dry_run { replay.failed } else { 0 };
             if self.limit.is_some_and(|limit| replay.replayed >= limit || refused > limit) {
                 close(session, &mut control, request).await;
+                replay.is_limited = true;
                 return replay.complete();
             }
             request.from = Some(next);
@@ -378,6 +382,12 @@ impl Output for ReplayReport {
             notes.push(format!("runs again: {}", one_line(&Vec::from_iter(steps).join(", "))));
         }
         notes.extend(self.warnings.iter().map(|warning| one_line(warning)));
+        if self.repeated_steps.len().max(self.warnings.len()) >= NAMED_LEN {
+            notes.push(format!("at most {NAMED_LEN} steps and {NAMED_LEN} warnings are shown"));
+        }
+        if self.is_limited {
+            notes.push("--limit was reached, so later dead letters were not examined".to_owned());
+        }
         if self.failed > 1 && !self.dry_run {
             notes.push(format!("{} dead letters stay pending; --dry-run lists them", self.failed));
         }

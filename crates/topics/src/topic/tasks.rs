@@ -9,9 +9,10 @@ use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::EXPIRY_LEVEL;
 use danube_catalog::time_limits::check_task;
-use danube_core::delivery::TaskDeliveryStatus;
+use danube_core::delivery::{ScannedTasks, TaskDeliveryStatus, TaskScan};
 use danube_core::task::{TaskOptions, TaskState, attribute};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName, WallMs};
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
@@ -55,6 +56,8 @@ pub enum TaskSelector {
     At(Vec<Offset>),
     /// Unfinished tasks, up to roughly this many in each state.
     Unfinished(usize),
+    /// The next tasks that may match the filters of a listing.
+    Scan(TaskScan),
     /// The latest tasks in each of these states, which are `blocked` or finished.
     Latest {
         states: Vec<TaskState>,
@@ -75,8 +78,21 @@ pub struct TaskInspection {
     /// For [`TaskSelector::Latest`], the number of all tasks in its states, if that is known.
     pub total: Option<u64>,
     pub tasks: Vec<InspectedTask>,
+    /// For [`TaskSelector::Scan`], the offsets that are left.
+    pub unscanned: Range<Offset>,
     /// The next time at which one of the tasks expires without the actor noticing.
     pub next_expiry: Option<WallMs>,
+}
+
+impl TaskInspection {
+    /// Returns the matches of one subscription. The scan ends where the first of them stops.
+    pub(super) fn note_scan(&mut self, scanned: ScannedTasks) -> Vec<Offset> {
+        let len = |offsets: &Range<Offset>| offsets.end.0 - offsets.start.0;
+        if len(&scanned.rest) > len(&self.unscanned) {
+            self.unscanned = scanned.rest;
+        }
+        scanned.matches
+    }
 }
 
 pub struct InspectedTask {

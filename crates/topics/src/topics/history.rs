@@ -7,17 +7,20 @@ use crate::scan;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
-use danube_core::task::history_index::HistoryIndex;
+use danube_core::task::history_index::{HistoryIndex, union};
 use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::task_event::StoredEvent;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 /// A search reads the log backwards in aligned blocks of this many records.
 const BLOCK_LEN: u64 = 128;
 const READ_BYTES_MAX: usize = 1 << 20;
+/// The number of blocks that are indexed even after a deadline, so that each call makes progress.
+const GUARANTEED_READS: usize = 8;
 
 /// The index of a history log. Another ownership epoch may have other records at the same offsets.
 pub(super) struct EpochIndex {
@@ -54,6 +57,62 @@ impl Topics {
         Ok(())
     }
 
+    /// Returns ascending ranges that cover the tasks in the history of `queue`. If the history is
+    /// not indexed by the `deadline`, returns `None`, and the next call continues.
+    ///
+    /// # Errors
+    /// As [`search_history`](Self::search_history).
+    pub async fn tasks_in_history(
+        &self,
+        queue: TopicId,
+        deadline: Instant,
+        budget: &ReadBudget,
+    ) -> Result<Option<Vec<Range<Offset>>>, Fault> {
+        let kind = Companion::History;
+        self.serve_here(queue, kind).await?;
+        let view = self.deps.catalog.view();
+        let Some(history) = view.companion(queue, kind) else { return Ok(Some(Vec::new())) };
+        let log = self.log_of(&kind.topic(queue), history)?;
+        let index = self.history_index(history.id, history.epoch);
+        let bounds = log.bounds();
+        let gaps = log.gaps();
+        let mut tasks = Vec::new();
+        let mut reads = 0;
+        let mut end = bounds.next.0;
+        while end > bounds.start.0 {
+            tokio::task::consume_budget().await;
+            if let Some(gap) = gaps.iter().find(|gap| gap.contains(&Offset(end - 1))) {
+                end = gap.start.0;
+                continue;
+            }
+            let known = index.lock().ending_at(end).cloned();
+            let run = match known {
+                Some(run) => run,
+                None if reads >= GUARANTEED_READS && Instant::now() >= deadline => return Ok(None),
+                None => {
+                    // Only whole blocks stay in the index.
+                    reads += usize::from(end.is_multiple_of(BLOCK_LEN));
+                    let block = (end - 1) / BLOCK_LEN * BLOCK_LEN..end;
+                    let (start, events) = read_last_run(&log, block, &index, budget).await?;
+                    HistorySearch::summarize(start..end, &events)
+                }
+            };
+            tasks.extend(run.tasks);
+            end = run.records.start;
+        }
+        Ok(Some(union(tasks)))
+    }
+
+    /// Waits for a companion of `queue` that another broker still has.
+    async fn serve_here(&self, queue: TopicId, kind: Companion) -> Result<(), Fault> {
+        let node = self.deps.catalog.node();
+        if self.deps.catalog.view().companion(queue, kind).is_some_and(|found| found.owner != node)
+        {
+            self.serve_companion(queue, kind).await?;
+        }
+        Ok(())
+    }
+
     async fn search_events(
         &self,
         queue: TopicId,
@@ -64,11 +123,7 @@ impl Topics {
         if search.is_complete() {
             return Ok(());
         }
-        let node = self.deps.catalog.node();
-        if self.deps.catalog.view().companion(queue, kind).is_some_and(|found| found.owner != node)
-        {
-            self.serve_companion(queue, kind).await?;
-        }
+        self.serve_here(queue, kind).await?;
         let view = self.deps.catalog.view();
         let Some(history) = view.companion(queue, kind) else { return Ok(()) };
         let log = self.log_of(&kind.topic(queue), history)?;

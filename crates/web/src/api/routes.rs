@@ -7,7 +7,7 @@ use super::json::{
 use super::url::Target;
 use super::{
     consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, settle,
-    setup, steps, tasks, workflows,
+    setup, steps, task_admin, tasks, workflows,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -369,6 +369,9 @@ pub(super) static ROUTES: &[Route] = &[
             text("root", "Only the tasks of this tree."),
             text("key", "Only the tasks with this fairness, routing or deduplication key."),
             text("state", "Only the tasks in this state, or the `failed` ones."),
+            text("signal", "Only the tasks that wait for the signal with this name."),
+            text("needs_input", "With `true`, only the tasks that wait for an answer or a signal."),
+            text("cursor", "To list in pages: `start`, and then each page's `next_cursor`."),
             number("limit", tasks::LIMIT, "The most tasks to return; 100 by default."),
         ],
         headers: &[],
@@ -408,6 +411,29 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::Json(schema::<task_json::ResumeRequest>),
         response: Content::Json(schema::<task_json::ResumeResponse>),
         handler: |call| Box::pin(tasks::resume(call)),
+    },
+    Route {
+        id: "retryTask",
+        target: Target::TaskVerb("retry"),
+        rpc: Some(of_method("TaskAdmin", "retry_task")),
+        description: "Runs a failed task again. Needs `ManageTopic` and `ReadPayload`, for a dead \
+                      letter also on its topic, and then `Produce` too.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_admin::RetryRequest>),
+        response: Content::Json(schema::<task_admin::RetryResponse>),
+        handler: |call| Box::pin(task_admin::retry(call)),
+    },
+    Route {
+        id: "setPaused",
+        target: Target::Topic("pause"),
+        rpc: Some(of_method("TaskAdmin", "set_queue_paused")),
+        description: "Pauses or resumes delivery. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_admin::PauseRequest>),
+        response: Content::Json(schema::<task_admin::PauseResponse>),
+        handler: |call| Box::pin(task_admin::pause(call)),
     },
     Route {
         id: "setSchedule",

@@ -105,7 +105,13 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         state: call.query.text("state"),
         limit: call.query.number("limit", LIMIT)? as u32,
         key: call.query.text("key"),
-        ..proto::ListTasksRequest::default()
+        cursor: call.query.text("cursor"),
+        signal: call.query.text("signal"),
+        needs_input: match call.query.get("needs_input") {
+            Some("true") => true,
+            Some("false") | None => false,
+            Some(_) => return Err(Fault::invalid("`needs_input` must be `true` or `false`")),
+        },
     };
     let listed = call.backend.tasks.list_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::TaskList {
@@ -114,6 +120,8 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         total: listed.total,
         topics: listed.topics,
         gaps: listed.gaps,
+        is_truncated: listed.is_truncated,
+        next_cursor: Some(listed.next_cursor).filter(|cursor| !cursor.is_empty()),
     }))
 }
 
@@ -135,9 +143,9 @@ async fn cancel_tree(
     reason: Option<String>,
 ) -> Result<Response, Fault> {
     let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
-    let proto::CancelTasksResponse { interrupted, is_incomplete, .. } =
+    let proto::CancelTasksResponse { interrupted, is_incomplete, topics } =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
-    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
+    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete, topics }))
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {

@@ -11,13 +11,17 @@ mod awaited;
 mod chain;
 mod deferral;
 mod draft;
+mod output_copy;
 mod rewrite;
+mod signal_names;
 
 pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
 pub use deferral::{Deferral, DeferralId, DeferralTerms, Deferrals, EndSet, ParentEnd};
 pub use draft::{LogDraft, LogRefusal, RefusalKind};
+pub use output_copy::OutputCopy;
 pub use rewrite::LogRewrite;
+pub use signal_names::SignalNames;
 
 use super::records::{EndReason, TaskStep, take_range};
 use crate::ids::{Offset, TopicId};
@@ -25,7 +29,8 @@ use crate::lazy_box::SharedDefault;
 use crate::task::DiscardReason;
 use std::collections::BTreeMap;
 
-/// Maximum size of the value of a step or a signal, and of the messages of a spawn, in bytes.
+/// Maximum size of the messages of a spawn, and by default of the value of a step or a signal, in
+/// bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Maximum length of the name of a step, a signal or a part, of a signal's id, and of a content
 /// type, in bytes.
@@ -197,9 +202,16 @@ pub struct TaskLog {
     pub wait: Option<LogWait>,
     /// Whether the step log has been [rewritten](LogRewrite), if only to nothing.
     pub is_rewritten: bool,
+    /// Whether the output is a workflow's, which does not expire while the task is unfinished.
+    pub keeps_output: bool,
 }
 
 impl TaskLog {
+    /// Returns a log if it must last for as long as the task is unfinished.
+    pub fn kept(&self, kind: LogKind) -> Option<Chain> {
+        self.chain(kind).copied().filter(|_| kind == LogKind::Steps || self.keeps_output)
+    }
+
     /// Returns whether the task can still get the steps of a task that it retries.
     pub fn may_inherit(&self) -> bool {
         self.steps.is_none() && !self.is_rewritten
@@ -365,6 +377,11 @@ impl LogTable {
         let deferrals = self.deferrals.iter().map(|(_, deferral)| deferral.spawn.record);
         let cancellations = self.cancellations.values().map(|log| log.oldest);
         logs.chain(spawns).chain(deferrals).chain(cancellations).min()
+    }
+
+    /// Returns the lowest record of the output topic that a workflow needs.
+    pub fn oldest_output(&self) -> Option<Offset> {
+        self.by_task.values().filter_map(|log| Some(log.kept(LogKind::Output)?.oldest)).min()
     }
 
     /// Returns an upper bound of the table's size in the journal.

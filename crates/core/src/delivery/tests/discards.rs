@@ -3,6 +3,8 @@
 use super::super::records::EndReason;
 use super::super::*;
 use super::script::config;
+use crate::delivery::{TaskFilter, TaskScan};
+use crate::task::StateFilter;
 use crate::task::TaskState;
 
 /// An engine on a log of ten messages, and the progress that its journal gives.
@@ -109,4 +111,37 @@ fn a_purge_that_could_not_be_recorded_leaves_the_outcome_unknown() {
     queue.missing.purged_to = Offset(3);
     assert_eq!(queue.journal.tasks().outcomes, Default::default());
     assert_eq!(queue.states(0), "unknown cancelled unknown waiting done waiting");
+}
+
+#[test]
+fn a_scan_finds_each_task_once_however_often_it_stops() {
+    let mut queue = Queue::new(OutcomeRecords::Rare);
+    queue.send(EngineEvent::Purged { to: Offset(3) });
+    let only = StateFilter::Only;
+    for (state, includes_finished, expected) in [
+        (StateFilter::Any, false, vec![3, 5]),
+        (StateFilter::Any, true, vec![5, 4, 3, 0]),
+        (only(TaskState::Parked), false, vec![]),
+        (only(TaskState::Done), true, vec![4, 0]),
+        (only(TaskState::Cancelled), true, vec![1]),
+        (only(TaskState::Discarded), true, vec![2]),
+    ] {
+        for len_max in 1..4 {
+            let mut scan = TaskScan {
+                filter: TaskFilter { state, input: None, includes_finished },
+                offsets: Offset(0)..Offset(6),
+                recorded: [Offset(0)..Offset(1), Offset(3)..Offset(6)].into(),
+                includes_unread: false,
+                len_max,
+            };
+            let mut found = Vec::new();
+            while !scan.offsets.is_empty() {
+                let scanned = queue.engine.scan_tasks(Tick(0), Offset(0), &scan);
+                assert!(scanned.matches.len() <= len_max);
+                found.extend(scanned.matches.iter().map(|offset| offset.0));
+                scan.offsets = scanned.rest;
+            }
+            assert_eq!(found, expected, "{state:?}");
+        }
+    }
 }

@@ -12,7 +12,7 @@ async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
     let (node, client) = start().await;
     let _worker = worker(&client).await;
     let mut mcp = Mcp::start(&node, &["--toolset", "tasks"]);
-    assert_eq!(mcp.names("tools/list", "tools").len(), 17);
+    assert_eq!(mcp.names("tools/list", "tools").len(), 18);
     let len = mcp.request("tools/list", json!({})).to_string().len();
     assert!(len < 15_000, "{len}");
     assert_eq!(mcp.call("create_topic", &json!({"name": "t"}))["code"], -32602);
@@ -20,6 +20,8 @@ async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
     let task = mcp.ok("submit_task", &json!({"topic": "jobs", "message": "ask"}))["task"].take();
     let wait = json!({"task": task, "wait": "60s", "stop_if_parked": true});
     assert_eq!(mcp.ok("get_task_result", &wait)["detail"], "may I?");
+    let page = mcp.ok("list_tasks", &json!({"needs_input": true, "cursor": "start"}));
+    assert_eq!((&page["tasks"][0]["id"], &page["next_cursor"]), (&task, &Value::Null));
     mcp.ok("resume_task", &json!({"task": task, "answer": "yes"}));
     assert_eq!(mcp.ok("get_task_result", &wait)["result"]["payload"], "yes");
     assert!(mcp.call("get_task_result", &wait).to_string().contains("untrusted"));

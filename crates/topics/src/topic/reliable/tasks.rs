@@ -237,6 +237,9 @@ impl ReliableTopic {
                 | TaskSelector::Watch(offsets, _)
                 | TaskSelector::Follow(offsets, _) => offsets.iter().copied().collect(),
                 TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
+                TaskSelector::Scan(scan) => {
+                    BTreeSet::from_iter(inspection.note_scan(engine.scan_tasks(now, *start, scan)))
+                }
             };
             inspection.tasks.extend(offsets.into_iter().map(|offset| {
                 let status = engine.true_status(now, offset, *start, &missing);
@@ -269,6 +272,9 @@ impl ReliableTopic {
                         .collect()
                 }
                 TaskSelector::Latest { .. } => Vec::new(),
+                TaskSelector::Scan(scan) => {
+                    inspection.note_scan(scan.without_subscription(&missing))
+                }
                 TaskSelector::At(offsets)
                 | TaskSelector::Watch(offsets, _)
                 | TaskSelector::Follow(offsets, _) => offsets.clone(),
@@ -296,6 +302,7 @@ impl ReliableTopic {
             };
             inspection.tasks.extend(offsets.into_iter().map(without_subscription));
         }
+        inspection.tasks.retain(|task| !inspection.unscanned.contains(&task.offset));
         if let TaskSelector::Latest { states, len_max } = selector {
             let listed = inspection.tasks.len();
             inspection.total = if self.subscriptions.all().is_empty() {

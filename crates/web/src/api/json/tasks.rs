@@ -86,6 +86,12 @@ pub(crate) struct Task {
     /// What a task that is parked on its step log waits for: `signal`, `children`, `time` or `code`.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaits: Option<String>,
+    /// The names of the signals that the task waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    signals: Vec<String>,
+    /// Whether it also waits for signals that its worker has not named.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_unnamed_signals: bool,
     /// Since when the task is held, because its replay has left the recorded path.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_since: Option<u64>,
@@ -129,6 +135,8 @@ impl From<proto::Task> for Task {
             steps: Some(task.steps).filter(|len| *len > 0),
             output_records: Some(task.output_records).filter(|len| *len > 0),
             awaits: Some(task.awaits).filter(|awaits| !awaits.is_empty()),
+            signals: task.signals,
+            has_unnamed_signals: task.has_unnamed_signals,
             held_since: Some(task.held_since).filter(|at| *at > 0),
         }
     }
@@ -212,7 +220,7 @@ impl From<proto::Event> for TaskEvent {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct TaskList {
-    /// The tasks that match the query, running ones first.
+    /// The tasks that match the query. Without a cursor, running ones come first.
     pub tasks: Vec<Task>,
     /// The number of tasks in each state, among those that the broker examined for this listing.
     pub states: BTreeMap<String, u64>,
@@ -224,6 +232,11 @@ pub(crate) struct TaskList {
     pub topics: Vec<String>,
     /// Descriptions of what the broker could not examine for this task listing, and why.
     pub gaps: Vec<String>,
+    /// Whether more tasks may match, because a limit was reached.
+    pub is_truncated: bool,
+    /// With `cursor`: that of the next page, even after an empty one. Absent after the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_cursor: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -271,6 +284,9 @@ pub(crate) struct CancelResponse {
     /// Whether descendants of the task may go on, because not all could be found or cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
+    /// The other queues on which descendants were cancelled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub topics: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]

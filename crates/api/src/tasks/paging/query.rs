@@ -1,0 +1,102 @@
+//! The filters of a listing, as they apply to the row of a task.
+
+use danube_catalog::Catalog;
+use danube_core::Fault;
+use danube_core::delivery::task_log::Awaited;
+use danube_core::delivery::{InputFilter, TaskFilter};
+use danube_core::task::{KEY_LEN_MAX, StateFilter, TaskId, TaskState};
+use danube_wire::proto::task::{ListTasksRequest, Task};
+
+pub(in crate::tasks) struct TaskQuery {
+    pub(in crate::tasks) filter: TaskFilter,
+    /// Empty if the request has no key.
+    key: String,
+    /// The requested root and its former ids, if there is one.
+    roots: Vec<String>,
+}
+
+/// Returns whether the request selects tasks by the answer or signal that they need.
+pub(in crate::tasks) fn is_by_input(request: &ListTasksRequest) -> bool {
+    request.needs_input || !request.signal.is_empty()
+}
+
+pub(super) fn includes_finished(request: &ListTasksRequest) -> bool {
+    let is_search = !request.key.is_empty() || !request.root.is_empty();
+    match StateFilter::parse(&request.state) {
+        Ok(StateFilter::Any) => is_search && !is_by_input(request),
+        state => state.is_ok_and(StateFilter::is_outcome),
+    }
+}
+
+impl TaskQuery {
+    /// # Errors
+    /// `Invalid` for an unknown state, and for fields that exclude each other.
+    pub(in crate::tasks) fn parse(
+        request: &ListTasksRequest,
+        catalog: &Catalog,
+    ) -> Result<TaskQuery, Fault> {
+        let state = StateFilter::parse(&request.state)?;
+        if is_by_input(request)
+            && !matches!(state, StateFilter::Any | StateFilter::Only(TaskState::Parked))
+        {
+            return Err(Fault::invalid(format!(
+                "only parked tasks wait for an answer or a signal; omit the state `{}`",
+                state.as_str()
+            )));
+        }
+        if !request.task.is_empty() && (is_by_input(request) || !request.cursor.is_empty()) {
+            return Err(Fault::invalid("`task` excludes `cursor`, `signal` and `needs_input`"));
+        }
+        let input = match request.signal.as_str() {
+            "" => request.needs_input.then_some(InputFilter::Any),
+            name => Some(InputFilter::Signal(name.to_owned())),
+        };
+        let mut roots = Vec::from_iter(Some(request.root.clone()).filter(|root| !root.is_empty()));
+        if let Ok(id) = request.root.parse::<TaskId>() {
+            roots.extend(catalog.former_ids(&id).iter().map(ToString::to_string));
+        }
+        Ok(TaskQuery {
+            filter: TaskFilter { state, input, includes_finished: includes_finished(request) },
+            key: request.key[..request.key.floor_char_boundary(KEY_LEN_MAX)].to_owned(),
+            roots,
+        })
+    }
+
+    /// Returns whether the task `id` has the key and is in the tree. Its message alone shows that.
+    pub(super) fn accepts_message(&self, id: &str, task: &Task) -> bool {
+        let keys = [&task.key, &task.routing_key, &task.dedup_key];
+        let mut lineage = [&task.root, &task.parent].into_iter().chain(&task.ancestors);
+        let is_in_tree = self.roots.first().is_none_or(|root| root == id)
+            || lineage.any(|name| self.roots.contains(name));
+        is_in_tree && (self.key.is_empty() || keys.contains(&&self.key))
+    }
+
+    /// Applies all filters but the name of the signal.
+    pub(super) fn accepts(&self, task: &Task) -> bool {
+        let TaskFilter { state, input, includes_finished } = &self.filter;
+        let needs_input = task.state() == TaskState::Parked
+            && (task.awaits.is_empty() || task.awaits == Awaited::Signal.as_str());
+        state.selects(task.state())
+            && (*includes_finished || !task.state().has_ended())
+            && (*state != StateFilter::Held || task.held_since > 0)
+            && !(state.is_outcome() && task.is_retried)
+            && (input.is_none() || needs_input)
+            && self.accepts_message(&task.id, task)
+    }
+
+    pub(super) fn accepts_signals(&self, task: &Task) -> bool {
+        match &self.filter.input {
+            Some(InputFilter::Signal(name)) => task.signals.contains(name),
+            _ => true,
+        }
+    }
+
+    /// Completes a row: only a tree has spans, and it knows its root by the requested id.
+    pub(super) fn present(&self, task: &mut Task) {
+        match self.roots.first() {
+            None => task.spans = Vec::new(),
+            Some(root) if self.roots.contains(&task.parent) => task.parent.clone_from(root),
+            Some(_) => {}
+        }
+    }
+}
