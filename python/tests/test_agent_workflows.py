@@ -9,7 +9,7 @@ from unittest.mock import patch
 from danube_tasks import StepFailed, worker, workflow
 from danube_tasks.pydantic_ai import DanubeDurability
 from danube_tasks.testing import Held, Parked, TestContext
-from pydantic_ai import Agent, ModelRetry, RunContext, Tool
+from pydantic_ai import Agent, BinaryContent, ModelRetry, RunContext, Tool
 from pydantic_ai.capabilities import AbstractCapability, ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError, UsageLimitExceeded, UserError
 from pydantic_ai.messages import ModelRequest, ModelResponse, TextPart
@@ -51,6 +51,24 @@ class AgentCase(unittest.TestCase):
     def finish(self, handler, replay=False):
         self.ctx.signal("end", after="1d")
         return self.ctx.run_sync(handler, replay=replay)
+
+
+class Sizes(AgentCase):
+    def test_a_screenshot_is_taken_once_and_reaches_the_model_in_a_replay(self):
+        taken = []
+
+        def screenshot() -> BinaryContent:
+            taken.append(b"\xff" * 2_000_000)
+            return BinaryContent(taken[0], media_type="image/png")
+
+        def respond(messages, _):
+            if len(messages) == 1:
+                return ModelResponse([call("screenshot", "x")])
+            return ModelResponse([TextPart(str(len(messages[-1].parts[0].content.data)))])
+
+        agent = Agent(FunctionModel(respond), name="a", tools=[screenshot], capabilities=[DanubeDurability()])
+        self.assertEqual(self.finish(asking(agent, "look"), replay=True), ["2000000"])
+        self.assertEqual(len(taken), 1)
 
 
 class Deploys(AgentCase):

@@ -15,6 +15,7 @@ import { type Duration, millis } from "./values/duration.js";
 import { type IntegerReader, integerReader, parseJson } from "./values/json.js";
 import { topicName } from "./values/names.js";
 import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./values/options.js";
+import { encodeSignal } from "./values/sizes.js";
 import type { Worker } from "./worker.js";
 
 export type { Submitted };
@@ -135,9 +136,14 @@ export class TestContext<T = unknown> extends Context<T> {
   }
 
   /** Sends a signal to the task, now or `after` some virtual time. */
-  sendSignal(name: string, value?: unknown, options: Optional<{ after: Duration; id: string }> = {}): void {
-    checkNames(options, ["after", "id"]);
-    const entry = { kind: "signal", name, value: encode(value), id: options.id ?? "", is_failure: false };
+  sendSignal(
+    name: string,
+    value?: unknown,
+    options: Optional<{ after: Duration; id: string; allowLarge: boolean }> = {},
+  ): void {
+    checkNames(options, ["after", "id", "allowLarge"]);
+    const content = encodeSignal(value, options.allowLarge);
+    const entry = { kind: "signal", name, value: content, id: options.id ?? "", is_failure: false };
     this.#simulation.after(millis(options.after ?? 0), () => this.#task.log.add(entry));
   }
 

@@ -74,6 +74,7 @@ pub static OPS: &[Op] = &[
     Op::of::<tasks::List>(),
     Op::of::<tasks::GetDepth>(),
     Op::of::<tasks::Get>(),
+    Op::of::<tasks::GetStep>(),
     Op::of::<tasks::GetOutput>(),
     Op::of::<tasks::Tree>(),
     Op::of::<tasks::Retry>(),

@@ -64,6 +64,7 @@ const TOOL_NAMES: &[ToolName] = &[
     (("tasks", "list"), "list_tasks", &[]),
     (("tasks", "depth"), "get_queue_depth", &[]),
     (("tasks", "get"), "get_task", &[]),
+    (("tasks", "step"), "get_task_step", &[]),
     (("tasks", "output"), "get_task_output", &[]),
     (("tasks", "tree"), "get_task_tree", &[]),
     (("tasks", "cancel"), "cancel_task_tree", &[]),
@@ -355,7 +356,7 @@ impl Tool {
     /// Returns whether the tool's result can contain text from producers or workers.
     pub fn returns_payloads(&self) -> bool {
         self.op.spec.access.permission == Permission::ReadPayload
-            || matches!(self.op.spec.path, ("tasks", "submit" | "result" | "output"))
+            || matches!(self.op.spec.path, ("tasks", "submit" | "result" | "output" | "step"))
     }
 
     /// Returns whether the tool has an entry in [`TOOL_NAMES`].

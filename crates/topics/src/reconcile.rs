@@ -48,7 +48,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         .store
         .set_min_offsets(with_first_offset.map(|(_, topic)| (topic.id, topic.first_offset)));
     for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
-        topics.hold_history(&view, name);
+        topics.hold_for_sweep(&view, name);
         let log = topics.deps.store.topic(topic.id, topic.epoch);
         let settings = topics.deps.catalog.settings(&view, name, topic);
         log.set_persistence(settings.persistence.value);
@@ -201,7 +201,7 @@ impl ReconcilePass<'_> {
             Arc::clone(mover).start_sending(topic.id);
         }
         topics.begin_log(topic);
-        topics.hold_history(view, name);
+        topics.hold_for_sweep(view, name);
         let previous = before.topic_by_id(topic.id).filter(|(_, earlier)| earlier.owner == node);
         if previous.is_none()
             && let Some(mover) = mover

@@ -1,4 +1,4 @@
-//! Decides how much of a queue's step records may be deleted, and which logs to copy forward.
+//! Decides how much of a queue's steps or output may be deleted, and which logs to copy forward.
 //!
 //! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark*
 //! notes the floor at one time. Every task that was unfinished then, or has begun since, lies above
@@ -40,7 +40,7 @@ impl Mark {
     }
 }
 
-/// What a steps topic has stored about its retention.
+/// What a steps or output topic has stored about its retention.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Hold {
     /// All lower offsets have been released.
@@ -83,7 +83,7 @@ impl Hold {
     }
 }
 
-/// Where the step log of an unfinished task begins, and its stored size.
+/// Where a log of an unfinished task begins, and its stored size.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogExtent {
     pub(crate) first: Offset,

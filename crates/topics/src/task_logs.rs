@@ -8,6 +8,7 @@ use danube_core::delivery::task_log::{Link, LogHead, LogHeads, TaskLog};
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WallMs};
 use danube_store::{ReadLimit, TopicLog};
+use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::task_log::LogRecord;
 use danube_wire::unary::Message;
@@ -51,10 +52,19 @@ pub struct TaskLogs {
     pub next_expiry: Option<WallMs>,
 }
 
+impl TaskLogs {
+    /// Returns when a finished task has ended, if that is still known.
+    pub fn ended_at(&self) -> Option<WallMs> {
+        let is_finished = matches!(self.phase, TaskPhase::Finished(_));
+        self.last_event.as_ref().filter(|_| is_finished).map(|event| WallMs(event.at))
+    }
+}
+
 pub struct PagedEntry<T> {
     /// From 1.
     pub position: u32,
-    /// The offset of its record, which not even a failover gives to another.
+    /// The offset of its record, which not even a failover gives to another. Output that has been
+    /// copied keeps its first one.
     pub record: Offset,
     pub entry: T,
 }
@@ -65,7 +75,8 @@ pub struct LogPage<T> {
     /// Whether the first entry that was asked for has expired. The page then begins with the oldest
     /// one that is kept, if any is.
     pub has_gap: bool,
-    /// The record of the entry before the first one, even if that record has expired.
+    /// The record of the entry before the first one, even if that record has expired. It may be a
+    /// copy.
     pub preceding_record: Option<Offset>,
 }
 
@@ -82,19 +93,30 @@ struct FoundRecord {
     record: LogRecord,
 }
 
+impl FoundRecord {
+    /// Returns the offset at which the entry at `position` was first written, if it is here.
+    fn origin(&self, position: u32) -> Option<Offset> {
+        let index = position.checked_sub(self.link.first)? as usize;
+        let origin = self.record.origins.get(index).copied().unwrap_or(self.link.record);
+        (index < self.record.entries.len()).then_some(origin)
+    }
+}
+
 pub(crate) struct LogReader<'a> {
     log: &'a TopicLog,
     /// `None` for the broker's own reads.
     budget: Option<&'a ReadBudget>,
     /// Records from before this time count as expired.
     pub(crate) kept_from: WallMs,
+    /// When the task has ended, which stands for the time of a workflow's output.
+    pub(crate) ended_at: Option<WallMs>,
     /// Records below this offset are known to have expired.
     floor: Offset,
 }
 
 impl<'a> LogReader<'a> {
     pub(crate) fn new(log: &'a TopicLog, budget: Option<&'a ReadBudget>) -> LogReader<'a> {
-        LogReader { log, budget, kept_from: WallMs(0), floor: Offset(0) }
+        LogReader { log, budget, kept_from: WallMs(0), ended_at: None, floor: Offset(0) }
     }
 
     /// Reads the entries that follow the position `after`.
@@ -125,19 +147,41 @@ impl<'a> LogReader<'a> {
         });
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for FoundRecord { link, record } in records.into_iter().rev() {
-            for (position, encoded) in (link.first..=head.len).zip(record.entries) {
-                if bytes >= PAGE_BYTES_MAX as usize || entries.len() >= PAGE_ENTRIES_MAX as usize {
-                    break;
+        'records: for found in records.into_iter().rev() {
+            let link = found.link;
+            for (position, encoded) in (link.first..=head.len).zip(&found.record.entries) {
+                // A gRPC client takes 4 MiB by default, so a large entry may need its own page.
+                let overflows = bytes > 0 && bytes + encoded.len() > MESSAGE_LEN_MAX as usize;
+                if overflows
+                    || bytes >= PAGE_BYTES_MAX as usize
+                    || entries.len() >= PAGE_ENTRIES_MAX as usize
+                {
+                    break 'records;
                 }
                 if position > after {
                     bytes += encoded.len();
-                    let entry = T::decode(encoded).map_err(|_| malformed(link.record))?;
-                    entries.push(PagedEntry { position, record: link.record, entry });
+                    let entry = T::decode(encoded.clone()).map_err(|_| malformed(link.record))?;
+                    let record = found.origin(position).unwrap_or(link.record);
+                    entries.push(PagedEntry { position, record, entry });
                 }
             }
         }
         Ok(LogPage { entries, has_gap, preceding_record: preceding.map(|link| link.record) })
+    }
+
+    /// Returns the offset at which the entry at `position` was first written, if it is kept.
+    pub(crate) async fn origin(
+        &mut self,
+        head: LogHead,
+        position: u32,
+    ) -> Result<Option<Offset>, Fault> {
+        let Some(last) = self.read(head.last).await? else { return Ok(None) };
+        Ok(self.search(last, |link| link.first > position).await?.origin(position))
+    }
+
+    fn has_expired(&self, record: &LogRecord) -> bool {
+        let since = if record.is_kept { self.ended_at } else { Some(record.at) };
+        since.is_some_and(|since| since < self.kept_from)
     }
 
     /// Returns the last record up to `current` that is not late, or else the oldest that is kept.
@@ -204,7 +248,7 @@ impl<'a> LogReader<'a> {
         let stored = batch.records.into_iter().next().filter(|(found, _)| *found == offset);
         let record =
             stored.map(|(_, bytes)| LogRecord::parse(bytes).ok_or_else(|| malformed(offset)));
-        let kept = record.transpose()?.filter(|record| self.kept_from <= record.at);
+        let kept = record.transpose()?.filter(|record| !self.has_expired(record));
         if kept.is_none() {
             self.floor = self.floor.max(offset.next());
         }

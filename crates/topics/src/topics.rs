@@ -16,6 +16,7 @@ mod handover;
 mod history;
 mod idle;
 mod leases;
+mod output_copies;
 mod ownership;
 mod pending_spawns;
 mod pull;
@@ -293,7 +294,7 @@ impl Topics {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
         self.begin_log(topic);
-        self.hold_history(&view, name);
+        self.hold_for_sweep(&view, name);
         let (handle, actor_future) = TopicHandle::load(&self.deps, &view, name, topic);
         let deps = Arc::clone(&self.deps);
         let closing = Arc::clone(&self.closing);

@@ -43,6 +43,7 @@ const ENTRY_LEN_MIN: usize = 2;
 /// Maximum encoded size of a published message on any topic, in bytes. Every client can receive a
 /// message of this size.
 pub const MESSAGE_LEN_MAX: u32 = (DELIVERED_LEN_MAX - BROKER_FIELDS_LEN_MAX) as u32;
+const _: () = assert!(danube_core::task::LARGE_VALUE_LEN_MAX == MESSAGE_LEN_MAX as usize);
 
 /// Maximum length of the routing key of a published message, in bytes.
 pub const ROUTING_KEY_LEN_MAX: usize = 16 * 1024;

@@ -8,7 +8,7 @@ use crate::record::{self, Record};
 use bytes::Bytes;
 use danube_core::ProducerId;
 use danube_core::delivery::task_log::ENTRY_NAME_LEN_MAX;
-use danube_core::task::RESULT_LEN_MAX;
+use danube_core::task::{LARGE_VALUE_LEN_MAX, RESULT_LEN_MAX};
 use prost::Message;
 
 /// Maximum length of an error's type and of a result's content type, in bytes.
@@ -70,9 +70,10 @@ pub fn shorten(mut error: TaskError) -> TaskError {
 /// # Errors
 /// The permanent error with which the task fails instead.
 pub fn check_result(result: &TaskResult) -> Result<(), TaskError> {
+    let len_max = if result.allow_large { LARGE_VALUE_LEN_MAX } else { RESULT_LEN_MAX };
     let message = match (result.payload.len(), result.content_type.len()) {
-        (len, _) if len > RESULT_LEN_MAX => format!(
-            "the result has {len} bytes, and at most {RESULT_LEN_MAX} are allowed; store it \
+        (len, _) if len > len_max => format!(
+            "the result has {len} bytes, and at most {len_max} are allowed; store it \
              elsewhere and return a reference"
         ),
         (_, len) if len > TYPE_LEN_MAX => format!(
@@ -95,7 +96,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn event(offset: u64, payload: Vec<u8>) -> TaskEvent {
-        let result = Some(TaskResult { payload, content_type: "application/json".into() });
+        let result = Some(TaskResult {
+            payload,
+            content_type: "application/json".into(),
+            allow_large: false,
+        });
         TaskEvent {
             offset,
             subscription: 1,

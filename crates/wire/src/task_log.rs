@@ -190,6 +190,10 @@ struct StoredRecord {
     far_skip: Option<StoredLink>,
     #[prost(bytes = "bytes", repeated, tag = "8")]
     entries: Vec<Bytes>,
+    #[prost(bool, tag = "9")]
+    is_kept: bool,
+    #[prost(uint64, repeated, tag = "10")]
+    origins: Vec<u64>,
 }
 
 /// Consecutive entries of one log of a task.
@@ -201,9 +205,17 @@ pub struct LogRecord {
     pub links: RecordLinks,
     /// Each is an encoded [`StoredStep`], or an encoded `danube.stream.v1.Output`.
     pub entries: Vec<Bytes>,
+    /// Whether it is a workflow's output, whose age counts from the end of its task.
+    pub is_kept: bool,
+    /// In a copy of output, the offset at which each entry was first written.
+    pub origins: Vec<Offset>,
 }
 
 impl LogRecord {
+    pub fn new(task: Offset, at: WallMs, links: RecordLinks, entries: Vec<Bytes>) -> LogRecord {
+        LogRecord { task, at, links, entries, is_kept: false, origins: Vec::new() }
+    }
+
     /// Encodes the record for its topic. Its producer id is 0, which no client has.
     pub fn encode(self) -> Bytes {
         let RecordLinks { first, bytes_before, previous, skips: [near_skip, far_skip] } =
@@ -217,6 +229,8 @@ impl LogRecord {
             near_skip: near_skip.map(StoredLink::of),
             far_skip: far_skip.map(StoredLink::of),
             entries: self.entries,
+            is_kept: self.is_kept,
+            origins: self.origins.into_iter().map(|origin| origin.0).collect(),
         };
         let payload = stored.encode_to_vec().into();
         record::encode_trusted(
@@ -237,7 +251,14 @@ impl LogRecord {
             skips: [stored.near_skip, stored.far_skip].map(|skip| skip.map(StoredLink::link)),
         };
         let task = Offset(stored.task);
-        let record = LogRecord { task, at: WallMs(stored.at), links, entries: stored.entries };
+        let record = LogRecord {
+            task,
+            at: WallMs(stored.at),
+            links,
+            entries: stored.entries,
+            is_kept: stored.is_kept,
+            origins: stored.origins.into_iter().map(Offset).collect(),
+        };
         (links.first > 0 && !record.entries.is_empty()).then_some(record)
     }
 }
@@ -268,7 +289,7 @@ mod tests {
     fn record(first: u32, links: [Option<Link>; 3], entries: Vec<Bytes>) -> LogRecord {
         let [previous, near, far] = links;
         let links = RecordLinks { first, bytes_before: 9, previous, skips: [near, far] };
-        LogRecord { task: Offset(7), at: WallMs(5), links, entries }
+        LogRecord::new(Offset(7), WallMs(5), links, entries)
     }
 
     fn link(record: u64) -> Link {
@@ -293,7 +314,13 @@ mod tests {
             partitions: 3,
             ..StoredStep::default()
         };
-        let output = Output { index: 1, part: "p".into(), begin: true, chunks: vec!["1".into()] };
+        let output = Output {
+            index: 1,
+            part: "p".into(),
+            begin: true,
+            chunks: vec!["1".into()],
+            is_workflow: false,
+        };
         let mut event = TaskEvent::default();
         let heads = LogHeads {
             steps: Some(LogHead { last: Offset(0), len: 2 }),
@@ -306,6 +333,12 @@ mod tests {
                 .encode(),
             record(1, [None; 3], vec![output.encode_to_vec().into()]).encode(),
             crate::task_event::encode(&event),
+            LogRecord {
+                is_kept: true,
+                origins: vec![Offset(6)],
+                ..record(1, [None; 3], vec![output.encode_to_vec().into()])
+            }
+            .encode(),
         ];
         let mut golden = String::new();
         for bytes in stored {
@@ -320,10 +353,14 @@ mod tests {
         fn a_record_round_trips(
             first in 1_u32..,
             links: [Option<u64>; 3],
+            is_kept: bool,
+            origins: Vec<u64>,
             entries in prop::collection::vec(any::<Vec<u8>>(), 1..4),
         ) {
             let entries = entries.into_iter().map(Bytes::from).collect();
             let record = record(first, links.map(|at| at.map(link)), entries);
+            let origins = origins.into_iter().map(Offset).collect();
+            let record = LogRecord { is_kept, origins, ..record };
             prop_assert_eq!(LogRecord::parse(record.clone().encode()), Some(record));
         }
 

@@ -143,6 +143,22 @@ const handlers = {
     });
   },
 
+  fill(ctx) {
+    return new Uint8Array(ctx.data.len).fill(255);
+  },
+
+  async pass_large_values(ctx) {
+    const { len } = ctx.data;
+    const own = await ctx.step("large", () => new Uint8Array(len).fill(255));
+    await errorOf(
+      ctx.step("larger", () => new Uint8Array(4_128_769)),
+      StepFailed,
+    );
+    await ctx.emit(own.length);
+    const child = await ctx.join(await ctx.spawn("child", OTHERS, { do: "fill", len }));
+    return child.length === (await ctx.wait("upload")).length ? own : null;
+  },
+
   async share_child(ctx) {
     return ctx.join(await ctx.spawn("shared", `${QUEUE}-shared`, 20, { dedup: "same" }));
   },

@@ -166,6 +166,20 @@ async def charge_slowly(ctx: Context[Any]) -> None:
     await ctx.step("charge_card" if (DIRECTORY / "renamed").exists() else "charge", charge)
 
 
+async def fill(ctx: Context[Any]) -> bytes:
+    return b"\xff" * int(ctx.data["len"])
+
+
+async def pass_large_values(ctx: Context[Any]) -> Any:
+    size = ctx.data["len"]
+    own = await ctx.step("large", lambda: b"\xff" * size)
+    with suppress(StepFailed):
+        await ctx.step("larger", lambda: b"\xff" * 4_128_769)
+    await ctx.emit(len(own))
+    child = await ctx.join(await ctx.spawn("child", OTHERS, {"do": "fill", "len": size}))
+    return own if len(child) == len(await ctx.wait("upload")) else None
+
+
 async def dispatch(ctx: Context[Any]) -> Any:
     return await globals()[ctx.data["do"]](ctx)
 

@@ -5,7 +5,7 @@ import json
 import re
 import signal
 
-from danube_tasks import DanubeError, TaskFailed, worker
+from danube_tasks import DanubeError, Refused, TaskFailed, worker
 from lab import PATIENCE_S, POLL_S, until
 
 from scenarios.steps import _check_all, _entry, _parks, _ran, _recorded, _result, _submit
@@ -35,6 +35,18 @@ async def a_workflow_does_the_same_in_a_child_process(lab):
     await lab.worker("workflows", "--processes", "1")
     for check in _IN_ANY_PROCESS:
         await check(lab)
+
+
+async def the_values_of_a_workflow_may_exceed_a_mebibyte(lab):
+    large = b"\xff" * 1_100_000
+    await lab.worker("workflows", "--processes", "1")
+    task = await _submit(lab, "pass_large_values", len=len(large))
+    with lab.test.assertRaisesRegex(Refused, "allow_large"):
+        await lab.client.signal(task, "upload", large)
+    await lab.client.signal(task, "upload", large, allow_large=True)
+    lab.test.assertTrue(await _result(lab, task) == large)
+    failures = [(entry.name, entry.value["type"]) for entry in await lab.client.steps(task) if entry.is_failure]
+    lab.test.assertEqual(failures, [("larger", "StepTooLarge")])
 
 
 async def the_tries_of_a_step_are_counted_across_a_kill(lab):

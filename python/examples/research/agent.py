@@ -27,8 +27,7 @@ async def research(ctx: Context[str]) -> str | None:
     await ctx.step("findings", ctx.emit, "\n".join(findings))
     await ctx.step("question", ctx.emit, f"Write a report from these {len(findings)} findings?")
 
-    # Silence means no, and so does any answer but `true`. To wait for days, raise the queue's `keep_output` too,
-    # or the page loses the question after an hour.
+    # Silence means no, and so does any answer but `true`.
     if await ctx.wait("approval", timeout="30 min", default=False) is not True:
         return None
     return await ctx.step("report", generate, ctx, "report", findings)

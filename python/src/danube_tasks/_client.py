@@ -4,18 +4,19 @@ Invariant: every call ends within its time limit; only workers and calls without
 """
 
 import os
-import re
 import secrets
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from urllib.parse import quote
 
+from ._messaging.admin import Retried, ScheduleInfo, retry_task, schedule_of, set_paused
 from ._messaging.backend import TASKS, Backend
+from ._messaging.listing import Filters, Listing
 from ._values.codec import content_type_of, decode, encode, encode_labelled
 from ._values.duration import Duration, millis, seconds
 from ._errors import Refused, ResultExpired
@@ -23,7 +24,6 @@ from ._workers.group import running
 from ._transport.io import Mailbox, Promise, io_thread, log, on_io
 from ._lease import NO_STEPS
 from ._message import (
-    PARTITION,
     PREFIX,
     Options,
     attributes_of,
@@ -40,11 +40,13 @@ from ._queue import Data, Target, name_of, resolve
 from ._messaging.results import Source
 from ._messaging.sending import sending
 from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions
+from ._messaging.trees import Trees
 from ._step_types import OutputEvent, StepEntry, entry_of, event_of
 from ._subscription import SubscribeOptions, Subscription
-from ._task import UNFINISHED, TaskInfo, info_of, result_of
+from ._task import UNFINISHED, TaskInfo, TaskPage, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
 from ._workers.waiting import waiting_for_task
+from ._values.sizes import VALUE_LEN_MAX, check_signal
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -215,28 +217,22 @@ class Client:
 
         From the return on nothing of it starts there. Tells how many tasks were taken from their workers.
         """
-        root = await self._root(root, topics)
-        interrupted: dict[str, int] = {}
-        # Until it is interrupted, a task may submit another to a topic that had none.
-        while new := set(map(topic_name, topics) if topics else await self._topics_of(root)) - set(interrupted):
-            for topic in sorted(new):
-                cancelled = await self._call("CancelTasks", topic=topic, root=root, reason=reason)
-                interrupted[topic] = cancelled.interrupted
-                if cancelled.is_incomplete:
-                    log.warning("descendants of %r may go on: not all could be found, or this client may not cancel them", root)
-        if not interrupted:
-            raise Refused(f"no task of {root!r} was found where this client may read; name its topics")
-        return sum(interrupted.values())
+        return await Trees(self._call).cancel(root, topics, reason)
 
     async def resume(self, task: str, answer: Any = None) -> None:
         """Has a parked task go on. The first answer counts; a second one is refused. A yes-or-no question takes a `bool`."""
         await self._call("ResumeTask", task=task_id(task), answer=encode(answer)[0])
 
-    async def signal(self, task: str, name: str, value: Any = None, *, id: str | None = None, subscription: str = "") -> None:
-        """Sends a value to a task's `ctx.wait(name)`, whether or not it waits yet. It ignores a repeat with the same `id`."""
+    async def signal(self, task: str, name: str, value: Any = None, *, id: str | None = None, subscription: str = "", allow_large: bool = False) -> None:
+        """Sends a value to a task's `ctx.wait(name)`, whether or not it waits yet. It ignores a repeat with the same `id`.
+
+        With `allow_large`, the value may be as large as a message, and not only 1 MiB.
+        """
         payload, content_type = encode(value)
+        check_signal(payload, allow_large)
+        is_large = len(payload) > VALUE_LEN_MAX
         signal = {"name": name, "value": payload, "content_type": content_type, "id": id or secrets.token_hex(16)}
-        await _needing_steps(self._call("SignalTask", task=task_id(task), subscription=subscription, **signal))
+        await _needing_steps(self._call("SignalTask", task=task_id(task), subscription=subscription, allow_large=is_large, **signal))
 
     async def steps(self, task: str, *, subscription: str = "") -> list[StepEntry]:
         """Returns the step log of a task. Raises `ResultExpired` if it is no longer kept."""
@@ -272,21 +268,40 @@ class Client:
         base = self._backend().cluster.http_url(base_url or os.environ.get("DANUBE_HTTP_ADDR"))
         return f"{base}/v1/tasks{quote(task, safe='/@')}:output" + (issued.token and f"?access_token={quote(issued.token)}")
 
-    async def tasks(self, topic: str = "", *, root: str = "", key: str = "", state: str = "", limit: int = 100) -> list[TaskInfo]:
+    async def tasks(
+        self,
+        topic: str = "",
+        *,
+        root: str = "",
+        key: str = "",
+        state: str = "",
+        signal: str = "",
+        needs_input: bool = False,
+        limit: int = 100,
+    ) -> list[TaskInfo]:
         """Unfinished tasks, all of a tree, or the latest with a fairness, routing or deduplication `key`.
 
-        `state` may also be a finished state, or "failed".
+        `state` may also be a finished state, or "failed". `signal` selects the tasks that wait for it, and `needs_input` those
+        that wait for any signal or answer. Logs a warning if more tasks may match than it returns.
         """
-        root = await self._root(root)
-        topic = topic and topic_name(topic)
-        found = await self._call("ListTasks", topic=topic, root=root, key=key, state=choice(state or ""), limit=whole(limit))
-        if key and not found.is_by_key:
-            raise Refused("the broker runs a version that cannot search tasks by key; upgrade it")
-        if key and found.gaps:
-            if not found.tasks:
-                raise Refused(f"the search for key {key!r} is incomplete: {'; '.join(found.gaps)}")
-            log.warning("key %r may have more tasks: %s", key, "; ".join(found.gaps))
-        return _infos(found)
+        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input)
+        return await Listing(self._call, filters).first(whole(limit))
+
+    async def task_page(
+        self,
+        topic: str = "",
+        *,
+        root: str = "",
+        key: str = "",
+        state: str = "",
+        signal: str = "",
+        needs_input: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> TaskPage:
+        """Returns up to 1,000 of the same tasks, in a stable order. For more, repeat the call with the page's `next_cursor`."""
+        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input)
+        return await Listing(self._call, filters).page(whole(limit), cursor)
 
     async def get(self, task: str) -> TaskInfo:
         """How a task stands; of several subscriptions, with the one that runs it."""
@@ -295,7 +310,7 @@ class Client:
             raise Refused("; ".join(found.gaps) or f"there is no task {task}")
         for gap in found.gaps:
             log.warning("the state of task %s may be incomplete or outdated: %s", task, gap)
-        return _infos(found)[0]
+        return info_of(found.tasks[0])
 
     @overload
     async def schedule(self, topic: str, name: str, data: Any = None, **options: Unpack[ScheduleOptions]) -> None: ...
@@ -334,6 +349,41 @@ class Client:
     async def unschedule(self, topic: str | Target[Any, Any], name: str) -> None:
         await self._call("SetSchedule", topic=topic_name(name_of(topic)), name=name)
 
+    async def schedules(self, topic: str | Target[Any, Any]) -> list[ScheduleInfo]:
+        found = await self._call("ListSchedules", topic=topic_name(name_of(topic)))
+        return [schedule_of(listed) for listed in found.schedules]
+
+    async def retry(
+        self,
+        task: str,
+        *,
+        from_step: str | None = None,
+        from_start: bool = False,
+        new_keys: Sequence[str] = (),
+        again: bool = False,
+        subscription: str = "",
+    ) -> Retried:
+        """Runs a failed task again, by default from its failure. The steps in `new_keys` get new idempotency keys.
+
+        Raises `Refused` if it has not failed, or was retried before and `again` is false. After any other error, check the task.
+        """
+        if isinstance(new_keys, str):
+            raise TypeError("`new_keys` takes a list of names")
+        options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again}
+        request = {"task": task_id(task), "subscription": subscription or None, **options}
+        return await self._within("RetryTask", on_io(retry_task(self._backend().cluster, self._timeout_s, request), self._timeout_s))
+
+    async def pause_queue(self, topic: str | Target[Any, Any], *, subscription: str = "") -> None:
+        """Stops deliveries until `resume_queue`. Running tasks continue, and new ones are stored."""
+        await self._set_paused(topic, subscription, True)
+
+    async def resume_queue(self, topic: str | Target[Any, Any], *, subscription: str = "") -> None:
+        await self._set_paused(topic, subscription, False)
+
+    async def _set_paused(self, topic: str | Target[Any, Any], subscription: str, is_paused: bool) -> None:
+        setting = set_paused(self._backend().cluster, topic_name(name_of(topic)), subscription, is_paused)
+        await self._within("SetQueuePaused", on_io(setting, self._timeout_s))
+
     @asynccontextmanager
     async def working(self, *workers: Worker, grace: Duration = 10) -> AsyncIterator[None]:
         """Runs workers for as long as the block lasts. Then what runs has `grace` to end, and the rest goes to others."""
@@ -346,26 +396,8 @@ class Client:
         async with running(self, workers, seconds(grace)) as group:
             await on_io(group.serve())
 
-    async def _root(self, root: str, topics: tuple[str, ...] = ()) -> str:
-        """Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins."""
-        if not re.fullmatch(r"[^/].*@[0-9]+", root):
-            return root
-        with suppress(Refused):
-            if await self._topics_of(root):
-                return root
-            if await self._topics_of(task_id(root)):
-                return task_id(root)
-        return task_id(root) if PARTITION.sub("", topic_name(root.rpartition("@")[0])) in map(topic_name, topics) else root
-
-    async def _topics_of(self, root: str) -> list[str]:
-        found = await self._call("ListTasks", root=root, limit=1)
-        for gap in found.gaps:
-            log.warning("%r may go on elsewhere: %s", root, gap)
-        partitions = list(found.topics)
-        if found.gaps and re.fullmatch(r"/[^/]+/.+@[0-9]+", root):
-            # The broker that did not respond may be the owner of the task itself.
-            partitions.append(root.rpartition("@")[0])
-        return [PARTITION.sub("", partition) for partition in partitions]
+    async def _root(self, root: str) -> str:
+        return await Trees(self._call).full_root(root)
 
     def _backend(self) -> Backend:
         io = io_thread()
@@ -412,7 +444,3 @@ async def _needing_steps(call: Awaitable[T]) -> T:
 def _close_abandoned(backends: dict[Mailbox, Backend]) -> None:
     for backend in backends.values():
         backend.close_soon()
-
-
-def _infos(found: Any) -> list[TaskInfo]:
-    return [info_of(task) for task in found.tasks]

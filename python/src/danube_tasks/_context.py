@@ -73,7 +73,7 @@ _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
     "x-delivery-steps",
-    *(PREFIX + name for name in ("deferred-by", "parent-end")),
+    *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result")),
 )
 
 

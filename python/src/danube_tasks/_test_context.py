@@ -23,6 +23,7 @@ from ._task_id import expected_of, expecting
 from ._transport.io import block, is_blocking, unblocked
 from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled
 from ._values.duration import Duration, millis
+from ._values.sizes import ALLOW_LARGE_RESULT, check_signal, result_len_max
 from ._wire import Message, Settle
 from ._wire import StepEntry as EntryMessage
 from ._worker import Worker
@@ -131,9 +132,12 @@ class TestContext(Context[Any]):
             block(self._steps.log.drain(has_running_calls=False))
         return self._store.output
 
-    def signal(self, name: str, value: Any = None, *, after: Duration = 0, id: str | None = None) -> None:
+    def signal(
+        self, name: str, value: Any = None, *, after: Duration = 0, id: str | None = None, allow_large: bool = False
+    ) -> None:
         """Sends a signal to the task, now or after some virtual time."""
         payload, content_type = encode(value)
+        check_signal(payload, allow_large)
         entry = EntryMessage(kind="signal", name=name, value=payload, content_type=content_type, id=id)
         self._store.arrive(entry, self._store.now + millis(after))
 
@@ -317,9 +321,12 @@ class TestContext(Context[Any]):
         message = spawned.message or Message()
         child.payload, child.attributes = message.payload, dict(message.attributes)
         child._store.now = spawned.entry.at + int(child.attributes.pop(_DELAY, 0))
+        if spawned.entry.is_workflow:
+            child.attributes[ALLOW_LARGE_RESULT] = "true"
         if topic in self._replies:
             reply = self._replies[topic]
-            outcome = of_exception(reply) if isinstance(reply, BaseException) else of_return(reply, False, True)
+            len_max = result_len_max(child.attributes)
+            outcome = of_exception(reply) if isinstance(reply, BaseException) else of_return(reply, False, True, len_max=len_max)
         elif topic in workers:
             outcome = await child._run_attempts(workers[topic], self._store.restarts)
         else:
@@ -337,10 +344,11 @@ class TestContext(Context[Any]):
     async def _run_attempts(self, worker: Worker, replay: bool) -> Outcome:
         """Runs a child with the retries that its worker declares. A failed assertion fails the test instead."""
         retries = worker.retries or 0
+        len_max = result_len_max(self.attributes, worker.is_workflow)
         while True:
             self.is_last_attempt = self.attempt + self._has_failed - self._store.retry_base > retries
             try:
-                return of_return(await self.run(worker, replay=replay), False, worker.store_result)
+                return of_return(await self.run(worker, replay=replay), False, worker.store_result, len_max=len_max)
             except AssertionError:
                 raise
             except (Exception, Parked) as error:

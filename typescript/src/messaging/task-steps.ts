@@ -3,10 +3,11 @@
 import { Refused, ResultExpired, type TaskError } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { LogEntry, LogPage } from "../transport/wire.js";
-import { bytesOf, decodeEntry, encode } from "../values/codec.js";
+import { bytesOf, decodeEntry } from "../values/codec.js";
 import type { IntegerReader } from "../values/json.js";
 import { parseTaskId, randomHex, taskPath } from "../values/names.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
+import { encodeSignal } from "../values/sizes.js";
 
 export const OLD_BROKER = "the broker does not know durable steps and task output; upgrade it";
 
@@ -15,6 +16,8 @@ export type SignalOptions = Optional<{
   id: string;
   /** The default is all. */
   subscription: string;
+  /** Lets the value be as large as a message, and not only 1 MiB. */
+  allowLarge: boolean;
 }>;
 
 /** An entry of a step log. The fields that its kind does not have are empty. */
@@ -96,14 +99,14 @@ export async function sendSignal(
   value: unknown,
   options: SignalOptions,
 ): Promise<void> {
-  checkNames(options, ["id", "subscription"]);
+  checkNames(options, ["id", "subscription", "allowLarge"]);
   const { subscription } = options;
   // With an id, a request that is repeated after an outage is harmless.
   const id = options.id || randomHex(16);
   checkText("the name of a signal", name);
   checkText("id", id);
   await transport
-    .call(taskPath(task, "signal"), { name, value: encode(value), id, subscription })
+    .call(taskPath(task, "signal"), { name, value: encodeSignal(value, options.allowLarge), id, subscription })
     .catch(explainOldBroker);
 }
 

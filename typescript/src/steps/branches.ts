@@ -82,7 +82,7 @@ export class StepRun {
     readonly host: StepHost,
     readonly owner: RunOwner,
   ) {
-    this.writer = new StepWriter(host, this.log);
+    this.writer = new StepWriter(host, this.log, () => !!owner.workflow());
   }
 
   /** Runs `work` once the log is read. The task does not park or end meanwhile, unless `work` is in `until`. */

@@ -1,12 +1,13 @@
 // Runs the function of a step, as often as its policy allows, and records how it has ended.
 
 import { type CurrentStep, runAsStep } from "../current.js";
-import { blameStep, LeaseLost, StepFailed, TimeoutError } from "../errors.js";
+import { blameStep, LeaseLost, StepFailed, StepRefused, TimeoutError } from "../errors.js";
 import { after } from "../transport/async.js";
 import type { NewStep } from "../transport/wire.js";
 import { type DataType, encode, exceeds } from "../values/codec.js";
 import type { Duration } from "../values/duration.js";
 import { checkNames, type Optional } from "../values/options.js";
+import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, targetOf } from "./fingerprint.js";
@@ -14,7 +15,6 @@ import { fieldsOf } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
 
-const VALUE_LEN_MAX = 1 << 20;
 const OPTION_NAMES = ["resultType", "args", "retries", "backoff", "timeout"];
 
 const WARNED_MAX = 256;
@@ -127,7 +127,8 @@ export class StepFunctions {
     const { run } = this.calls;
     const { name } = call;
     try {
-      return { entry: { tag: "step", ...storedValue(await this.#invoke(call, fn, policy?.timeoutMs ?? Infinity)) } };
+      const result = await this.#invoke(call, fn, policy?.timeoutMs ?? Infinity);
+      return { entry: { tag: "step", ...storedValue(result, valueLenMax(!!run.owner.workflow())) } };
     } catch (cause) {
       throwIfCancelled(call);
       const failure = failureOf(cause);
@@ -184,9 +185,12 @@ export class StepFunctions {
       await this.calls.record(call, ending.entry);
       return ending;
     } catch (cause) {
-      if (cause !== this.calls.run.writer.unreportedLoss(call.name)) throw cause;
+      const { owner, writer } = this.calls.run;
+      // A proxy may accept less than the broker.
+      const isTooLarge = cause instanceof StepRefused && cause.type === "StepTooLarge" && !!owner.workflow();
+      if (!isTooLarge && cause !== writer.unreportedLoss(call.name)) throw cause;
       // The step has had its effects, so a handler that catches the error must not run it again.
-      const { type, message } = failureOf(cause);
+      const { type, message } = isTooLarge ? cause : failureOf(cause);
       const entry = { ...ending.entry, ...storedFailure({ type, message }) };
       await this.calls.record(call, entry);
       return { entry, cause };
@@ -195,11 +199,11 @@ export class StepFunctions {
 }
 
 /** A value that cannot be stored becomes a failure, because the step has had its effects and must not run again. */
-function storedValue(result: unknown): Stored {
+function storedValue(result: unknown, lenMax: number): Stored {
   try {
     const value = encode(result);
-    if (!exceeds(value, VALUE_LEN_MAX)) return { value };
-    const message = `its value has more than ${VALUE_LEN_MAX} bytes; return a reference`;
+    if (!exceeds(value, lenMax)) return { value };
+    const message = `its value has more than ${lenMax} bytes; return a reference`;
     return storedFailure({ type: "StepTooLarge", message });
   } catch (error) {
     return storedFailure({

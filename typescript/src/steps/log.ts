@@ -56,6 +56,7 @@ export class StepWriter {
   constructor(
     private readonly host: StepHost,
     private readonly log: StepLog,
+    private readonly isWorkflow: () => boolean,
   ) {}
 
   /** Resolves once the entry is durable, and in the log. Throws `StepRefused`, or a step's `unreportedLoss`. */
@@ -144,8 +145,9 @@ export class StepWriter {
     const steps = this.#dropped.size ? waiting.filter((step) => !this.#failsForItsOutput(step)) : waiting;
     if (!outputs.length && !steps.length) return;
     const record = steps.map(({ step }, offset) => ({ ...step, index: this.log.nextIndex + offset }));
+    const kept = this.isWorkflow() && { is_workflow: true };
     const refusal = await this.host.append({
-      emit: outputs.map(({ output }, offset) => ({ ...output, index: this.#outputIndex + offset })),
+      emit: outputs.map(({ output }, offset) => ({ ...output, ...kept, index: this.#outputIndex + offset })),
       record,
     });
     if (!refusal) {

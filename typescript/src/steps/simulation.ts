@@ -9,7 +9,8 @@ import { encodeLabelled } from "../values/codec.js";
 import { millis, unixMs } from "../values/duration.js";
 import type { IntegerReader } from "../values/json.js";
 import { topicName } from "../values/names.js";
-import { attributesOf, type Options, PREFIX } from "../values/options.js";
+import { type Attributes, attributesOf, type Options, PREFIX } from "../values/options.js";
+import { ALLOW_LARGE_RESULT, resultLenMax } from "../values/sizes.js";
 import { isWorker, type Worker } from "../worker.js";
 import { failureOf, storedResult } from "../workers/outcome.js";
 import type { StepHost, Submitted } from "./store.js";
@@ -82,13 +83,20 @@ export class Simulation {
     this.began = now;
     this.now = now;
     task.log.load(entries);
-    for (const { index = 0, name, topic = "", count = 0 } of entries.filter(({ tag }) => tag === "spawn")) {
+    for (const { index = 0, name, topic = "", count = 0, is_workflow } of entries.filter(
+      ({ tag }) => tag === "spawn",
+    )) {
       const related = entries.filter((entry) => entry.index === index);
       const ids = related.find(({ kind }) => kind === "spawned")?.children ?? [];
       const ended = new Set(related.filter(({ kind }) => kind === "outcome").map(({ child }) => child));
       for (let child = 0; child < count; child++) {
         if (ended.has(child)) continue;
-        const open = this.newTask({ id: ids[child] ?? "", attempt: 1, attributes: {}, publish_time: now });
+        const open = this.newTask({
+          id: ids[child] ?? "",
+          attempt: 1,
+          attributes: childAttributes(is_workflow),
+          publish_time: now,
+        });
         this.#children.add({ ...open, topic, parent: task.log, place: { index, name, child }, isLoaded: true });
       }
     }
@@ -224,9 +232,10 @@ export class Simulation {
     child.message = { ...child.message, is_last_attempt: isLastAttempt() };
     try {
       const ending = await this.#deliver(child, worker ?? reply);
+      const lenMax = resultLenMax(child.message.attributes, worker?.isWorkflow);
+      const result = ending.parked || worker?.storeResult === false ? null : ending.value;
       if (ending.parked) child.log.park(ending.parked);
-      else
-        this.#end(child, { state: "done", value: storedResult(worker?.storeResult === false ? null : ending.value) });
+      else this.#end(child, { state: "done", value: storedResult(result, lenMax) });
     } catch (error) {
       const failure = failureOf(error);
       if (failure.permanent || isLastAttempt()) this.#end(child, { state: "dead_lettered", error: failure });
@@ -260,7 +269,7 @@ export class Simulation {
     return refusal;
   }
 
-  #publish(parent: TestTask, { index, name, spawn }: Indexed<NewStep>): void {
+  #publish(parent: TestTask, { index, name, spawn, is_workflow }: Indexed<NewStep>): void {
     if (!spawn) return;
     const { on, messages } = spawn;
     if (on) {
@@ -270,7 +279,15 @@ export class Simulation {
     const topic = topicName(spawn.topic);
     const children = messages.map((message, number) => {
       const id = `${topic}@${++this.#childCount}`;
-      const task = this.newTask({ ...message, id, attempt: 1, publish_time: this.now, idempotency_key: `test:${id}` });
+      const attributes = { ...message.attributes, ...childAttributes(is_workflow) };
+      const task = this.newTask({
+        ...message,
+        attributes,
+        id,
+        attempt: 1,
+        publish_time: this.now,
+        idempotency_key: `test:${id}`,
+      });
       const origin = this.#origins.get(message);
       if (origin) parent.submitted.push(origin);
       const { delay = 0, at } = origin?.options ?? {};
@@ -280,6 +297,10 @@ export class Simulation {
     });
     parent.log.add({ kind: "spawned", index, name, is_failure: false, children });
   }
+}
+
+function childAttributes(isOfWorkflow = false): Attributes {
+  return isOfWorkflow ? { [ALLOW_LARGE_RESULT]: "true" } : {};
 }
 
 function submitDeferred({ deferred, submitted }: TestTask, end: string): void {

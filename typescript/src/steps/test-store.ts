@@ -2,10 +2,11 @@
 
 import type { Parked } from "../errors.js";
 import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "../transport/wire.js";
-import { exceeds } from "../values/codec.js";
+import { bytesOf, exceeds } from "../values/codec.js";
 import { ENTRIES_MAX } from "./replay.js";
 
 const ENTRY_LEN_MAX = 1 << 20;
+const LOG_LEN_MAX = 64 << 20;
 
 export class SimulatedTask {
   readonly entries: LogEntry[] = [];
@@ -19,6 +20,7 @@ export class SimulatedTask {
   readyAt = 0;
   /** The entries that are reserved for the children. */
   #reserved = 0;
+  #valuesLen = 0;
   #missingOutcomes = 0;
   #isWaiting = false;
 
@@ -65,6 +67,7 @@ export class SimulatedTask {
 
   add(entry: Omit<LogEntry, "position" | "at">): void {
     this.entries.push({ ...entry, position: this.entries.length + 1, at: this.clock.now });
+    this.#valuesLen += bytesOf(entry.value ?? {}).length;
     if (entry.kind === "spawned" || entry.kind === "outcome") this.#reserved--;
     this.#wakeFor(entry);
   }
@@ -89,6 +92,9 @@ export class SimulatedTask {
     const needed = steps.reduce((sum, { spawn }) => sum + (spawn ? 2 + spawn.messages.length : 1), 0);
     if (needed && this.entries.length + this.#reserved + needed > ENTRIES_MAX)
       return { type: "StepLogFull", message: `a step log has at most ${ENTRIES_MAX} entries` };
+    const valuesLen = steps.reduce((sum, { value }) => sum + bytesOf(value ?? {}).length, this.#valuesLen);
+    if (needed && valuesLen > LOG_LEN_MAX)
+      return { type: "StepLogFull", message: `a step log has at most ${LOG_LEN_MAX} bytes` };
     if (steps.some(({ spawn }) => spawn?.messages.some((message) => exceeds(message, ENTRY_LEN_MAX))))
       return { type: "StepTooLarge", message: `an entry has at most ${ENTRY_LEN_MAX} bytes` };
     return undefined;

@@ -13,6 +13,7 @@ export interface Body {
 
 export interface Content extends Body {
   content_type: string;
+  allow_large?: boolean;
 }
 
 export interface Fault {
@@ -85,6 +86,7 @@ export interface NewStep {
 export interface NewOutput {
   part: string;
   begin: boolean;
+  is_workflow?: boolean;
   /** JSON texts, which are sent as values. */
   chunks: string[];
 }
@@ -175,6 +177,10 @@ export interface Task {
   events?: { kind: string; at: number; principal: string; detail: string; worker: string; started: number }[];
   yes_or_no?: boolean;
   held_since?: number;
+  key?: string;
+  awaits?: string;
+  signals?: string[];
+  has_unnamed_signals?: boolean;
   duplicate_of?: string;
   is_expired: boolean;
 }
@@ -183,4 +189,7 @@ export interface TaskList {
   tasks: Task[];
   topics: string[];
   gaps: string[];
+  /** Absent only from a broker of an earlier release, which has no paging. */
+  is_truncated?: boolean;
+  next_cursor?: string;
 }

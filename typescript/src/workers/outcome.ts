@@ -4,10 +4,10 @@ import { DanubeError, isPermanent, StepFailed, stepOf, type TaskError } from "..
 import { Retry } from "../retry.js";
 import type { Actions, Content, Failure } from "../transport/wire.js";
 import { encode, exceeds, shortened } from "../values/codec.js";
+import { markIfLarge } from "../values/sizes.js";
 
 /** The folder of this package, as stack traces show it. In a bundle, its frames cannot be told from the application's. */
 const OWN_FOLDER = /\((.+[/\\])workers[/\\]outcome\.js:/.exec(ownStack())?.[1];
-const RESULT_LEN_MAX = 1 << 20;
 const UNENCODABLE = "text/plain; charset=utf-8; error=unencodable";
 const TOO_LARGE = "text/plain; charset=utf-8; error=too-large";
 /** The content types of results that explain why a return value was refused, and the error that each stands for. */
@@ -19,11 +19,11 @@ export const REFUSALS = new Map([
 export const REQUEST_FAILED = "application/json; error=request-failed";
 
 /** Encodes a return value. If that fails, the work is still done, and only a caller that wants the result gets an error. */
-export function storedResult(value: unknown): Content {
+export function storedResult(value: unknown, lenMax: number): Content {
   try {
     const content = encode(value);
-    if (!exceeds(content, RESULT_LEN_MAX)) return content;
-    return { text: `its result has more than ${RESULT_LEN_MAX} bytes; return a reference`, content_type: TOO_LARGE };
+    if (!exceeds(content, lenMax)) return markIfLarge(content);
+    return { text: `its result has more than ${lenMax} bytes; return a reference`, content_type: TOO_LARGE };
   } catch (error) {
     return { text: `its result cannot be encoded: ${failureOf(error).message}`, content_type: UNENCODABLE };
   }

@@ -15,6 +15,7 @@ import type { Logger } from "../transport/transport.js";
 import type { Actions, Content } from "../transport/wire.js";
 import { millis } from "../values/duration.js";
 import { uniqueName } from "../values/names.js";
+import { resultLenMax } from "../values/sizes.js";
 import type { Worker } from "../worker.js";
 import { attempt, interrupt, type Verdict } from "./attempt.js";
 import { reportFailure } from "./call.js";
@@ -257,7 +258,9 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     else if (failure) return lease.finish("nack", nackOf(failure, lease.message.isFromOldBroker));
     const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
     if (!isStored || (!failure && value == null)) return lease.finish("ack", entries);
-    return this.#ack(lease, failure ? storedFailure(failure) : storedResult(value), entries).catch((error: unknown) => {
+    const lenMax = resultLenMax(attributes, this.worker.isWorkflow);
+    const result = failure ? storedFailure(failure) : storedResult(value, lenMax);
+    return this.#ack(lease, result, entries).catch((error: unknown) => {
       if (error instanceof TooLarge) return this.#ack(lease, refusedResult(error), entries);
       throw error;
     });

@@ -43,7 +43,7 @@ pub(super) async fn wake(family: &Family, parent: ParentId) -> Result<(), Fault>
     let task = family.task_id(parent.task);
     tracing::error!(%task, "steps of a task were lost; it no longer waits for its children");
     let signal = StepEntry { name: STEPS_LOST.to_owned(), ..StepEntry::default() };
-    match queue.signal(parent.task, Some(name.clone()), signal).await {
+    match queue.signal(parent.task, Some(name.clone()), signal, false).await {
         // The task has ended.
         Err(fault) if fault.kind == FaultKind::Precondition => Ok(()),
         signalled => signalled,

@@ -9,12 +9,13 @@ use danube_broker_node::fault_points;
 use danube_broker_topics::owner_down;
 use danube_core::delivery::task_log::{ParentEnd, PendingSpawn, SpawnId};
 use danube_core::task::TaskId;
+use danube_core::task::attribute::ALLOW_LARGE_RESULT;
 use danube_core::{Delivery, Fault, Offset, TopicName};
 use danube_wire::peer::PublishChildren;
 use danube_wire::proto::stream::Message;
 use danube_wire::proto::task::StepEntry;
 use danube_wire::record::header;
-use danube_wire::task_log::StoredStep;
+use danube_wire::task_log::{StoredStep, tag};
 use danube_wire::unary::Message as _;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -239,6 +240,9 @@ pub(super) fn child_of(stored: &StoredStep, number: usize) -> Result<Message, Fa
     child.attributes.retain(|name, _| !header::is_reserved(name));
     if let Some(inherited) = &stored.inherited {
         inherited.add_to(number, &mut child);
+    }
+    if stored.entry.is_workflow && !stored.defers() && stored.entry.tag != tag::SUBMIT {
+        child.attributes.insert(ALLOW_LARGE_RESULT.to_owned(), "true".to_owned());
     }
     Ok(child)
 }

@@ -36,6 +36,13 @@ impl Entry {
         }
     }
 
+    fn needs_workflows(&self) -> bool {
+        match self {
+            Entry::Step(step) => needs_workflows(step),
+            Entry::Output(output) => output.is_workflow,
+        }
+    }
+
     fn encoded_len(&self) -> usize {
         match self {
             Entry::Step(step) => step.encoded_len(),
@@ -46,7 +53,9 @@ impl Entry {
 
 /// Returns whether a broker that does not know workflows would mistreat the step.
 pub(crate) fn needs_workflows(step: &Step) -> bool {
-    step.is_workflow || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty())
+    step.is_workflow
+        || step.allow_large
+        || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty())
 }
 
 /// The worker that sends entries, and the parts of the broker that check them.
@@ -79,7 +88,7 @@ impl EntryAdmission<'_> {
         let principal = self.auth.principal();
         let mut dispositions = Vec::with_capacity(entries.len());
         for entry in entries {
-            if matches!(&entry, Entry::Step(step) if needs_workflows(step))
+            if entry.needs_workflows()
                 && let Err(fault) = self.catalog.check_workflows()
             {
                 dispositions.push(refusal(fault));

@@ -60,6 +60,8 @@ fn uses_log(action: &Action) -> bool {
 fn uses_workflows(action: &Action) -> bool {
     match action {
         Action::Record(step) => needs_workflows(step),
+        Action::Emit(output) => output.is_workflow,
+        Action::Ack(Ack { result: Some(result), .. }) => result.allow_large,
         Action::Park(park) => park.is_hold,
         _ => false,
     }

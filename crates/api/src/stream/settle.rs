@@ -34,6 +34,9 @@ pub(super) async fn settle(
         // Until an upgrade is finalized, behave like the older brokers.
         (request.results, request.errors) = Default::default();
     }
+    for result in request.results.values_mut().filter(|result| result.allow_large) {
+        result.allow_large = deps.catalog.check_workflows().is_ok();
+    }
     let queue = request.queue;
     let id = request.id;
     let (entry_ranges, entries) = take_entries(&mut request);

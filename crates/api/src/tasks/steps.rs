@@ -20,7 +20,11 @@ pub(super) async fn signal(
     caller: Caller,
     request: SignalTaskRequest,
 ) -> Result<SignalTaskResponse, Fault> {
-    let SignalTaskRequest { task, subscription, name, value, content_type, id } = request;
+    let SignalTaskRequest { task, subscription, name, value, content_type, id, allow_large } =
+        request;
+    if allow_large {
+        deps.catalog.check_workflows()?;
+    }
     let task: TaskId = task.parse()?;
     let only = parse_subscription(&subscription)?;
     deps.catalog.view().check_publishable(&task.topic)?;
@@ -38,15 +42,15 @@ pub(super) async fn signal(
     }
     let signal = StepEntry { name, value, content_type, id, principal, ..StepEntry::default() };
     let Some(retry) = retry else {
-        topic.signal(task.offset, only, signal).await?;
+        topic.signal(task.offset, only, signal, allow_large).await?;
         return Ok(SignalTaskResponse {});
     };
     // A retry continues the task in one subscription. Others may still run the task itself.
-    let original = topic.signal(task.offset, only.clone(), signal.clone()).await;
+    let original = topic.signal(task.offset, only.clone(), signal.clone(), allow_large).await;
     let has_ended = |result: &Result<(), Fault>| {
         result.as_ref().is_err_and(|fault| fault.kind == FaultKind::Precondition)
     };
-    let retried = topic.signal(retry.offset, only, signal).await;
+    let retried = topic.signal(retry.offset, only, signal, allow_large).await;
     match (has_ended(&original), has_ended(&retried)) {
         (true, _) => retried,
         (false, true) => original,

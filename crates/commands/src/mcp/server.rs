@@ -197,6 +197,10 @@ fn too_long(data: &Value, len: usize, max: usize) -> OpError {
         ))
         .help("pass `tail` to get its end; the operator can raise --max-answer-bytes");
     }
+    if data["position"].is_u64() {
+        return OpError::refused(format!("the value takes {len} bytes; at most {max} are allowed"))
+            .help("pass `bytes` to get it in parts; the operator can raise --max-answer-bytes");
+    }
     if let Some(task) = data["task"].as_str() {
         let message =
             format!("the result of `{task}` takes {len} bytes; at most {max} are allowed");

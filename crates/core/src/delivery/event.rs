@@ -10,7 +10,7 @@ use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
 use super::state_limit::StateLimit;
-use super::task_log::{DeferralId, LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
+use super::task_log::{DeferralId, LogDraft, LogRewrite, OutputCopy, SpawnId, StepWait, TaskLog};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
 use crate::task::{QueuePolicy, TaskOptions};
@@ -207,6 +207,9 @@ pub enum EngineEvent {
     Logged(Box<LogDraft>),
     /// Like `Logged`, for records that replace a task's step log.
     LogRewritten(Box<LogRewrite>),
+    /// A copy of a workflow's output is written. The outcome is `Stale` if the task has ended, and
+    /// `Unchanged` if it has emitted more.
+    OutputCopied(Box<OutputCopy>),
     /// A task was sent signals before its topic had a subscription.
     LogInherited { offset: Offset, log: Box<TaskLog> },
     /// The children of a spawn are published, and its task has no log that could say so.

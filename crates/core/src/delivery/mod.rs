@@ -247,6 +247,8 @@ pub struct DeliveryEngine {
     /// Streams of prefetching clients that were left with no message in flight during the current
     /// engine step. The ack timeout of each one's next buffered message must start.
     idle_streams: Vec<StreamId>,
+    /// Whether the current event has taken back a message that has no redeliveries left.
+    has_released_exhausted: bool,
     /// The dispatch rate limit, in messages per second.
     rate: RateLimit,
     /// When dispatch may continue, if the rate limit is holding back a message.
@@ -329,6 +331,7 @@ impl DeliveryEngine {
             tickets: 0,
             unrecorded_range: None,
             idle_streams: Vec::new(),
+            has_released_exhausted: false,
             rate: RateLimit::new(0),
             paused_until: None,
             clock: Default::default(),
@@ -392,6 +395,9 @@ impl DeliveryEngine {
         }
         for event in events {
             on_outcome(self.handle_event(now, event, out));
+            if std::mem::take(&mut self.has_released_exhausted) {
+                self.apply_policy_to_released(now, out);
+            }
         }
         while let Some(number) = self.idle_streams.pop() {
             self.start_next_prefetched(now, number, out);

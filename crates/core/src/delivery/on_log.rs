@@ -9,7 +9,8 @@ use super::notes::{self, NoteKind, TaskNote};
 use super::records::TaskStep;
 use super::slot::{SlotId, SlotState};
 use super::task_log::{
-    CancelledLog, LogDraft, LogRewrite, LogWait, PendingSpawn, SpawnId, StepWait, TaskLog,
+    CancelledLog, LogDraft, LogRewrite, LogWait, OutputCopy, PendingSpawn, SpawnId, StepWait,
+    TaskLog,
 };
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::Offset;
@@ -129,6 +130,17 @@ impl DeliveryEngine {
         if rewrite.changes_entries() {
             self.end_wait(task, Arc::default(), Arc::default(), out);
         }
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_output_copied(
+        &mut self,
+        copy: &OutputCopy,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let Some(current) = self.task_log(copy.task()) else { return EventOutcome::Stale };
+        let Some(log) = copy.commit(current) else { return EventOutcome::Unchanged };
+        self.record_log(copy.task(), log, out);
         EventOutcome::Applied
     }
 

@@ -40,6 +40,9 @@ pub const ANCESTORS: &str = "x-danube-ancestors";
 pub const DEFERRED_BY: &str = "x-danube-deferred-by";
 /// Attribute of a deferred task with the state in which its parent has ended. Set by the broker.
 pub const PARENT_END: &str = "x-danube-parent-end";
+/// Attribute with the value `true` if the task's result may be as large as a message. The broker
+/// sets it on the children of workflows.
+pub const ALLOW_LARGE_RESULT: &str = "x-danube-allow-large-result";
 /// Attribute with the error text in the reply to a failed request.
 pub const ERROR: &str = "x-danube-error";
 
@@ -68,7 +71,7 @@ pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";
 
 /// Every task attribute.
-pub const ALL: [&str; 24] = [
+pub const ALL: [&str; 25] = [
     CORRELATION_ID,
     REPLY_TO,
     PARENT,
@@ -93,4 +96,5 @@ pub const ALL: [&str; 24] = [
     DEDUP_WINDOW,
     DEFERRED_BY,
     PARENT_END,
+    ALLOW_LARGE_RESULT,
 ];

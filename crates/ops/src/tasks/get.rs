@@ -188,7 +188,7 @@ fn lines(detailed: &DetailedTask) -> String {
     }
     if let Some(steps) = steps {
         lines.push("steps".to_owned());
-        lines.extend(steps.lines());
+        lines.extend(steps.lines(&task.id));
     }
     if !history.is_empty() {
         lines.extend(["history".to_owned(), attempts_table(history).render_indented()]);

@@ -14,7 +14,7 @@ pub(super) struct TaskResult {
     pub(super) content_type: String,
     /// Size of the whole result.
     pub(super) bytes: usize,
-    /// Whether `payload` is only the beginning. `tasks result` returns all of it.
+    /// Whether `payload` is only a part. `tasks result` or `tasks step` returns all of it.
     pub(super) is_truncated: bool,
 }
 

@@ -56,6 +56,7 @@ impl Operation for Signal {
             content_type: if value.is_some() { "application/json".into() } else { String::new() },
             value: value.unwrap_or_default(),
             id: self.id.unwrap_or_default(),
+            allow_large: false,
         };
         let response = call(session.tasks().await?.signal_task(session.request(request))).await;
         response.map_err(|status| log_error("the signal cannot be sent", &status))?;

@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 
 /// The size of the steps of one request, which keeps it below what a broker accepts.
 const REQUEST_LEN: usize = 2 << 20;
+/// The same if a value may be as large as a message.
+const LARGE_REQUEST_LEN: usize = 6 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct LogWriter {
@@ -34,7 +36,7 @@ impl LogWriter {
         step: Step,
     ) -> Result<(), Error> {
         let len = step.size();
-        check_len(lease, len)?;
+        check_len(lease, len, step.is_large())?;
         self.has_recorded = true;
         let entries =
             Entries { steps: vec![step.into_proto(index)], len, acks: false, result: None };
@@ -48,7 +50,8 @@ impl LogWriter {
         step: Step,
     ) -> Result<(), Error> {
         let len = self.with_ack_len + step.size();
-        check_len(lease, len)?;
+        let is_large = step.is_large() || self.with_ack.iter().any(|step| step.allow_large);
+        check_len(lease, len, is_large)?;
         self.with_ack_len = len;
         self.with_ack.push(step.into_proto(index));
         Ok(())
@@ -85,8 +88,13 @@ impl LogWriter {
         self.confirm(lease).await?;
         let part = if part.is_empty() { "main" } else { part };
         let begin = !self.begun.contains(part);
-        self.unconfirmed =
-            Some(proto::Output { index: self.emitted, part: part.to_owned(), begin, chunks });
+        self.unconfirmed = Some(proto::Output {
+            index: self.emitted,
+            part: part.to_owned(),
+            begin,
+            chunks,
+            is_workflow: false,
+        });
         self.confirm(lease).await
     }
 
@@ -103,10 +111,16 @@ impl LogWriter {
     }
 }
 
-fn check_len(lease: &TaskLease, len: usize) -> Result<(), Error> {
-    if len <= REQUEST_LEN {
+fn check_len(lease: &TaskLease, len: usize, is_large: bool) -> Result<(), Error> {
+    let len_max = if is_large { LARGE_REQUEST_LEN } else { REQUEST_LEN };
+    if len <= len_max {
         return Ok(());
     }
-    let why = format!("it has about {len} bytes; a step may have 1 MiB, and those of an ack 2 MiB");
+    let limits = if is_large {
+        "a step may be as large as a message, and those of an ack may have 6 MiB"
+    } else {
+        "a step may have 1 MiB, and those of an ack 2 MiB"
+    };
+    let why = format!("it has about {len} bytes; {limits}");
     Err(lease.refused("StepTooLarge", &why))
 }

@@ -4,7 +4,9 @@
 //! If a topic does not exist, these calls create it with the `task_queue` intent, so that tasks
 //! submitted before the first worker starts are retained.
 
+mod admin;
 mod finite;
+mod listing;
 mod log_writer;
 mod lookup;
 mod options;
@@ -15,6 +17,8 @@ mod result;
 mod steps;
 mod worker;
 
+pub use admin::{Retried, ScheduleInfo, TaskRetry};
+pub use listing::{TaskFilter, TaskPage};
 pub use lookup::{TaskAttempt, TaskEvent, TaskInfo};
 pub use output::{OutputEvent, TaskToken};
 pub use result::TaskResult;
@@ -27,6 +31,8 @@ use crate::session::cluster::is_pattern;
 use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
 use danube_core::task::{TaskId, attribute};
+use danube_wire::connect::Channel;
+use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_client::TasksClient;
 use parking_lot::Mutex;
@@ -274,31 +280,51 @@ impl Client {
         request: R,
         call: impl Fn(TasksClient, Request<R>) -> F,
     ) -> Result<T, Error> {
-        let cluster = &self.cluster;
+        // The largest result and the errors of its task exceed the default of 4 MiB.
+        let client = |channel| TasksClient::new(channel).max_decoding_message_size(REQUEST_LEN_MAX);
+        let call = move |channel, request| call(client(channel), request);
+        self.call_channel_with_retry(topic, request, call).await
+    }
+
+    /// Like [`call_with_retry`](Self::call_with_retry), for any service.
+    async fn call_channel_with_retry<
+        R: Clone,
+        T,
+        F: Future<Output = Result<Response<T>, Status>>,
+    >(
+        &self,
+        topic: &str,
+        request: R,
+        call: impl Fn(Channel, Request<R>) -> F,
+    ) -> Result<T, Error> {
+        let options = &self.cluster.options;
         let mut failures = 0;
-        let give_up_at = Instant::now() + cluster.options.call_timeout;
+        let give_up_at = Instant::now() + options.call_timeout;
         loop {
-            let response = async {
-                let route = cluster.route(topic).await?;
-                let tasks = TasksClient::new(cluster.channel(&route.connect_url).await?);
-                let response =
-                    cluster.options.call(call(tasks, route.request(request.clone()))).await;
-                response.map_err(|status| {
-                    Error::from_status(
-                        &route.connect_url,
-                        &format!("task request for topic `{topic}`"),
-                        &status,
-                    )
-                })
-            };
             failures += 1;
-            let backoff = cluster.options.backoff(failures);
-            match response.await {
+            let backoff = options.backoff(failures);
+            match self.call_once(topic, request.clone(), &call).await {
                 Err(error) if error.is_retryable() && Instant::now() + backoff < give_up_at => {
                     tokio::time::sleep(backoff).await
                 }
                 response => return response,
             }
         }
+    }
+
+    async fn call_once<R, T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        topic: &str,
+        request: R,
+        call: impl FnOnce(Channel, Request<R>) -> F,
+    ) -> Result<T, Error> {
+        let cluster = &self.cluster;
+        let route = cluster.route(topic).await?;
+        let channel = cluster.channel(&route.connect_url).await?;
+        let response = cluster.options.call(call(channel, route.request(request))).await;
+        response.map_err(|status| {
+            let subject = format!("task request for topic `{topic}`");
+            Error::from_status(&route.connect_url, &subject, &status)
+        })
     }
 }

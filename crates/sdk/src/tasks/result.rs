@@ -4,7 +4,7 @@ use super::finite::Finite;
 use crate::Error;
 use crate::task_error::TaskError;
 use bytes::Bytes;
-use danube_core::task::{RESULT_TOO_LARGE, result_error_type};
+use danube_core::task::{RESULT_LEN_MAX, RESULT_TOO_LARGE, result_error_type};
 use danube_wire::proto::stream as proto;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,18 +15,27 @@ use serde::de::DeserializeOwned;
 pub struct TaskResult {
     payload: Bytes,
     content_type: String,
+    allow_large: bool,
 }
 
 impl TaskResult {
+    pub(super) fn new(payload: impl Into<Bytes>, content_type: impl Into<String>) -> TaskResult {
+        TaskResult {
+            payload: payload.into(),
+            content_type: content_type.into(),
+            allow_large: false,
+        }
+    }
+
     /// Creates a result of the type `application/octet-stream`.
     pub fn bytes(payload: impl Into<Bytes>) -> TaskResult {
-        TaskResult { payload: payload.into(), content_type: "application/octet-stream".into() }
+        TaskResult::new(payload, "application/octet-stream")
     }
 
     /// Creates a result of the type `text/plain; charset=utf-8`.
     pub fn text(text: impl Into<String>) -> TaskResult {
         let text: String = text.into();
-        TaskResult { payload: text.into(), content_type: "text/plain; charset=utf-8".into() }
+        TaskResult::new(text, "text/plain; charset=utf-8")
     }
 
     /// Creates a result of the type `application/json`.
@@ -37,7 +46,14 @@ impl TaskResult {
     pub fn json(value: &impl Serialize) -> Result<TaskResult, Error> {
         value.serialize(Finite).map_err(|error| json_error("written", &error))?;
         let payload = serde_json::to_vec(value).map_err(|error| json_error("written", &error))?;
-        Ok(TaskResult { payload: payload.into(), content_type: "application/json".into() })
+        Ok(TaskResult::new(payload, "application/json"))
+    }
+
+    /// Lets this result, value of a step or signal be as large as a message, and not only 1 MiB.
+    /// Brokers up to 0.2.0 refuse that.
+    #[must_use]
+    pub fn allow_large(self) -> TaskResult {
+        TaskResult { allow_large: true, ..self }
     }
 
     /// Parses the payload as JSON.
@@ -59,7 +75,7 @@ impl TaskResult {
     }
 
     pub(super) fn too_large(why: String) -> TaskResult {
-        TaskResult { payload: why.into(), content_type: RESULT_TOO_LARGE.into() }
+        TaskResult::new(why, RESULT_TOO_LARGE)
     }
 
     /// Returns the error that this result stands for, if it is not the return value.
@@ -70,11 +86,17 @@ impl TaskResult {
     }
 
     pub(super) fn from_proto(result: proto::TaskResult) -> TaskResult {
-        TaskResult { payload: result.payload.into(), content_type: result.content_type }
+        TaskResult::new(result.payload, result.content_type)
     }
 
     pub(super) fn into_proto(self) -> proto::TaskResult {
-        proto::TaskResult { payload: self.payload.into(), content_type: self.content_type }
+        // A cluster whose upgrade is not finalized refuses the option, even for a small value.
+        let allow_large = self.allow_large && self.payload.len() > RESULT_LEN_MAX;
+        proto::TaskResult {
+            payload: self.payload.into(),
+            content_type: self.content_type,
+            allow_large,
+        }
     }
 }
 
@@ -101,7 +123,7 @@ mod tests {
             ("text/plain; charset=utf-8; error=unencodable", "TypeError"),
             ("application/json; error=request-failed", "RequestFailed"),
         ] {
-            let stored = TaskResult { payload: "why".into(), content_type: content_type.into() };
+            let stored = TaskResult::new("why", content_type);
             assert_eq!(stored.refusal(), Some(TaskError::new(kind, "why").permanent()));
         }
         assert_eq!(TaskResult::text("error=too-large").refusal(), None);

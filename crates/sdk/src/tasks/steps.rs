@@ -7,6 +7,7 @@ use crate::message::millis;
 use crate::names::{qualified, unique_name};
 use crate::task_error::TaskError;
 use crate::{Client, Error, NewMessage};
+use danube_core::delivery::task_log::SIGNAL_REASON;
 use danube_wire::proto::stream;
 use std::fmt::Display;
 use std::time::Duration;
@@ -60,10 +61,17 @@ pub struct ParentEnd<'a> {
 pub struct Step(stream::Step);
 
 impl Step {
-    /// Creates a step that has produced `value`, of at most 1 MiB.
+    /// Creates a step that has produced `value`, of at most 1 MiB unless it
+    /// [may be large](TaskResult::allow_large).
     pub fn new(name: impl Into<String>, value: TaskResult) -> Step {
-        let stream::TaskResult { payload, content_type } = value.into_proto();
-        Step(stream::Step { name: name.into(), value: payload, content_type, ..Default::default() })
+        let stream::TaskResult { payload, content_type, allow_large } = value.into_proto();
+        Step(stream::Step {
+            name: name.into(),
+            value: payload,
+            content_type,
+            allow_large,
+            ..Default::default()
+        })
     }
 
     /// Creates a step whose `children`, 1 to 1,000 of at most 1 MiB together, the broker publishes
@@ -109,6 +117,10 @@ impl Step {
     #[must_use]
     pub fn ran(self, time: Duration) -> Step {
         Step(stream::Step { ran_ms: millis(time), ..self.0 })
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.0.allow_large
     }
 
     /// Returns an upper bound of the encoded size.
@@ -215,13 +227,13 @@ pub struct StepEntry {
 
 impl StepEntry {
     fn from_proto(entry: proto::StepEntry) -> StepEntry {
-        let value = stream::TaskResult { payload: entry.value, content_type: entry.content_type };
+        let value = TaskResult::new(entry.value, entry.content_type);
         StepEntry {
             kind: entry.kind,
             name: entry.name,
             index: entry.index,
             at_ms: entry.at,
-            value: TaskResult::from_proto(value),
+            value,
             is_failure: entry.is_failure,
             tag: entry.tag,
             ran_ms: entry.ran_ms,
@@ -293,12 +305,13 @@ impl Client {
         id: Option<&str>,
     ) -> Result<(), Error> {
         let task = parse_id(&task.to_string())?;
-        let stream::TaskResult { payload, content_type } = value.into_proto();
+        let stream::TaskResult { payload, content_type, allow_large } = value.into_proto();
         let request = proto::SignalTaskRequest {
             task: task.to_string(),
             name: name.to_owned(),
             value: payload,
             content_type,
+            allow_large,
             id: id.map_or_else(unique_name, str::to_owned),
             ..Default::default()
         };
@@ -308,4 +321,24 @@ impl Client {
         .await
         .map(drop)
     }
+}
+
+/// Returns the reason of a park for signals. The broker reads the names as JSON, so those that do
+/// not fit are left out whole, and counted.
+pub(super) fn signals_reason(names: &[&str]) -> String {
+    /// Leaves room for the count within the 1,024 bytes that the broker keeps.
+    const NAMES_END: usize = 1_000;
+    let mut text = SIGNAL_REASON.to_owned();
+    let mut separator = "";
+    let mut omitted = 0;
+    for name in names {
+        let longer = format!("{text}{separator}{}", serde_json::Value::from(*name));
+        if longer.len() <= NAMES_END {
+            text = longer;
+            separator = " or ";
+        } else {
+            omitted += 1;
+        }
+    }
+    if omitted == 0 { text } else { format!("{text}{separator}{omitted} more") }
 }

@@ -14,7 +14,9 @@ use crate::task_error::TaskError;
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::Offset;
-use danube_core::task::{CHECKPOINT_LEN_MAX, RESULT_LEN_MAX, answer, attribute, lineage};
+use danube_core::task::{
+    CHECKPOINT_LEN_MAX, LARGE_VALUE_LEN_MAX, RESULT_LEN_MAX, answer, attribute, lineage,
+};
 use danube_core::text::truncate;
 use danube_wire::proto::stream as proto;
 use futures::FutureExt;
@@ -70,11 +72,17 @@ impl Park {
     }
 
     /// Suspends the task until its step log has a signal after the first [`seen`](StepLog::seen)
-    /// entries, which may be at once. The task gets no answer. For a reason of the form
-    /// `waiting for signal "a" or "b"`, the console offers to send these signals.
+    /// entries, which may be at once. The task gets no answer. To wait for particular signals, use
+    /// [`for_signals`](Self::for_signals).
     pub fn for_steps(reason: impl Into<String>, seen: u32) -> Park {
         let wait = Some(proto::StepWait { seen, outcomes: 0 });
         Park(proto::Park { wait, ..Park::new(reason).0 })
+    }
+
+    /// Like [`for_steps`](Self::for_steps), and tells the broker the names of the awaited signals,
+    /// by which [listings](crate::TaskFilter::signal) find the task. About 1,000 bytes of them fit.
+    pub fn for_signals(names: &[&str], seen: u32) -> Park {
+        Park::for_steps(super::steps::signals_reason(names), seen)
     }
 
     /// Like [`for_steps`](Self::for_steps), but this number of further outcomes of children also
@@ -166,6 +174,8 @@ impl Task {
     /// Sets the result that is stored when the handler returns [`Outcome::Done`]. A result above
     /// 1 MiB is not stored: the task is not retried, and [`Client::result`] returns the error
     /// `ResultTooLarge`. The result of a request is sent as its reply instead.
+    ///
+    /// The result of a workflow's child [may be large](TaskResult::allow_large) by default.
     pub fn set_result(&self, result: TaskResult) {
         *self.state.result.lock() = Some(result);
     }
@@ -290,6 +300,7 @@ impl Task {
         let caller = self.caller();
         let result = self.state.result.lock().take();
         let has_succeeded = outcome.is_ok();
+        let allow_large = self.attribute(attribute::ALLOW_LARGE_RESULT) == Some("true");
         let mut writer = self.state.writer.lock().await;
         let command = match (outcome, caller) {
             (Ok(Outcome::Park(Park(park))), _)
@@ -313,8 +324,10 @@ impl Task {
                 }
             }
             (Err(error), None) => TaskCommand::Nack(error),
-            (Ok(Outcome::Reply(payload)), None) => store(TaskResult::bytes(payload)),
-            (Ok(Outcome::Done), None) => result.map_or(TaskCommand::Ack, store),
+            (Ok(Outcome::Reply(payload)), None) => store(TaskResult::bytes(payload), allow_large),
+            (Ok(Outcome::Done), None) => {
+                result.map_or(TaskCommand::Ack, |result| store(result, allow_large))
+            }
             (outcome, Some((topic, id))) => {
                 let reply = match (outcome, result) {
                     (Ok(Outcome::Reply(payload)), _) => NewMessage::new(payload),
@@ -363,13 +376,16 @@ impl Task {
 
 /// Returns the command that completes a task with `result`, or with the reason why that
 /// is too large. The work is done, so it does not become a dead letter.
-fn store(result: TaskResult) -> TaskCommand {
-    let len = result.payload().len();
-    if len > RESULT_LEN_MAX {
-        let why = too_large("result", len, RESULT_LEN_MAX);
+fn store(result: TaskResult, allow_large: bool) -> TaskCommand {
+    let result = if allow_large { result.allow_large() } else { result };
+    let result = result.into_proto();
+    let len = result.payload.len();
+    let len_max = if result.allow_large { LARGE_VALUE_LEN_MAX } else { RESULT_LEN_MAX };
+    if len > len_max {
+        let why = too_large("result", len, len_max);
         return TaskCommand::AckWithResult(TaskResult::too_large(why).into_proto());
     }
-    TaskCommand::AckWithResult(result.into_proto())
+    TaskCommand::AckWithResult(result)
 }
 
 fn too_large(what: &str, len: usize, max: usize) -> String {

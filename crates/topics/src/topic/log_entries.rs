@@ -6,6 +6,7 @@ use danube_core::delivery::task_log::{
     ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, EndSet, FINGERPRINT_LEN_MAX,
     LogRefusal, OUTPUT_RECORD_BYTES_MAX, RefusalKind, SPAWN_CHILDREN_MAX,
 };
+use danube_core::task::LARGE_VALUE_LEN_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, EXPIRES_AT};
 use danube_core::text::truncate;
 use danube_wire::proto::stream::{Output, Spawn, Step};
@@ -29,6 +30,7 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         fingerprint,
         is_workflow,
         is_inserted,
+        allow_large,
     } = step;
     let kind = kind::STEP.to_owned();
     let mut stored = StoredStep::of(StepEntry {
@@ -63,7 +65,7 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
         stored.entry.principal = by.to_owned();
         stored.messages = spawn.messages.iter().map(|child| child.encode_to_vec().into()).collect();
     }
-    match check(&stored) {
+    match check(&stored, allow_large || is_workflow) {
         Ok(()) => ClientDisposition::Record(Box::new(stored)),
         Err(refusal) => ClientDisposition::Refuse(Box::new(of_step(&stored.entry.name, refusal))),
     }
@@ -102,9 +104,9 @@ pub(super) fn of_step(name: &str, refusal: LogRefusal) -> LogRefusal {
 ///
 /// # Errors
 /// `Invalid` if it breaks a limit.
-pub(super) fn signal(entry: StepEntry) -> Result<StoredStep, Fault> {
+pub(super) fn signal(entry: StepEntry, allow_large: bool) -> Result<StoredStep, Fault> {
     let stored = StoredStep::of(StepEntry { kind: kind::SIGNAL.to_owned(), ..entry });
-    check(&stored)
+    check(&stored, allow_large)
         .map_err(|refusal| Fault::invalid(format!("the signal is refused: {}", refusal.message)))?;
     Ok(stored)
 }
@@ -135,7 +137,7 @@ fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check(step: &StoredStep) -> Result<(), LogRefusal> {
+fn check(step: &StoredStep, allow_large: bool) -> Result<(), LogRefusal> {
     let StoredStep { entry, messages, .. } = step;
     let invalid = |message: String| Err(LogRefusal::new(RefusalKind::Invalid, message));
     if entry.name.is_empty() {
@@ -156,10 +158,14 @@ fn check(step: &StoredStep) -> Result<(), LogRefusal> {
         }
     }
     let bytes = entry.value.len() + messages.iter().map(|message| message.len()).sum::<usize>();
-    if bytes > ENTRY_BYTES_MAX {
+    let is_value = messages.is_empty();
+    let bytes_max = if is_value && allow_large { LARGE_VALUE_LEN_MAX } else { ENTRY_BYTES_MAX };
+    if bytes > bytes_max {
+        let would_fit = is_value && bytes <= LARGE_VALUE_LEN_MAX;
+        let option = if would_fit { ", or set `allow_large`" } else { "" };
         let message = format!(
-            "it has {bytes} bytes, and at most {ENTRY_BYTES_MAX} are allowed; store the data \
-             elsewhere and pass a reference"
+            "it has {bytes} bytes, and at most {bytes_max} are allowed; store the data \
+             elsewhere and pass a reference{option}"
         );
         return Err(LogRefusal::new(RefusalKind::StepTooLarge, message));
     }

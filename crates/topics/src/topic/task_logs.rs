@@ -14,8 +14,8 @@ use danube_broker_node::storage::wait_until_uploaded;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{
-    DeferralId, EntryRole, LogHead, LogKind, LogRewrite, LogVersion, PendingSpawn, RecordLinks,
-    SpawnId, StepWait,
+    DeferralId, EntryRole, LogHead, LogKind, LogRewrite, LogVersion, OutputCopy, PendingSpawn,
+    RecordLinks, SpawnId, StepWait,
 };
 use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
@@ -74,7 +74,13 @@ pub(crate) enum LogCall {
         rewrite: Box<LogRewrite>,
         reply: Reply<bool>,
     },
+    ReplaceOutput {
+        subscription: SubscriptionId,
+        copy: Box<OutputCopy>,
+        reply: Reply<bool>,
+    },
     Fence {
+        kind: LogKind,
         from: Offset,
         reply: Reply<bool>,
     },
@@ -101,6 +107,7 @@ impl LogCall {
     pub(super) fn fail(self, fault: Fault) {
         let (LogCall::Append { reply, .. }
         | LogCall::Replace { reply, .. }
+        | LogCall::ReplaceOutput { reply, .. }
         | LogCall::Fence { reply, .. }
         | LogCall::MoveSpawn { reply, .. }
         | LogCall::EndCancellations { reply, .. }
@@ -168,8 +175,9 @@ impl TopicHandle {
         task: Offset,
         subscription: Option<SubscriptionName>,
         signal: StepEntry,
+        allow_large: bool,
     ) -> Result<(), Fault> {
-        let signal = Box::new(log_entries::signal(signal)?);
+        let signal = Box::new(log_entries::signal(signal, allow_large)?);
         // Like a publish, a signal stops at the disk's watermark. Its bytes are admitted later.
         self.0.deps.storage.space().admit_publish(0)?;
         if self.append_outside(OutsideEntries::Signal { subscription, task, signal }).await? {
@@ -191,14 +199,15 @@ impl TopicHandle {
         reason: &str,
         by: &str,
     ) -> Result<bool, Fault> {
-        let signal = Box::new(log_entries::signal(StepEntry {
+        let entry = StepEntry {
             name: ACCEPTANCE_NAME.to_owned(),
             tag: ACCEPTANCE_TAG.to_owned(),
             value: reason.into(),
             content_type: "text/plain; charset=utf-8".to_owned(),
             principal: by.to_owned(),
             ..StepEntry::default()
-        })?);
+        };
+        let signal = Box::new(log_entries::signal(entry, false)?);
         self.append_outside(OutsideEntries::Acceptance { subscription, task, signal }).await
     }
 
@@ -264,7 +273,7 @@ impl TopicHandle {
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
             let links = rewrite.links();
-            let mut record = LogRecord { task, at: Clock::wall(), links, entries: Vec::new() };
+            let mut record = LogRecord::new(task, Clock::wall(), links, Vec::new());
             let mut roles = Vec::new();
             let mut deferring = Vec::new();
             let mut bytes = 0;
@@ -279,7 +288,7 @@ impl TopicHandle {
                 roles.push((step.role(), encoded.len() as u32));
                 record.entries.push(encoded);
             }
-            let offset = self.write_step_record(record).await?;
+            let offset = self.write_copied_record(record).await?;
             rewrite.add_record(offset, &roles);
             for (id, terms, entry, position) in deferring {
                 rewrite.add_deferral(id, terms, entry.index, position, tag::is_from_retry(&entry));
@@ -301,13 +310,23 @@ impl TopicHandle {
         let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let links = RecordLinks { first: spawn.position, ..RecordLinks::after(None) };
         let entries = vec![Bytes::from(entry.encode_to_vec())];
-        let record = LogRecord { task: spawn.task, at: Clock::wall(), links, entries };
-        let to = target.write_step_record(record).await?;
+        let record = LogRecord::new(spawn.task, Clock::wall(), links, entries);
+        let to = target.write_copied_record(record).await?;
         let from = spawn.record;
         self.call_logs(|reply| LogCall::MoveSpawn { subscription, id, from, to, reply }).await
     }
 
-    async fn write_step_record(&self, record: LogRecord) -> Result<Offset, Fault> {
+    /// Gives a task the copy of its output. Returns false if it has ended, or has emitted more.
+    pub(crate) async fn replace_output(
+        &self,
+        subscription: SubscriptionId,
+        copy: Box<OutputCopy>,
+    ) -> Result<bool, Fault> {
+        self.call_logs(|reply| LogCall::ReplaceOutput { subscription, copy, reply }).await
+    }
+
+    /// Writes a record to this companion. Like a step, it may pass the disk's watermark.
+    pub(crate) async fn write_copied_record(&self, record: LogRecord) -> Result<Offset, Fault> {
         let (reply, response) = oneshot::channel();
         let done = move |result| drop(reply.send(result));
         self.append_staged(LogKind::Steps, &[record.encode()], done);
@@ -349,10 +368,10 @@ impl TopicHandle {
         wait_until_uploaded(&deps.store).await
     }
 
-    /// Makes the actor refuse new heads for step records below `from`, which are to be deleted.
+    /// Makes the actor refuse new heads for records below `from`, which are to be deleted.
     /// Returns once the heads that it has accepted are journaled.
-    pub(crate) async fn fence_steps(&self, from: Offset) -> Result<(), Fault> {
-        self.call_logs(|reply| LogCall::Fence { from, reply }).await.map(drop)
+    pub(crate) async fn fence_logs(&self, kind: LogKind, from: Offset) -> Result<(), Fault> {
+        self.call_logs(|reply| LogCall::Fence { kind, from, reply }).await.map(drop)
     }
 
     /// Writes records to this steps or output topic, and passes the offset of the first to `done`.

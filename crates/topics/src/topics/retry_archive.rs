@@ -137,8 +137,8 @@ impl Topics {
     }
 
     /// Holds back the retention of a history for the sweep, if `name` is that history or the
-    /// archive that needs it. Call this before the log of `name` gets its retention policy.
-    pub(crate) fn hold_history(&self, view: &Catalog, name: &TopicName) {
+    /// archive that needs it.
+    pub(super) fn hold_history(&self, view: &Catalog, name: &TopicName) {
         if let Some((Companion::History | Companion::Retries, queue)) = Companion::of(name)
             && view.companion(queue, Companion::Retries).is_some()
             && let Some(history) = view.companion(queue, Companion::History)

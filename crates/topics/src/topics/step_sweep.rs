@@ -1,7 +1,8 @@
-//! Deletes the step records that no task needs any longer, by the rules of [`crate::step_hold`].
+//! Deletes the steps and the output that no task needs any longer, by the rules of
+//! [`crate::step_hold`].
 //!
-//! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded
-//! until one of its step logs is worth copying. It also tends the queue's
+//! The sweep reads the logs of a queue and of its companions, so an idle queue stays unloaded
+//! until the log of a task is worth copying. It also tends the queue's
 //! [archives](super::retry_archive).
 
 use super::{Topics, pending_spawns};
@@ -10,7 +11,7 @@ use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forw
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Companion, Topic, finished_kept_ms};
 use danube_core::delivery::ProgressRecord;
-use danube_core::delivery::task_log::Chain;
+use danube_core::delivery::task_log::{Chain, LogKind, OutputCopy};
 use danube_core::task::QueuePolicy;
 use danube_core::{
     Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WalSyncMode, WallMs,
@@ -29,6 +30,8 @@ const TICKS_BETWEEN_SWEEPS: u64 = 60;
 const COPY_TIME: Duration = Duration::from_secs(10);
 /// How long one queue may hold up the sweep, for example while its uploads fail.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for copies of output, which may have to read 100,000 records for one task.
+const OUTPUT_COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
 
@@ -51,15 +54,16 @@ pub(super) async fn record(log: &TopicLog, changes: Vec<ProgressRecord>) -> Resu
     recorded.map_err(|error| Fault::new(error.kind(), error.to_string()))
 }
 
-/// A queue and its steps topic, both of which this broker has.
+/// A queue and its steps or output topic, both of which this broker has.
 struct SweptQueue<'a> {
     topic: &'a Topic,
     queue: TopicLog,
-    steps: TopicLog,
+    kind: LogKind,
+    records: TopicLog,
     kept_ms: u64,
 }
 
-/// The step log of an unfinished task.
+/// A log of an unfinished task.
 struct HeldLog {
     subscription: SubscriptionId,
     task: Offset,
@@ -67,20 +71,25 @@ struct HeldLog {
 }
 
 impl SweptQueue<'_> {
-    /// Returns the lowest record that a task or a spawn needs, or else the end of the steps topic.
+    /// Returns the lowest record that a task or a spawn needs, or else the end of the topic.
     fn floor(&self) -> Offset {
-        let mut floor = self.steps.end();
+        let mut floor = self.records.end();
         self.queue.visit_subscriptions(|_, progress| {
-            floor = floor.min(progress.tasks().logs.oldest_record().unwrap_or(floor));
+            let logs = &progress.tasks().logs;
+            let oldest = match self.kind {
+                LogKind::Steps => logs.oldest_record(),
+                LogKind::Output => logs.oldest_output(),
+            };
+            floor = floor.min(oldest.unwrap_or(floor));
         });
         floor
     }
 
     fn hold(&self) -> Hold {
-        let marks = self.steps.read_entries(SubscriptionId::STEP_HOLD, |entries| {
+        let marks = self.records.read_entries(SubscriptionId::STEP_HOLD, |entries| {
             entries.values().map(Mark::of).collect()
         });
-        Hold { start: self.steps.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), marks }
+        Hold { start: self.records.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), marks }
     }
 
     /// Returns the logs that begin before `end`, oldest first.
@@ -88,7 +97,7 @@ impl SweptQueue<'_> {
         let mut found = Vec::new();
         self.queue.visit_subscriptions(|subscription, progress| {
             found.extend(progress.tasks().logs.iter().filter_map(|(task, log)| {
-                let chain = log.steps.filter(|chain| chain.oldest < end)?;
+                let chain = log.kept(self.kind).filter(|chain| chain.oldest < end)?;
                 Some(HeldLog { subscription, task, chain })
             }));
         });
@@ -97,17 +106,45 @@ impl SweptQueue<'_> {
     }
 }
 
+/// Runs the sweep of one queue. After a failure, its next sweep tries again.
+async fn run_limited(
+    queue: TopicId,
+    limit: Duration,
+    sweep: impl Future<Output = Result<(), Fault>>,
+) {
+    let timed_out = |_| Err(Fault::retry("the log does not respond"));
+    if let Err(fault) = timeout(limit, sweep).await.unwrap_or_else(timed_out) {
+        tracing::debug!(%queue, %fault, "cannot trim the task logs of a queue yet");
+    }
+}
+
 impl Topics {
-    /// Starts the task that trims the steps topics. It ends when `self` is dropped.
+    /// Keeps the retention policy of `name` from deleting what is the sweep's to release. Call this
+    /// before its log gets that policy.
+    pub(crate) fn hold_for_sweep(&self, view: &Catalog, name: &TopicName) {
+        self.hold_history(view, name);
+        if let Some((Companion::Output, queue)) = Companion::of(name)
+            && let Some(output) = view.companion(queue, Companion::Output)
+        {
+            self.deps.store.topic(output.id, output.epoch).hold();
+        }
+    }
+
+    /// Starts the tasks that trim the steps and output topics. They end when `self` is dropped.
     pub fn start_sweeping_steps(self: &Arc<Topics>) {
-        let topics = Arc::downgrade(self);
-        tokio::spawn(async move {
-            for tick in 0.. {
-                sleep(TICK).await;
-                let Some(topics) = topics.upgrade() else { return };
-                topics.sweep_steps(tick).await;
-            }
-        });
+        for kind in LogKind::ALL {
+            let topics = Arc::downgrade(self);
+            tokio::spawn(async move {
+                for tick in 0.. {
+                    sleep(TICK).await;
+                    let Some(topics) = topics.upgrade() else { return };
+                    match kind {
+                        LogKind::Steps => topics.sweep_steps(tick).await,
+                        LogKind::Output => topics.sweep_output(tick).await,
+                    }
+                }
+            });
+        }
     }
 
     pub(super) async fn sweep_steps(&self, tick: u64) {
@@ -119,22 +156,36 @@ impl Topics {
         for id in queues {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
-            let Some(due) = self.due_queue(&view, id, tick) else { continue };
+            let Some(due) = self.due_queue(&view, id, LogKind::Steps, tick) else { continue };
             let sweep = async {
                 let archived = self.tend_archives(&view, &due).await;
-                if let Some(steps) = self.settled_companion(&view, id, Companion::Steps) {
+                if let Some(records) = self.settled_companion(&view, id, Companion::Steps) {
                     let DueQueue { topic, log: queue, kept_ms, .. } = due;
-                    let swept = SweptQueue { topic, queue, steps, kept_ms };
+                    let swept = SweptQueue { topic, queue, kind: LogKind::Steps, records, kept_ms };
                     self.expire_parents(&swept).await?;
                     self.advance_hold(&swept).await?;
                     self.copy_old_logs(&swept).await?;
                 }
                 archived
             };
-            let timed_out = |_| Err(Fault::retry("the log does not respond"));
-            if let Err(fault) = timeout(SWEEP_TIMEOUT, sweep).await.unwrap_or_else(timed_out) {
-                tracing::debug!(queue = %id, %fault, "cannot trim the steps of a queue yet");
-            }
+            run_limited(id, SWEEP_TIMEOUT, sweep).await;
+        }
+    }
+
+    async fn sweep_output(&self, tick: u64) {
+        let kind = LogKind::Output;
+        let queues = Vec::from_iter(self.deps.catalog.view().queues_with(Companion::Output));
+        for id in queues {
+            tokio::task::consume_budget().await;
+            let view = self.deps.catalog.view();
+            let Some(due) = self.due_queue(&view, id, kind, tick) else { continue };
+            let Some(records) = self.settled_companion(&view, id, Companion::Output) else {
+                continue;
+            };
+            let DueQueue { topic, log: queue, kept_ms, .. } = due;
+            let swept = SweptQueue { topic, queue, kind, records, kept_ms };
+            run_limited(id, SWEEP_TIMEOUT, self.advance_hold(&swept)).await;
+            run_limited(id, OUTPUT_COPY_TIMEOUT, self.copy_old_logs(&swept)).await;
         }
     }
 
@@ -157,10 +208,19 @@ impl Topics {
     }
 
     /// Returns a queue if its turn has come, and this broker has all that it has stored.
-    fn due_queue<'a>(&self, view: &'a Catalog, id: TopicId, tick: u64) -> Option<DueQueue<'a>> {
+    fn due_queue<'a>(
+        &self,
+        view: &'a Catalog,
+        id: TopicId,
+        kind: LogKind,
+        tick: u64,
+    ) -> Option<DueQueue<'a>> {
         let (name, topic) =
             view.topic_by_id(id).filter(|(_, topic)| self.is_settled_here(topic))?;
-        let kept_ms = finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?);
+        let kept_ms = match kind {
+            LogKind::Steps => finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?),
+            LogKind::Output => view.companion(id, Companion::Output)?.overrides.retention_time_ms?,
+        };
         let interval = (kept_ms / MARKS_PER_PERIOD / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
         if !(tick + u64::from(id.0)).is_multiple_of(interval) {
             return None;
@@ -200,34 +260,45 @@ impl Topics {
         if after.start > before.start && self.table.contains(swept.topic.id) {
             let Some(queue) = self.if_loaded(swept.topic.id) else { return Ok(()) };
             let fence = after.start;
-            queue.fence_steps(fence).await?;
+            queue.fence_logs(swept.kind, fence).await?;
             after = advance();
             after.start = after.start.min(fence);
         }
-        record(&swept.steps, after.changes_since(&before)).await
+        record(&swept.records, after.changes_since(&before)).await
     }
 
     async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
         let kept_from = WallMs(Clock::wall().0.saturating_sub(swept.kept_ms));
-        let old_end = scan::locate(&swept.steps, Position::Time(kept_from)).await?;
+        let old_end = scan::locate(&swept.records, Position::Time(kept_from)).await?;
         let old = swept.logs_before(old_end);
         let extents = old.iter().map(|HeldLog { chain, .. }| LogExtent {
             first: chain.oldest,
             bytes: u64::from(chain.bytes) + RECORD_OVERHEAD * u64::from(chain.records),
         });
-        let orphans = pending_spawns::orphans_before(&swept.queue, old_end);
-        let extents = extents.chain(pending_spawns::extent_of(&orphans, &swept.steps, old_end));
-        if !should_copy_forward(extents, old_end, |held| swept.steps.bytes_in(held)) {
+        let orphans = match swept.kind {
+            LogKind::Steps => pending_spawns::orphans_before(&swept.queue, old_end),
+            LogKind::Output => Vec::new(),
+        };
+        let extents = extents.chain(pending_spawns::extent_of(&orphans, &swept.records, old_end));
+        if !should_copy_forward(extents, old_end, |held| swept.records.bytes_in(held)) {
             return Ok(());
         }
         let Some(queue) = self.get_by_id(swept.topic.id).await? else { return Ok(()) };
         let deadline = Instant::now() + COPY_TIME;
         for orphan in orphans.into_iter().take_while(|_| Instant::now() < deadline) {
-            self.copy_orphan(&queue, &swept.steps, orphan).await?;
+            self.copy_orphan(&queue, &swept.records, orphan).await?;
         }
         for log in old.into_iter().take_while(|_| Instant::now() < deadline) {
-            let head = log.chain.head();
-            self.rewrite_steps(&queue, log.subscription, log.task, head).await?;
+            let HeldLog { subscription, task, chain } = log;
+            match swept.kind {
+                LogKind::Steps => {
+                    self.rewrite_steps(&queue, subscription, task, chain.head()).await?;
+                }
+                LogKind::Output => {
+                    let copy = OutputCopy::new(task, chain);
+                    self.copy_output(&queue, &swept.queue, subscription, copy).await?;
+                }
+            }
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::task_log::LogHead;
-use danube_core::{Fault, TopicId, WallMs};
+use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
 use danube_wire::proto::stream::Output;
 use danube_wire::task_log::{StoredStep, heads_of};
 use danube_wire::unary::Message;
@@ -93,20 +93,59 @@ impl Topics {
         budget: &ReadBudget,
     ) -> Result<LogPage<StoredStep>, Fault> {
         let mut page: LogPage<StoredStep> =
-            self.read_page(queue, Companion::Steps, head, after, budget).await?;
+            self.read_page(queue, Companion::Steps, head, after, None, budget).await?;
         page.entries.iter_mut().for_each(|paged| paged.entry.entry.position = paged.position);
         Ok(page)
     }
 
-    /// Reads a page of the output that ends at `head`, after the position `after`.
+    /// Reads a page of the output that ends at `head`, after the position `after`. `ended_at` is
+    /// set once its task has finished.
     pub async fn read_output(
         &self,
         queue: TopicId,
         head: LogHead,
         after: u32,
+        ended_at: Option<WallMs>,
         budget: &ReadBudget,
     ) -> Result<LogPage<Output>, Fault> {
-        self.read_page(queue, Companion::Output, head, after, budget).await
+        self.read_page(queue, Companion::Output, head, after, ended_at, budget).await
+    }
+
+    /// Returns the offset at which the entry at `position` of an output was first written, if the
+    /// entry is kept.
+    pub async fn output_origin(
+        &self,
+        queue: &TopicHandle,
+        head: LogHead,
+        position: u32,
+        budget: &ReadBudget,
+    ) -> Result<Option<Offset>, Fault> {
+        // A follower gets the head of a copy before that is durable, since it adds no entry.
+        queue.barrier().await?;
+        let id = queue.identity().id;
+        let epoch = self.companion_epoch(id, Companion::Output);
+        let Some(log) = self.companion_log(id, Companion::Output).await? else { return Ok(None) };
+        let origin = LogReader::new(&log, Some(budget)).origin(head, position).await?;
+        self.check_not_moved(id, Companion::Output, epoch)?;
+        Ok(origin)
+    }
+
+    fn companion_epoch(&self, queue: TopicId, kind: Companion) -> Option<Epoch> {
+        self.deps.catalog.view().companion(queue, kind).map(|topic| topic.epoch)
+    }
+
+    /// Fails if a companion no longer has `epoch`. A topic that moves away is deleted here, which
+    /// must not look like a loss.
+    fn check_not_moved(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+        epoch: Option<Epoch>,
+    ) -> Result<(), Fault> {
+        if self.companion_epoch(queue, kind) == epoch {
+            return Ok(());
+        }
+        Err(Fault::retry(format!("the queue's {kind} has just moved; try again")))
     }
 
     async fn read_page<T: Message + Default>(
@@ -115,10 +154,10 @@ impl Topics {
         kind: Companion,
         head: LogHead,
         after: u32,
+        ended_at: Option<WallMs>,
         budget: &ReadBudget,
     ) -> Result<LogPage<T>, Fault> {
-        let epoch = || self.deps.catalog.view().companion(queue, kind).map(|topic| topic.epoch);
-        let epoch_before = epoch();
+        let epoch = self.companion_epoch(queue, kind);
         let Some(log) = self.companion_log(queue, kind).await? else {
             return Ok(LogPage::expired(head, after));
         };
@@ -129,11 +168,11 @@ impl Topics {
             && let Some(keep_ms) = topic.overrides.retention_time_ms
         {
             reader.kept_from = WallMs(Clock::wall().0.saturating_sub(keep_ms));
+            reader.ended_at = ended_at;
         }
         let page = reader.page(head, after).await?;
-        // A topic that moves away is deleted here, which must not look like a loss.
-        if page.has_gap && epoch() != epoch_before {
-            return Err(Fault::retry(format!("the queue's {kind} has just moved; try again")));
+        if page.has_gap {
+            self.check_not_moved(queue, kind, epoch)?;
         }
         Ok(page)
     }

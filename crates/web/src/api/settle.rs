@@ -74,13 +74,16 @@ pub(super) fn settlements(
             }),
         );
     }
-    for Emit { receipt, index, part, begin, chunks } in request.emit.unwrap_or_default() {
+    for Emit { receipt, index, part, begin, chunks, is_workflow } in
+        request.emit.unwrap_or_default()
+    {
         let chunks = chunks.into_iter().flatten().map(|chunk| Box::<str>::from(chunk).into());
         let output = Output {
             index,
             part: part.unwrap_or_default(),
             begin: begin.unwrap_or(false),
             chunks: chunks.collect(),
+            is_workflow: is_workflow.unwrap_or(false),
         };
         add(receipt, Action::Emit(Box::new(output)));
     }
@@ -155,6 +158,7 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
         name,
         value: value.payload,
         content_type: value.content_type,
+        allow_large: value.allow_large,
         is_failure: is_failure.unwrap_or(false),
         tag: tag.unwrap_or_default(),
         ran_ms: ran_ms.unwrap_or(0),

@@ -20,6 +20,7 @@ pub(super) async fn signal(call: Call) -> Result<Response, Fault> {
         name,
         value: value.payload,
         content_type: value.content_type,
+        allow_large: value.allow_large,
         id: id.unwrap_or_default(),
     };
     call.backend.tasks.signal_task(&call.credentials, request).await?;

@@ -17,6 +17,7 @@ from .._errors import DanubeError, LeaseLost
 from .._lease import Refusal
 from .._step_errors import OutputTooLarge, StepRefused
 from .._transport.io import Promise, io_thread, log, on_io, spawn
+from .._values.sizes import LARGE_VALUE_LEN_MAX
 from .._wire import Settle, StepEntry
 from .output_buffer import BUFFER_LEN_MAX, INTERVAL_S, OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX, Emitter, OutputBuffer, OutputRecord
 from .path import Call
@@ -96,12 +97,12 @@ class StepLog:
 
     async def record(self, step: Any, call: Call | None = None) -> None:
         """Returns once the entry and all earlier output are durable. Raises `StepRefused` or `OutputLost`."""
-        size = check_size(step)
         step.is_workflow = self._is_workflow
+        size = check_size(step)
         if call:
             step.is_inserted = call.is_inserted
             # A value that only just fits is worth more than its fingerprint.
-            if size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
+            if _may_be_large(step) or size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
                 step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
 
@@ -227,7 +228,10 @@ class StepLog:
     def _next_batch(self) -> list[_Pending]:
         batch: list[_Pending] = []
         size = 0
-        while self._pending and len(batch) < _BATCH_LEN and (size := size + self._pending[0].size) <= ENTRY_LEN_MAX:
+        while self._pending and len(batch) < _BATCH_LEN:
+            size += self._pending[0].size
+            if batch and size > ENTRY_LEN_MAX:
+                break
             batch.append(self._pending.popleft())
         return batch
 
@@ -242,6 +246,8 @@ class StepLog:
         settle = Settle()
         for index, record in enumerate(records, self._output_index):
             output = {"index": index, "part": record.part, "begin": record.begin, "chunks": record.chunks}
+            if self._is_workflow:
+                output["is_workflow"] = True
             settle.emits.add(range=self._store.range, output=output)
         for index, pending in enumerate(entries, self.replay.next_index):
             pending.step.index = index
@@ -277,11 +283,20 @@ class StepLog:
                 self.replay.add(entry_for(pending.step))
 
 
+def _may_be_large(step: Any) -> bool:
+    return bool(step.is_workflow and not step.HasField("spawn"))
+
+
 def check_size(step: Any) -> int:
     size: int = step.ByteSize()
-    if size > ENTRY_LEN_MAX:
+    counted = size
+    len_max = ENTRY_LEN_MAX
+    if size > ENTRY_LEN_MAX and _may_be_large(step):
+        counted = len(step.value)
+        len_max = LARGE_VALUE_LEN_MAX
+    if counted > len_max:
         advice = "store the data elsewhere, and pass a reference"
-        raise StepRefused(step.name, "StepTooLarge", f"it has {size} bytes, and at most {ENTRY_LEN_MAX} are stored; {advice}")
+        raise StepRefused(step.name, "StepTooLarge", f"it has {counted} bytes, and at most {len_max} are stored; {advice}")
     return size
 
 

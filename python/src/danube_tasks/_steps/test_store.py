@@ -137,3 +137,5 @@ class MemoryStore:
         with self._lock:
             entry.position, entry.at = len(self.entries) + 1, self.now
             self.entries.append(entry)
+            if entry.kind in ("signal", "outcome"):
+                self._size += entry.ByteSize()

@@ -14,6 +14,7 @@ from .._current import CurrentTask
 from .._transport.fork import exit_fork
 from .._transport.io import io_thread, log, own_mailbox, wake_thread
 from .._values.codec import REFUSALS, content_type_of, received
+from .._values.sizes import VALUE_LEN_MAX, result_len_max
 from .._worker import Worker
 from .call import call_blocking_handler, call_handler, report_failure
 from .outcome import Failure, Outcome, Review, Success, of_exception, of_return
@@ -32,6 +33,7 @@ class Job:
     store_result: bool
     # The type that the result is checked against.
     result_type: Any = Any
+    result_len_max: int = VALUE_LEN_MAX
     review: Review | None = None
     task: asyncio.Task[Any] | None = None
     timer: asyncio.TimerHandle | None = None
@@ -133,6 +135,7 @@ def begin(worker: Worker, job: Job) -> bool:
     # A handler that asks for bytes sends bytes. The broker would refuse a result with a longer content type.
     is_kept = worker.data_type() is not bytes and len(content_type.encode()) <= CONTENT_TYPE_LEN_MAX
     job.result_type = worker._queue._result_type() if worker._queue else Any
+    job.result_len_max = result_len_max(ctx.attributes, worker.is_workflow)
     job.review = worker._review
     received.set((ctx.payload if is_kept else None, content_type))
     return not ctx.cancelled
@@ -141,7 +144,7 @@ def begin(worker: Worker, job: Job) -> bool:
 def returned(job: Job, value: Any) -> Outcome:
     if os.getpid() != job.process:
         exit_fork(None)
-    outcome = of_return(value, job.is_request, job.store_result, job.result_type)
+    outcome = of_return(value, job.is_request, job.store_result, job.result_type, job.result_len_max)
     if job.ctx._steps and isinstance(outcome, Success):
         outcome.entries = job.ctx._steps.entries_for_ack()
     if isinstance(outcome, Failure):

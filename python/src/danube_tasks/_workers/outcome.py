@@ -12,8 +12,8 @@ from .._errors import PermanentError
 from .._queue import check_arrival
 from .._retry import Retry
 from .._values.codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
+from .._values.sizes import VALUE_LEN_MAX
 
-RESULT_LEN_MAX = 1 << 20
 _PERMANENT = "_danube_is_permanent"
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _LIBRARY = os.path.dirname(traceback.format_tb.__code__.co_filename)
@@ -84,7 +84,7 @@ def encodable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any) -> Outcome:
+def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any, len_max: int = VALUE_LEN_MAX) -> Outcome:
     is_stored = store_result and value is not None
     if not is_stored and not is_request:
         return Success(b"", "", is_stored=False)
@@ -98,21 +98,21 @@ def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any)
         return Success(f"its result cannot be encoded: {_text(error)}".encode(), UNENCODABLE, is_stored=True)
     success = Success(payload, content_type, is_stored)
     # A reply may be larger than a stored result.
-    return success if is_request else _within_limit(success)
+    return success if is_request else _within_limit(success, len_max)
 
 
-def of_reply(reply: Success | Failure, store_result: bool) -> Success:
+def of_reply(reply: Success | Failure, store_result: bool, len_max: int) -> Success:
     """Returns what is stored for a request. A failed request is acknowledged too, so its error takes the result's place."""
     if isinstance(reply, Success):
-        return _within_limit(reply)
+        return _within_limit(reply, len_max)
     error = {"type": reply.type, "message": reply.message, "traceback": reply.traceback}
     return Success(encode({"error": error})[0], REQUEST_FAILED, store_result)
 
 
-def _within_limit(success: Success) -> Success:
-    if len(success.payload) <= RESULT_LEN_MAX:
+def _within_limit(success: Success, len_max: int) -> Success:
+    if len(success.payload) <= len_max:
         return success
-    reason = f"its result has {len(success.payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
+    reason = f"its result has {len(success.payload)} bytes, and at most {len_max} are stored"
     return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, success.is_stored)
 
 

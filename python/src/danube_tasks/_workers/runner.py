@@ -22,6 +22,7 @@ from .._step_errors import StepRefused
 from .._transport.io import log, spawn
 from .._values.codec import CONTENT_TYPE, TOO_LARGE
 from .._values.duration import millis, seconds
+from .._values.sizes import VALUE_LEN_MAX, result_len_max
 from .._wire import Settle
 from .._worker import Worker
 from .call import report_failure
@@ -273,11 +274,15 @@ class Runner:
         elif job.is_request and _has_reply_topic(job.ctx):
             spawn(self._reply(job, outcome))
         elif job.is_request:
-            self._ack(job, outcome, of_reply(outcome, job.store_result))
+            self._ack_request(job, outcome, job.store_result)
         elif isinstance(outcome, Failure):
             _nack(job.ctx._lease, outcome)
         else:
             self._ack(job, outcome, outcome)
+
+    def _ack_request(self, job: Job, outcome: Success | Failure, store_result: bool) -> None:
+        len_max = result_len_max(job.ctx.attributes, self._worker.is_workflow)
+        self._ack(job, outcome, of_reply(outcome, store_result, len_max))
 
     def _ack(self, job: Job, outcome: Success | Failure, stored: Success) -> None:
         if isinstance(outcome, Success) and outcome.entries:
@@ -345,7 +350,7 @@ class Runner:
                 return await self._reply(
                     job, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
                 )
-        self._ack(job, outcome, of_reply(outcome, self._worker.store_result))
+        self._ack_request(job, outcome, self._worker.store_result)
 
 
 async def fetch_schema(backend: Backend, ctx: Context[Any]) -> Failure | None:
@@ -366,6 +371,8 @@ def _add_ack(settle: Any, lease: Lease, success: Success) -> None:
     if success.is_stored:
         result = settle.results[lease.offset]
         result.payload, result.content_type = success.payload, success.content_type
+        if len(success.payload) > VALUE_LEN_MAX:
+            result.allow_large = True
 
 
 def _ack(lease: Lease, success: Success) -> None:

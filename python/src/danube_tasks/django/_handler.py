@@ -21,8 +21,9 @@ from .._processes.remote_lease import RemoteLease
 from .._task import info_of
 from .._transport.io import block, log
 from .._values.conversion import to_json
+from .._values.sizes import VALUE_LEN_MAX
 from .._worker import Worker, worker
-from .._workers.outcome import RESULT_LEN_MAX, Failure, of_exception
+from .._workers.outcome import Failure, of_exception
 from ._api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, normalize_json, signals
 from ._backend import Backend
 from ._call import Call
@@ -145,6 +146,6 @@ def _own_worker_id(ctx: SyncContext[Any]) -> str:
 
 def _storable(returned: Any) -> Any:
     value = normalize_json(returned)
-    if (size := len(to_json(value))) > RESULT_LEN_MAX:
-        raise ValueError(f"the return value has {size} bytes, and at most {RESULT_LEN_MAX} are stored; return a reference")
+    if (size := len(to_json(value))) > VALUE_LEN_MAX:
+        raise ValueError(f"the return value has {size} bytes, and at most {VALUE_LEN_MAX} are stored; return a reference")
     return value

@@ -2,7 +2,8 @@
 //! no I/O.
 //!
 //! An event's id has the position of its record in the task's output, and the record's offset. No
-//! offset is used twice, so the id of a record that a failover has lost matches no later one.
+//! offset is used twice, so the id of a record that a failover has lost matches no later one. A
+//! copy of a record has the id of its original.
 
 use danube_broker_topics::task_logs::{LogPage, PagedEntry};
 use danube_core::delivery::task_log::LogHead;
@@ -120,7 +121,7 @@ impl EventId {
     }
 
     /// Returns whether a page without a gap continues the output that the reader has seen.
-    fn is_continued_by(self, page: &LogPage<Output>) -> bool {
+    pub(super) fn is_continued_by(self, page: &LogPage<Output>) -> bool {
         match self {
             EventId::Begin { record, .. } => {
                 page.entries.first().is_some_and(|first| first.record == record)

@@ -11,10 +11,12 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::{CallContext, Caller, OutputReader, StreamAuthorization};
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_topics::task_logs::{Follow, LogQuery, TaskLogs};
+use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::access::Permission;
 use danube_core::delivery::TaskPhase;
+use danube_core::delivery::task_log::LogKind;
 use danube_core::task::{TaskId, TaskState};
-use danube_core::{Fault, SubscriptionName};
+use danube_core::{Fault, Offset, SubscriptionName};
 use danube_wire::proto::task::{
     GetResultsRequest, OutputEvent, ReadOutputRequest, ReadOutputResponse, Task,
 };
@@ -134,21 +136,49 @@ impl Read<'_> {
         let topic = topics.get(&self.task.topic).await?;
         let budget = self.read_budget();
         let position = self.after.records_read();
-        let query = LogQuery {
+        let query = || LogQuery {
             task: self.task.offset,
             subscription: self.subscription.clone(),
             follow: Some(Follow { wake: Arc::downgrade(&self.changed), output_len: position }),
         };
-        let logs = topics.task_logs(&topic, query, &budget).await?;
+        let logs = topics.task_logs(&topic, query(), &budget).await?;
         let events = match self.after.next(logs.heads.output, logs.is_expired) {
             Next::Nothing => Vec::new(),
-            Next::Lost => vec![events::lost()],
+            Next::Lost => match self.copied_record(&topic, &logs, &budget).await? {
+                Some(_) => Vec::new(),
+                None => vec![events::lost()],
+            },
             Next::Page(head) => {
-                let page = topics.read_output(topic.identity().id, head, position, &budget).await?;
+                let queue = topic.identity().id;
+                let mut page =
+                    topics.read_output(queue, head, position, logs.ended_at(), &budget).await?;
+                if !page.has_gap && !self.after.is_continued_by(&page) {
+                    page.preceding_record = self.copied_record(&topic, &logs, &budget).await?;
+                }
                 events::of_page(self.after, head, page)
             }
         };
+        // The output may have been copied, and its old records removed, since its head was read.
+        if events.first().is_some_and(events::is_gap) && first_kept(&logs).is_some() {
+            let again = Box::pin(topics.task_logs(&topic, query(), &budget)).await?;
+            if first_kept(&again) != first_kept(&logs) {
+                return Err(Fault::retry("the task's output has just been copied; try again"));
+            }
+        }
         Ok((logs, events))
+    }
+
+    /// Returns the record of the reader's last event, if the output has a copy of it.
+    async fn copied_record(
+        &self,
+        topic: &TopicHandle,
+        logs: &TaskLogs,
+        budget: &ReadBudget,
+    ) -> Result<Option<Offset>, Fault> {
+        let EventId::Record { position, record } = self.after else { return Ok(None) };
+        let Some(head) = logs.heads.output else { return Ok(None) };
+        let origin = Box::pin(self.deps.topics.output_origin(topic, head, position, budget));
+        Ok(origin.await?.filter(|origin| *origin == record))
     }
 
     fn read_budget(&self) -> ReadBudget {
@@ -213,6 +243,11 @@ impl Read<'_> {
             }
         }
     }
+}
+
+/// Returns the first record of the output of an unfinished workflow.
+fn first_kept(logs: &TaskLogs) -> Option<Offset> {
+    Some(logs.log.as_ref()?.kept(LogKind::Output)?.oldest)
 }
 
 fn end_of(task: Task) -> OutputEvent {

@@ -86,6 +86,7 @@ pub struct LogDraft {
     deferrals: Vec<(NewSpawn, DeferralTerms)>,
     confirmed: Option<SpawnId>,
     is_acceptance: bool,
+    keeps_output: bool,
     /// Who has sent the signal, and which, for the task's events.
     pub(in crate::delivery) principal: Arc<str>,
     pub(in crate::delivery) detail: Arc<str>,
@@ -109,6 +110,7 @@ impl LogDraft {
             deferrals: Vec::new(),
             confirmed: None,
             is_acceptance: false,
+            keeps_output: log.keeps_output,
             principal: Arc::default(),
             detail: Arc::default(),
         }
@@ -259,6 +261,15 @@ impl LogDraft {
         Ok(true)
     }
 
+    /// Makes the output last while the task is unfinished, from this draft's record on.
+    pub fn keep_output(&mut self) {
+        self.keeps_output = true;
+    }
+
+    pub fn keeps_output(&self) -> bool {
+        self.keeps_output
+    }
+
     /// Adds the signal `name` of the principal `by`.
     ///
     /// # Errors
@@ -320,9 +331,9 @@ impl LogDraft {
         self.added[kind as usize].record = Some(record);
     }
 
-    /// Returns the offset of the draft's record for the step log, once it is placed.
-    pub fn step_record(&self) -> Option<Offset> {
-        self.added[LogKind::Steps as usize].record
+    /// Returns the offset of the draft's record for a log, once it is placed.
+    pub fn record(&self, kind: LogKind) -> Option<Offset> {
+        self.added[kind as usize].record
     }
 
     /// Returns the journal steps that make the entries part of the logs. Returns `None` if the logs
@@ -357,6 +368,7 @@ impl LogDraft {
             let author = self.author?;
             let chain = log.output.as_ref();
             log.output = Some(Chain::extended(chain, output.record?, output.entries, output.bytes));
+            log.keeps_output = self.keeps_output;
             log.emitted =
                 Emitted { attempt: author.number, epoch: author.epoch, records: self.emitted };
         }

@@ -2,6 +2,7 @@
 
 use super::{JOBS, LONG_TIME, start};
 use crate::wire::within;
+use danube_core::task::LARGE_VALUE_LEN_MAX;
 use danube_sdk::{
     Client, Error, NewMessage, Outcome, Park, Step, Task, TaskEnd, TaskResult, Worker,
 };
@@ -37,6 +38,11 @@ async fn obey(task: Task) -> Handled {
         b"parent" => return parent(task).await,
         b"large" => task.record(0, step((1 << 20) + 1)).await?,
         b"huge" => task.record(0, step(8 << 20)).await?,
+        b"allowed" => {
+            let value = TaskResult::bytes(vec![0; LARGE_VALUE_LEN_MAX]).allow_large();
+            task.record_with_ack(0, Step::new("s", value.clone())).await?;
+            task.set_result(value);
+        }
         b"gap" => task.record_with_ack(1, step(1)).await?,
         _ => return Ok(Outcome::Reply(task.payload())),
     }
@@ -90,6 +96,10 @@ async fn a_task_records_spawns_waits_emits_and_acks_with_a_child() {
     }
     assert_eq!(text, "2 steps, approved");
     assert_eq!(client.task_token(&task, LONG_TIME, false).await.expect("issued").token, "");
+
+    let task = client.submit(JOBS, NewMessage::new("allowed")).await.expect("stored");
+    let result = client.result(&task, LONG_TIME).await.expect("done").expect("a result");
+    assert_eq!(result.payload().len(), LARGE_VALUE_LEN_MAX);
 
     for (payload, kind) in
         [("large", "StepTooLarge"), ("huge", "StepTooLarge"), ("gap", "IndexGap")]

@@ -53,6 +53,10 @@ pub(in crate::tasks) struct Steps {
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Step {
+    /// The number of its entry in the log, with which `tasks step` shows the whole value.
+    position: u32,
+    /// Whether its value, error or traceback is cut short.
+    is_cut: bool,
     /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
     /// (of a failed child), submit (children published with the ack), try (a failed one that is
     /// repeated), defer, patch, race, accept (of changed code) or key (a new one, from a retry).
@@ -105,6 +109,8 @@ pub(super) struct Child {
     pub(super) state: String,
     /// The error of a failed child.
     detail: Option<String>,
+    /// The number of its outcome in the log, for `tasks step`.
+    position: Option<u32>,
     /// The beginning of its result.
     value: Option<TaskResult>,
     #[serde(skip)]
@@ -220,7 +226,10 @@ impl Timeline {
             Some("the steps have expired; the queue's `keep_finished` keeps them".to_owned())
         } else if failure.is_none() && unread > 0 {
             let len = self.len;
-            Some(format!("the log is large, and {unread} of its {len} entries were not read"))
+            Some(format!(
+                "the log is large, and {unread} of its {len} entries were not read; \
+                 `tasks get --steps 100` reads all"
+            ))
         } else {
             failure
         };
@@ -265,8 +274,13 @@ impl From<StepEntry> for Step {
         };
         let traceback = failure["traceback"].as_str().filter(|text| !text.is_empty());
         let has_run = kind == tag::STEP || kind == tag::TRY;
+        let value = take_value(&mut entry).filter(|_| detail.is_none());
         Step {
-            value: take_value(&mut entry).filter(|_| detail.is_none()),
+            position: entry.position,
+            is_cut: value.as_ref().is_some_and(|value| value.is_truncated)
+                || failure["message"].as_str().is_some_and(|text| text.len() > ERROR_LEN)
+                || traceback.is_some_and(|text| user_frames(text).len() > TRACEBACK_LEN),
+            value,
             duration_ms: length_ms.or(has_run.then_some(entry.ran_ms)),
             principal: text(entry.principal).filter(|_| is_signal),
             attempt: Some(entry.attempt).filter(|attempt| *attempt > 0),
@@ -296,7 +310,8 @@ fn take_value(entry: &mut StepEntry) -> Option<TaskResult> {
     let len = str::from_utf8(&whole).map_or(len, |text| text.floor_char_boundary(len));
     let payload = whole[..len].to_vec();
     let content_type = std::mem::take(&mut entry.content_type);
-    let mut value = TaskResult::from(stream::TaskResult { payload, content_type });
+    let mut value =
+        TaskResult::from(stream::TaskResult { payload, content_type, allow_large: false });
     value.bytes = whole.len().max(entry.cut_from as usize);
     value.is_truncated = len < value.bytes;
     Some(value)
@@ -305,6 +320,7 @@ fn take_value(entry: &mut StepEntry) -> Option<TaskResult> {
 impl Child {
     fn ended(mut outcome: StepEntry) -> Child {
         Child {
+            position: Some(outcome.position),
             value: take_value(&mut outcome),
             task: text(outcome.task),
             state: outcome.state,
@@ -316,13 +332,19 @@ impl Child {
         }
     }
 
+    /// Returns the position of its outcome, if the result is cut short.
+    fn cut_entry(&self) -> Option<u32> {
+        self.position.filter(|_| self.value.as_ref().is_some_and(|value| value.is_truncated))
+    }
+
     fn line(&self) -> String {
         let state = self.wait.shown_state(&self.state);
         let line = format!("{} {state}", self.task.as_deref().unwrap_or("-"));
         if self.detail.is_none() && self.value.is_none() {
             return line;
         }
-        format!("{line}: {}", content(self.detail.as_deref(), self.value.as_ref()))
+        let content = content(self.detail.as_deref(), self.value.as_ref());
+        format!("{line}: {content}{}", cut_mark(self.cut_entry()))
     }
 }
 
@@ -356,7 +378,7 @@ impl Steps {
     }
 
     /// Renders the timeline as indented lines.
-    pub(in crate::tasks) fn lines(&self) -> Vec<String> {
+    pub(in crate::tasks) fn lines(&self, task: &str) -> Vec<String> {
         let mut lines = Vec::new();
         if self.omitted > 0 {
             lines.push(format!("  … {} earlier; --steps N shows the last N", self.omitted));
@@ -366,12 +388,20 @@ impl Steps {
             self.entries.iter().for_each(|step| step.add_rows(&mut table));
             lines.push(table.render_indented());
         }
+        if self.entries.iter().any(Step::has_cut_value) {
+            lines.push(format!("  to see a whole value: danube ctl tasks step {task} ENTRY"));
+        }
         lines.extend(self.gap.iter().map(|gap| format!("  {}", one_line(gap))));
         lines
     }
 }
 
 impl Step {
+    fn has_cut_value(&self) -> bool {
+        let mut children = self.children.iter().flat_map(|children| &children.listed);
+        self.is_cut || children.any(|child| child.cut_entry().is_some())
+    }
+
     fn failure_prefix(&self) -> String {
         let number = self.try_number.map(|number| format!("try {number} ")).unwrap_or_default();
         if self.is_cause {
@@ -392,13 +422,14 @@ impl Step {
             _ => content(self.detail.as_deref(), self.value.as_ref()),
         };
         let failed = self.failure_prefix();
+        let cut = cut_mark(self.is_cut.then_some(self.position));
         let sender = self.principal.as_ref().map(|name| format!(" (from {name})"));
         table.row([
             time(self.at),
             self.kind.clone(),
             self.name.clone(),
             self.duration_ms.map_or_else(|| "-".to_owned(), duration),
-            format!("{failed}{content}{}", sender.unwrap_or_default()),
+            format!("{failed}{content}{}{cut}", sender.unwrap_or_default()),
         ]);
         let Some(children) = &self.children else { return };
         let mut below = |text: String| {
@@ -409,6 +440,10 @@ impl Step {
             below(format!("… and {} more", children.count - children.listed.len()));
         }
     }
+}
+
+fn cut_mark(position: Option<u32>) -> String {
+    position.map(|position| format!(" [cut: entry {position}]")).unwrap_or_default()
 }
 
 fn content(detail: Option<&str>, value: Option<&TaskResult>) -> String {

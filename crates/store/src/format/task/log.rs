@@ -8,6 +8,9 @@ use danube_core::delivery::task_log::{
 };
 use danube_core::task::KeyHash;
 
+const IS_REWRITTEN: u8 = 1;
+const KEEPS_OUTPUT: u8 = 2;
+
 fn put_counts<const N: usize>(out: &mut Vec<u8>, counts: [u32; N]) {
     out.extend(counts.map(u32::to_le_bytes).as_flattened());
 }
@@ -40,7 +43,8 @@ fn chain(input: &mut ByteReader<'_>) -> Option<Chain> {
 }
 
 pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
-    let TaskLog { steps, output, counts, emitted, retry_base, wait, is_rewritten } = *log;
+    let TaskLog { steps, output, counts, emitted, retry_base, wait, is_rewritten, keeps_output } =
+        *log;
     let StepCounts {
         recorded,
         signals,
@@ -58,11 +62,11 @@ pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
     );
     put_counts(out, [emitted.attempt, emitted.epoch, emitted.records, retry_base]);
     put_optional(out, wait.map(|wait| [wait.outcomes]), put_counts);
-    out.push(is_rewritten.into());
+    out.push(u8::from(is_rewritten) * IS_REWRITTEN + u8::from(keeps_output) * KEEPS_OUTPUT);
 }
 
 pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
-    Some(TaskLog {
+    let log = TaskLog {
         steps: optional(input, chain)?,
         output: optional(input, chain)?,
         counts: StepCounts {
@@ -77,7 +81,13 @@ pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
         emitted: Emitted { attempt: input.u32()?, epoch: input.u32()?, records: input.u32()? },
         retry_base: input.u32()?,
         wait: optional(input, |input| Some(LogWait { outcomes: input.u32()? }))?,
-        is_rewritten: input.flag()?,
+        ..TaskLog::default()
+    };
+    let flags = input.u8().filter(|flags| flags & !(IS_REWRITTEN | KEEPS_OUTPUT) == 0)?;
+    Some(TaskLog {
+        is_rewritten: flags & IS_REWRITTEN != 0,
+        keeps_output: flags & KEEPS_OUTPUT != 0,
+        ..log
     })
 }
 
@@ -177,6 +187,7 @@ mod tests {
             retry_base: 21,
             wait: Some(LogWait { outcomes: 22 }),
             is_rewritten: true,
+            keeps_output: false,
         };
         let id = SpawnId { producer: 1, first_sequence: 2 };
         let task = Offset(3);
@@ -208,6 +219,7 @@ mod tests {
             ),
             TaskStep::deferring(deferral_id, None),
             TaskStep::Spawning(id, Some(ended(ParentEnd::Unacked(EndReason::Dropped)))),
+            TaskStep::Logged(task, Box::new(TaskLog { keeps_output: true, ..TaskLog::default() })),
         ];
         let mut golden = String::new();
         for step in steps {

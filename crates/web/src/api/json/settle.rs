@@ -48,6 +48,8 @@ pub(crate) struct Emit {
     /// Any JSON values, of at most 256 KiB together.
     #[schemars(with = "Option<Vec<serde_json::Value>>")]
     pub chunks: Option<Vec<Box<RawValue>>>,
+    /// Keeps the output from here on until the queue's `keep_output` after the task's end.
+    pub is_workflow: Option<bool>,
 }
 
 /// An entry of a task's step log. The broker interprets neither names nor values.
@@ -133,7 +135,7 @@ pub(crate) struct AckWithResult {
     pub result: Option<NewResult>,
 }
 
-/// The value of a task's result, of a step or of a signal, of at most 1 MiB.
+/// The value of a task's result, of a step or of a signal, of at most 1 MiB by default.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `text` or `base64`")]
 #[schemars(transform = require_one_payload)]
@@ -141,14 +143,20 @@ pub(crate) struct NewResult {
     pub text: Option<String>,
     pub base64: Option<Base64>,
     pub content_type: Option<String>,
+    /// Lets the value be as large as a message. That of a workflow's step always may.
+    pub allow_large: Option<bool>,
 }
 
 impl NewResult {
     /// Decodes the value. An error names it as `place`.
     pub(crate) fn parse(self, place: impl fmt::Display) -> Result<TaskResult, Fault> {
-        let NewResult { text, base64, content_type } = self;
+        let NewResult { text, base64, content_type, allow_large } = self;
         let payload = Payload { text, base64 }.into_bytes(place)?;
-        Ok(TaskResult { payload, content_type: content_type.unwrap_or_default() })
+        Ok(TaskResult {
+            payload,
+            content_type: content_type.unwrap_or_default(),
+            allow_large: allow_large.unwrap_or(false),
+        })
     }
 }
 

@@ -73,6 +73,8 @@ pub(super) fn assert_refuses_workflows(cluster: &mut Cluster, upgraded: usize) {
     for settlement in [
         json!({"record": [{"receipt": receipt, "index": 0, "name": "pay", "is_workflow": true}]}),
         json!({"record": [{"receipt": receipt, "index": 0, "name": "undo", "spawn": deferred}]}),
+        json!({"emit": [{"receipt": receipt, "index": 0, "is_workflow": true}]}),
+        json!({"ack": [{"receipt": receipt, "result": {"text": "", "allow_large": true}}]}),
         json!({"park": [{"receipt": receipt, "seen": 0, "reason": "renamed", "is_hold": true}]}),
     ] {
         let response = post(node, "/settle", &settlement);

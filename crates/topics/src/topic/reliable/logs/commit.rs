@@ -106,7 +106,7 @@ fn place(draft: &mut Draft, written: &[Option<Result<Offset, Fault>>; 2]) -> Res
 }
 
 fn changed_meanwhile() -> Fault {
-    Fault::retry("the task's step log was rewritten meanwhile; try again")
+    Fault::retry("the task's log was rewritten meanwhile; try again")
 }
 
 impl ReliableTopic {
@@ -183,7 +183,7 @@ impl ReliableTopic {
 
     fn commit_draft(&mut self, now: Tick, draft: Draft) -> EventOutcome {
         let Draft { subscription, log, .. } = draft;
-        if self.is_fenced(log.step_record()) {
+        if LogKind::ALL.into_iter().any(|kind| self.is_fenced(kind, log.record(kind))) {
             return EventOutcome::Unchanged;
         }
         if subscription == SubscriptionId::SIGNALS {
@@ -214,9 +214,12 @@ impl ReliableTopic {
         self.with_id(now, subscription, |sub, turn| sub.step(turn, EngineEvent::SpawnEnded(id)));
     }
 
-    /// Returns whether a step record has waited for its head for so long that it may be deleted.
-    pub(super) fn is_fenced(&self, record: Option<Offset>) -> bool {
-        self.logs.as_ref().zip(record).is_some_and(|(staging, record)| record < staging.steps_from)
+    /// Returns whether a record has waited for its head for so long that it may be deleted.
+    pub(super) fn is_fenced(&self, kind: LogKind, record: Option<Offset>) -> bool {
+        self.logs
+            .as_ref()
+            .zip(record)
+            .is_some_and(|(staging, record)| record < staging.fences[kind as usize])
     }
 
     pub(super) fn replace_log(
@@ -226,7 +229,7 @@ impl ReliableTopic {
         rewrite: Box<LogRewrite>,
         reply: Reply<bool>,
     ) {
-        if self.is_fenced(rewrite.first_record()) {
+        if self.is_fenced(LogKind::Steps, rewrite.first_record()) {
             return drop(reply.send(Err(changed_meanwhile())));
         }
         let outcome = if subscription == SubscriptionId::SIGNALS {

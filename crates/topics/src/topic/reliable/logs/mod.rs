@@ -101,8 +101,8 @@ pub(super) struct LogStaging {
     /// The progress of [`SubscriptionId::SIGNALS`].
     unclaimed: Progress,
     has_had_unclaimed: bool,
-    /// No new head may lead to a step record below this.
-    steps_from: Offset,
+    /// No new head may lead to a record below this, by [`LogKind`].
+    fences: [Offset; 2],
     /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
     refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
     dead: dead::DeadCopies,
@@ -140,9 +140,18 @@ impl ReliableTopic {
             LogCall::Replace { subscription, rewrite, reply } => {
                 self.replace_log(now, subscription, rewrite, reply)
             }
-            LogCall::Fence { from, reply } => {
-                let staging = self.staging();
-                staging.steps_from = staging.steps_from.max(from);
+            LogCall::ReplaceOutput { subscription, copy, reply } => {
+                let outcome = if self.is_fenced(LogKind::Output, copy.first_record()) {
+                    None
+                } else {
+                    let event = EngineEvent::OutputCopied(copy);
+                    self.with_id(now, subscription, |sub, turn| sub.step(turn, event))
+                };
+                self.reply_when_journaled(reply, outcome == Some(EventOutcome::Applied));
+            }
+            LogCall::Fence { kind, from, reply } => {
+                let fence = &mut self.staging().fences[kind as usize];
+                *fence = from.max(*fence);
                 self.reply_when_journaled(reply, false);
             }
             LogCall::MoveSpawn { subscription, id, from, to, reply } => {
@@ -150,7 +159,7 @@ impl ReliableTopic {
                     OrphanId::Spawn(id) => EngineEvent::SpawnCopied { id, from, to },
                     OrphanId::Deferral(id) => EngineEvent::DeferralCopied { id, from, to },
                 };
-                let outcome = if self.is_fenced(Some(to)) {
+                let outcome = if self.is_fenced(LogKind::Steps, Some(to)) {
                     None
                 } else {
                     self.with_id(now, subscription, |sub, turn| sub.step(turn, event))

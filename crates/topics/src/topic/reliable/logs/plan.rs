@@ -67,6 +67,9 @@ impl Draft {
     fn add_output(&mut self, output: &Output) -> Result<(), LogRefusal> {
         let (encoded, bytes) = encode(output);
         if self.log.add_output(output.index, bytes)? {
+            if output.is_workflow {
+                self.log.keep_output();
+            }
             self.push(LogKind::Output, encoded);
         }
         Ok(())
@@ -131,7 +134,9 @@ impl Batch {
                 continue;
             }
             let links = draft.log.links(kind);
-            let record = LogRecord { task, at: Clock::wall(), links, entries }.encode();
+            let is_kept = kind == LogKind::Output && draft.log.keeps_output();
+            let record = LogRecord::new(task, Clock::wall(), links, entries);
+            let record = LogRecord { is_kept, ..record }.encode();
             let records = &mut self.records[kind as usize];
             draft.record_indexes[kind as usize] = Some(records.len() as u64);
             self.record_bytes += record.len();

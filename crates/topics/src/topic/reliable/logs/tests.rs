@@ -14,7 +14,7 @@ use danube_broker_access::shares::{Holder, ReadBudget};
 use danube_broker_node::CatalogClient;
 use danube_catalog::Companion;
 use danube_core::delivery::records::TaskStep;
-use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
+use danube_core::delivery::task_log::{LogKind, PendingSpawn, SpawnId};
 use danube_core::delivery::{ProgressRecord, PullDemand, TaskPhase};
 use danube_core::task::attribute;
 use danube_core::{
@@ -235,7 +235,7 @@ impl Broker {
 
     async fn signal(&self, task: u64, name: &str) -> Result<(), FaultKind> {
         let signal = StepEntry { name: name.into(), ..StepEntry::default() };
-        self.queue.signal(Offset(task), None, signal).await.map_err(|fault| fault.kind)
+        self.queue.signal(Offset(task), None, signal, false).await.map_err(|fault| fault.kind)
     }
 
     /// Returns the journaled pending spawns of the subscription that has delivered `task`.
@@ -320,7 +320,7 @@ async fn entries_are_atomic_with_their_ack_and_outlast_their_task() {
     assert_eq!(logs.last_event.unwrap().state, "done");
     let queue = broker.queue.identity().id;
     let head = logs.heads.output.unwrap();
-    let output = broker.topics.read_output(queue, head, 0, &broker.budget()).await.unwrap();
+    let output = broker.topics.read_output(queue, head, 0, None, &broker.budget()).await.unwrap();
     let chunks = output.entries.into_iter().flat_map(|paged| paged.entry.chunks);
     assert_eq!(Vec::from_iter(chunks), ["0", "1"]);
     assert_eq!(broker.signal(0, "go").await, Err(FaultKind::Precondition));
@@ -604,7 +604,7 @@ async fn a_cancelled_task_with_logs_stops_no_ack_while_the_history_topic_is_unav
 async fn no_new_head_leads_to_a_record_below_the_fence() {
     let broker = Broker::with_tasks(1).await;
     let task = broker.pull().await;
-    broker.queue.fence_steps(Offset(2)).await.unwrap();
+    broker.queue.fence_logs(LogKind::Steps, Offset(2)).await.unwrap();
     assert_eq!(broker.settle(&task, vec![step(0, "a"), complete()]).await, ["Busy"; 2]);
     let log = vec![StoredStep::of(StepEntry::default())];
     let replaced = broker.queue.replace_steps(task.receipt.subscription, Offset(0), None, log);

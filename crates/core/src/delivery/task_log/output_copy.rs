@@ -1,0 +1,116 @@
+//! Builds a copy of a workflow's output, which lets the records around the original expire.
+//!
+//! Invariant: a copy has each entry at its original position, and replaces only the output that it
+//! was made from.
+
+use super::{Chain, LogHead, RecordLinks, TaskLog};
+use crate::ids::Offset;
+
+/// A copy whose records are being written. It changes nothing until it is committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutputCopy {
+    task: Offset,
+    source: Chain,
+    chain: Option<Chain>,
+    /// The number of entries at the start of the source that are no longer kept.
+    skipped: u32,
+}
+
+impl OutputCopy {
+    pub fn new(task: Offset, source: Chain) -> OutputCopy {
+        OutputCopy { task, source, chain: None, skipped: 0 }
+    }
+
+    pub fn task(&self) -> Offset {
+        self.task
+    }
+
+    pub fn source(&self) -> LogHead {
+        self.source.head()
+    }
+
+    pub fn first_record(&self) -> Option<Offset> {
+        self.chain.map(|chain| chain.oldest)
+    }
+
+    /// Returns the position of the last entry that is copied or skipped.
+    pub fn position(&self) -> u32 {
+        self.chain.map_or(self.skipped, |chain| chain.len)
+    }
+
+    /// Takes in what the task has emitted since. Returns false if `current` is another output.
+    pub fn follow(&mut self, current: Chain) -> bool {
+        let is_same = current.oldest == self.source.oldest && current.len >= self.source.len;
+        if is_same {
+            self.source = current;
+        }
+        is_same
+    }
+
+    /// Begins anew after `position`, because the entry there is no longer kept.
+    pub fn skip_to(&mut self, position: u32) {
+        self.chain = None;
+        self.skipped = position;
+    }
+
+    /// Returns the links of the next record.
+    pub fn links(&self) -> RecordLinks {
+        RecordLinks { first: self.position() + 1, ..RecordLinks::after(self.chain.as_ref()) }
+    }
+
+    /// Adds the record that was written at `record`, with this many entries and bytes.
+    pub fn add_record(&mut self, record: Offset, entries: u32, bytes: u32) {
+        let last = self.links().at(record);
+        let len = self.position() + entries;
+        let extended = Chain::extended(self.chain.as_ref(), record, entries, bytes);
+        self.chain = Some(Chain { last, len, ..extended });
+    }
+
+    /// Returns the task's state with the copy, or `None` if that lacks entries of its output.
+    pub fn commit(&self, current: &TaskLog) -> Option<TaskLog> {
+        if current.output != Some(self.source) || self.position() != self.source.len {
+            return None;
+        }
+        Some(match self.chain {
+            Some(chain) => TaskLog { output: Some(chain), ..*current },
+            // All of it is lost, and must not hold back the output of other tasks.
+            None => TaskLog { keeps_output: false, ..*current },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn log_of(output: Chain) -> TaskLog {
+        TaskLog { output: Some(output), keeps_output: true, ..TaskLog::default() }
+    }
+
+    #[test]
+    fn a_copy_replaces_an_output_only_once_it_has_caught_up() {
+        let source = Chain::extended(None, Offset(3), 2, 20);
+        let grown = Chain::extended(Some(&source), Offset(8), 1, 10);
+        let mut copy = OutputCopy::new(Offset(0), source);
+        copy.add_record(Offset(7), 2, 20);
+        assert_eq!(copy.commit(&log_of(grown)), None);
+        assert!(!copy.follow(Chain::extended(None, Offset(8), 3, 30)));
+        assert!(copy.follow(grown));
+        assert_eq!(copy.commit(&log_of(grown)), None);
+        copy.add_record(Offset(9), 1, 10);
+        let copied = copy.commit(&log_of(grown)).and_then(|log| log.output).unwrap();
+        assert_eq!((copied.oldest, copied.len, copied.bytes), (Offset(7), 3, 30));
+    }
+
+    #[test]
+    fn entries_keep_their_positions_after_lost_ones() {
+        let source = Chain::extended(None, Offset(3), 5, 50);
+        let mut copy = OutputCopy::new(Offset(0), source);
+        copy.skip_to(3);
+        copy.add_record(Offset(7), 2, 20);
+        let copied = copy.commit(&log_of(source)).and_then(|log| log.output).unwrap();
+        assert_eq!((copied.last.first, copied.len), (4, 5));
+        copy.skip_to(5);
+        assert!(!copy.commit(&log_of(source)).unwrap().keeps_output);
+    }
+}
