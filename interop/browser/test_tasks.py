@@ -186,17 +186,17 @@ class Tasks(BrowserCase):
     async def test_tabs_count_tasks_and_follow_changes(self) -> None:
         counts = self.page.locator(".tabs .count")
         await self.page.goto("/tasks?queue=videos")
-        await expect(counts).to_have_text(["0"] * 11 + [""])
+        await expect(counts).to_have_text(["0"] * 12 + [""])
         await self.follow("Submit a task")
         await self.page.get_by_label("Message").fill('{"file": "a.mp4"}')
         await self.press("Submit")
         await self.client.submit("refunds", "in another queue")
         await self.client.submit("videos", "later", delay=3600)
-        await expect(counts).to_have_text(["2", "1", "0", "1", "0", "0", "0", "0", "0", "0", "0", ""])
+        await expect(counts).to_have_text(["2", "0", "1", "0", "1", "0", "0", "0", "0", "0", "0", "0", ""])
         await asyncio.gather(*(self.client.submit("videos", number) for number in range(150)))
-        await expect(counts).to_have_text(["152", "1", "150", "1", "0", "0", "0", "0", "0", "0", "0", ""])
+        await expect(counts).to_have_text(["152", "0", "1", "150", "1", "0", "0", "0", "0", "0", "0", "0", ""])
         self.release.set()
-        await expect(counts).to_have_text(["1", "0", "0", "1", "0", "0", "0", "0", "151", "0", "0", ""])
+        await expect(counts).to_have_text(["1", "0", "0", "0", "1", "0", "0", "0", "0", "151", "0", "0", ""])
 
     async def test_tasks_are_found_by_key_and_shown_as_a_timeline(self) -> None:
         @worker("/default/search-the-web", concurrency=50, retries=1, backoff=0.05)

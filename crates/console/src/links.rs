@@ -105,3 +105,19 @@ pub(crate) fn start_worker(topic: &str) -> Markup {
         code { "danube ctl tasks list " (shell_flag("topic", topic)) }
     }
 }
+
+/// Renders the links to the other pages of a list. `at` returns the address of a page.
+pub(crate) fn pager(page: u64, pages: u64, at: impl Fn(u64) -> String) -> Markup {
+    html! {
+        nav.pager aria-label="Pages" {
+            @if page > 1 {
+                a.action href=(at(1)) { "First" } a.action rel="prev"
+                href=(at(page - 1)) { "Previous" }
+            }
+            @if page < pages {
+                a.action rel="next" href=(at(page + 1)) { "Next" }
+                a.action href=(at(pages)) { "Last" }
+            }
+        }
+    }
+}

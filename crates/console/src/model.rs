@@ -27,7 +27,9 @@ pub(crate) use monitoring::{Connection, ConnectionList, LogLine, Series};
 pub(crate) use overview::{AttentionItem, BrokerOverview, Depth, TopicRow, TopicStats};
 pub(crate) use plan::{Field, Plan, PlanItem};
 pub(crate) use schemas::{ListedVersion, Subject, Version};
-pub(crate) use task_logs::{DeferredTask, TaskChildren, TaskOutput, TaskResult, TaskStep};
+pub(crate) use task_logs::{
+    DeferredTask, StepValue, TaskChildren, TaskOutcome, TaskOutput, TaskResult, TaskStep,
+};
 pub(crate) use tasks::{
     QueueDepth, Schedules, Task, TaskAttempt, TaskDetails, TaskEvent, TaskSpan, Tasks,
 };

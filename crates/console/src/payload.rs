@@ -1,16 +1,18 @@
 //! Formats a message payload for display as indented JSON, text or a hex dump. Output is always
 //! escaped, and truncation is marked.
 
-use crate::model::Message;
+use crate::model::{Message, TaskResult};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::fmt::Write as _;
+use std::ops::Range;
 
 /// Maximum number of payload characters shown in a list.
 const SHORT_LEN_MAX: usize = 160;
-/// Maximum number of payload bytes shown on a message's page.
+/// Maximum number of payload bytes shown on one page. A hex dump shows a quarter of that.
 const LONG_LEN_MAX: usize = 64 << 10;
 /// Maximum indentation depth for JSON. Deeper levels are not indented further.
 const DEPTH_MAX: usize = 40;
@@ -33,13 +35,21 @@ impl PayloadView {
         PayloadView::decode(&message.payload, &message.encoding)
     }
 
+    /// Classifies a result or a step's value. Declared text is not formatted, even if it is JSON.
+    pub(crate) fn of_value(value: &TaskResult) -> PayloadView {
+        match PayloadView::decode(&value.payload.as_str().into(), &value.encoding) {
+            PayloadView::Json(text) if value.content_type.starts_with("text/") => {
+                PayloadView::Text(text)
+            }
+            view => view,
+        }
+    }
+
     /// Classifies a payload as an operation returns it.
     pub(crate) fn decode(payload: &Value, encoding: &str) -> PayloadView {
         match (payload, encoding) {
-            (Value::String(text), "text") => match serde_json::from_str::<Value>(text) {
-                Ok(Value::Object(_) | Value::Array(_)) => PayloadView::Json(text.clone()),
-                _ => PayloadView::Text(text.clone()),
-            },
+            (Value::String(text), "text") if is_structured(text) => PayloadView::Json(text.clone()),
+            (Value::String(text), "text") => PayloadView::Text(text.clone()),
             (Value::String(text), "base64") => match STANDARD.decode(text) {
                 Ok(bytes) => PayloadView::Bytes(bytes),
                 Err(_) => PayloadView::Text(text.clone()),
@@ -53,27 +63,61 @@ impl PayloadView {
         let line = match self {
             PayloadView::Json(text) | PayloadView::Text(text) => danube_ops::view::one_line(text),
             PayloadView::Bytes(bytes) => {
-                let first = bytes.iter().take(SHORT_LEN_MAX / 3);
+                let first = bytes.iter().take(SHORT_LEN_MAX);
                 first.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
             }
         };
         truncate(&line, SHORT_LEN_MAX)
     }
 
+    /// Returns the number of pages that the payload takes.
+    pub(crate) fn parts(&self) -> usize {
+        self.len().div_ceil(self.part_len()).max(1)
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            PayloadView::Json(text) | PayloadView::Text(text) => text.len(),
+            PayloadView::Bytes(bytes) => bytes.len(),
+        }
+    }
+
+    fn part_len(&self) -> usize {
+        match self {
+            PayloadView::Json(_) | PayloadView::Text(_) => LONG_LEN_MAX,
+            PayloadView::Bytes(_) => LONG_LEN_MAX / 4,
+        }
+    }
+
+    fn part(&self, index: usize) -> String {
+        let start = index.saturating_mul(self.part_len()).min(self.len());
+        let end = (start + self.part_len()).min(self.len());
+        match self {
+            PayloadView::Json(text) => pretty_print_part(text, start..end),
+            PayloadView::Text(text) => {
+                text[text.floor_char_boundary(start)..text.floor_char_boundary(end)].to_owned()
+            }
+            PayloadView::Bytes(bytes) => dump(&bytes[start..end], start),
+        }
+    }
+
+    /// Renders one of the [`parts`](Self::parts), which are counted from 0.
+    pub(crate) fn render_part(&self, index: usize) -> Markup {
+        let text = self.part(index);
+        // A browser drops the first line break of a `pre`.
+        let padding = if text.starts_with('\n') { "\n" } else { "" };
+        html! {
+            @if self.len() == 0 { p.quiet { "The payload is empty." } }
+            @else if matches!(self, PayloadView::Bytes(_)) { pre.dump tabindex="0" { (text) } }
+            @else { pre.payload tabindex="0" { (padding) (text) } }
+        }
+    }
+
     /// Renders the payload in full, up to the size limit of a page.
     pub(crate) fn render_full(&self) -> Markup {
-        let (text, len) = match self {
-            PayloadView::Json(text) => (pretty_print(prefix(text, LONG_LEN_MAX)), text.len()),
-            PayloadView::Text(text) => (text.clone(), text.len()),
-            PayloadView::Bytes(bytes) => {
-                (dump(&bytes[..bytes.len().min(LONG_LEN_MAX / 4)]), bytes.len() * 4)
-            }
-        };
         html! {
-            @if text.is_empty() { p.quiet { "The payload is empty." } }
-            @else if matches!(self, PayloadView::Bytes(_)) { pre.dump tabindex="0" { (text) } }
-            @else { pre.payload tabindex="0" { (truncate(&text, LONG_LEN_MAX)) } }
-            @if len > LONG_LEN_MAX {
+            (self.render_part(0))
+            @if self.parts() > 1 {
                 p.quiet {
                     "The payload is truncated. " code { "danube ctl topics peek" }
                     " prints all of it."
@@ -83,24 +127,36 @@ impl PayloadView {
     }
 }
 
-/// Returns at most `len_max` bytes from the start of `text`, ending on a character boundary.
-fn prefix(text: &str, len_max: usize) -> &str {
-    &text[..text.floor_char_boundary(len_max)]
+/// Returns whether `text` is a JSON object or array. Its numbers are not converted, so they may
+/// have any size.
+fn is_structured(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
 /// Pretty-prints JSON with one member per line, preserving key order and the spelling of every
 /// value.
 pub(crate) fn pretty_print(json: &str) -> String {
-    let mut out = String::with_capacity(json.len() * 2);
+    pretty_print_part(json, 0..json.len())
+}
+
+/// Returns what [`pretty_print`] makes of the characters that begin in `part`.
+fn pretty_print_part(json: &str, part: Range<usize>) -> String {
+    let mut out = String::with_capacity(part.len() * 2);
     let mut depth = 0_usize;
     let mut in_string = false;
     let mut is_escaped = false;
-    let mut chars = json.chars().peekable();
+    let mut chars = json.char_indices().peekable();
     let line = |out: &mut String, depth: usize| {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth.min(DEPTH_MAX)));
     };
-    while let Some(character) = chars.next() {
+    let mut is_skipped = true;
+    while let Some((at, character)) = chars.next_if(|(at, _)| *at < part.end) {
+        // The characters before the part only determine its depth, and whether it is in a string.
+        if is_skipped {
+            out.clear();
+        }
+        is_skipped = at < part.start;
         if in_string {
             out.push(character);
             in_string = character != '"' || is_escaped;
@@ -111,9 +167,9 @@ pub(crate) fn pretty_print(json: &str) -> String {
             ' ' | '\t' | '\n' | '\r' => {}
             '{' | '[' => {
                 out.push(character);
-                while chars.next_if(|next| next.is_ascii_whitespace()).is_some() {}
-                match chars.next_if(|next| matches!(next, '}' | ']')) {
-                    Some(end) => out.push(end),
+                while chars.next_if(|(_, next)| next.is_ascii_whitespace()).is_some() {}
+                match chars.next_if(|(_, next)| matches!(next, '}' | ']')) {
+                    Some((_, end)) => out.push(end),
                     None => {
                         depth += 1;
                         line(&mut out, depth);
@@ -136,7 +192,7 @@ pub(crate) fn pretty_print(json: &str) -> String {
             }
         }
     }
-    out
+    if is_skipped { String::new() } else { out }
 }
 
 fn truncate(text: &str, len_max: usize) -> String {
@@ -146,8 +202,8 @@ fn truncate(text: &str, len_max: usize) -> String {
     }
 }
 
-/// Formats `bytes` as a hex dump with offsets and an ASCII column.
-fn dump(bytes: &[u8]) -> String {
+/// Formats `bytes` as a hex dump with offsets from `start` and an ASCII column.
+fn dump(bytes: &[u8], start: usize) -> String {
     let mut text = String::new();
     for (index, line) in bytes.chunks(DUMP_LINE_LEN).enumerate() {
         let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -155,7 +211,8 @@ fn dump(bytes: &[u8]) -> String {
             |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
         let ascii: String = line.iter().map(printable).collect();
         // Writing to a `String` cannot fail.
-        let _ = writeln!(text, "{:06x}  {:<47}  {ascii}", index * DUMP_LINE_LEN, hex.join(" "));
+        let _ =
+            writeln!(text, "{:06x}  {:<47}  {ascii}", start + index * DUMP_LINE_LEN, hex.join(" "));
     }
     text
 }
@@ -210,9 +267,31 @@ mod tests {
     }
 
     #[test]
+    fn parts_add_up_to_the_whole_wherever_they_are_cut() {
+        let json = r#"{"é\"{,":[  ],"n":[1e999,18446744073709551617,{"k":"\\"}]}"#;
+        assert!(is_structured(json));
+        for len in 1..json.len() {
+            let starts = (0..json.len()).step_by(len);
+            let parts = starts.map(|start| pretty_print_part(json, start..start + len));
+            assert_eq!(parts.collect::<String>(), pretty_print(json), "{len}");
+        }
+        let text = "€".repeat(LONG_LEN_MAX);
+        let view = PayloadView::Text(text.clone());
+        assert_eq!((0..view.parts()).map(|index| view.part(index)).collect::<String>(), text);
+    }
+
+    #[test]
+    fn nothing_is_cut_without_a_mark() {
+        let long_when_indented = format!("[{}7]", "1,".repeat(LONG_LEN_MAX / 3));
+        let page = PayloadView::Json(long_when_indented).render_full().into_string();
+        assert!(page.ends_with("7\n]</pre>"));
+        assert!(PayloadView::Bytes(vec![0; 54]).preview().ends_with('…'));
+    }
+
+    #[test]
     fn hex_dump_has_an_escaped_ascii_column() {
         assert_eq!(
-            dump(b"\xff\x00Apple <b>"),
+            dump(b"\xff\x00Apple <b>", 0),
             "000000  ff 00 41 70 70 6c 65 20 3c 62 3e                 ..Apple <b>\n"
         );
         let rendered = PayloadView::Bytes(b"<script>".to_vec()).render_full().into_string();

@@ -1,6 +1,7 @@
 //! The parsed HTTP request that pages receive, and helpers that build console URLs. All values in a
 //! request are untrusted.
 
+use crate::problem::ConsoleError;
 use axum::http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -40,6 +41,15 @@ impl PageRequest {
     /// Returns the first query parameter called `name`. An empty value counts as absent.
     pub(crate) fn query(&self, name: &str) -> Option<&str> {
         find(&self.query, name)
+    }
+
+    /// Returns the query parameter `name` as a number.
+    ///
+    /// # Errors
+    /// Fails if it is present and is no number.
+    pub(crate) fn number(&self, name: &str) -> Result<Option<u32>, ConsoleError> {
+        let parsed = self.query(name).map(str::parse).transpose();
+        parsed.map_err(|_| ConsoleError::invalid(format!("`{name}` must be a whole number")))
     }
 
     /// Returns the first form field called `name`. An empty value counts as absent.

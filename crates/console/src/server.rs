@@ -155,6 +155,9 @@ async fn get(shared: &Arc<ConsoleState>, request: &PageRequest) -> Result<Respon
         Some((first, [second])) if first == "live" && second == "output" => {
             live::stream_output(Arc::clone(shared), request).await
         }
+        Some((first, [second])) if first == "tasks" && second == "download" => {
+            crate::pages::download(shared, request).await
+        }
         Some((first, rest)) if first == "live" => {
             let target = request.target.strip_prefix("/live").unwrap_or_default().to_owned();
             let page =

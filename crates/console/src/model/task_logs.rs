@@ -12,6 +12,20 @@ pub(crate) struct TaskResult {
     pub(crate) is_truncated: bool,
 }
 
+/// The result of `tasks result`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct TaskOutcome {
+    pub(crate) result: Option<TaskResult>,
+}
+
+/// The result of `tasks step`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct StepValue {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) value: Option<TaskResult>,
+}
+
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TaskSteps {
     pub(crate) entries: Vec<TaskStep>,
@@ -21,6 +35,8 @@ pub(crate) struct TaskSteps {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TaskStep {
+    pub(crate) position: u32,
+    pub(crate) is_cut: bool,
     pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) at: u64,
@@ -58,6 +74,7 @@ pub(crate) struct TaskChildren {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TaskChild {
+    pub(crate) position: Option<u32>,
     pub(crate) task: Option<String>,
     pub(crate) state: String,
     pub(crate) detail: Option<String>,

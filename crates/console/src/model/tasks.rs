@@ -12,6 +12,7 @@ pub(crate) struct QueueDepth {
     pub(crate) running: u64,
     pub(crate) delayed: u64,
     pub(crate) parked: u64,
+    pub(crate) needs_input: u64,
     #[serde(default)]
     pub(crate) held: u64,
     pub(crate) blocked: u64,
@@ -27,6 +28,9 @@ pub(crate) struct Tasks {
     pub(crate) tasks: Vec<Task>,
     pub(crate) states: BTreeMap<String, u64>,
     pub(crate) total: Option<u64>,
+    #[serde(default)]
+    pub(crate) is_truncated: bool,
+    pub(crate) next_cursor: Option<String>,
     #[serde(default)]
     pub(crate) hold_reasons: Vec<HoldReason>,
     pub(crate) gaps: Vec<String>,

@@ -150,6 +150,9 @@ fn warnings(lines: &[LogLine]) -> Markup {
     html! {
         section aria-labelledby="warnings" {
             h2 #warnings { "Recent warnings" }
+            @if lines.len() >= WARNINGS as usize {
+                p { "The latest " (WARNINGS) " are shown. See " code { "danube ctl brokers logs" } }
+            }
             @if lines.is_empty() {
                 p { (chip(StatusLevel::Good, "None")) " The broker has logged no warnings." }
             }

@@ -29,6 +29,7 @@ mod topics;
 mod workers;
 
 pub(crate) use tasks::output::OutputQuery;
+pub(crate) use tasks::value::download;
 
 use crate::form::FULL_FORM_FIELD;
 use crate::layout::{ConsolePage, Tab};
@@ -74,6 +75,7 @@ pub(crate) async fn show(
         }
         ["tasks"] => tasks::show(shared, request).await,
         ["tasks", "schedules"] => tasks::schedules::show(shared).await,
+        ["tasks", "value"] => tasks::value::show(shared, request).await,
         ["workers"] => workers::show(shared, request).await,
         ["schemas"] => schemas::list(shared).await,
         ["schemas", subject] => schemas::detail(shared, request, subject).await,

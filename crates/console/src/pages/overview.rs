@@ -13,7 +13,6 @@ use crate::model::{AttentionItem, BrokerOverview};
 use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
-use danube_ops::tasks::TaskState;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -139,10 +138,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     let (path, label) = match (&item.subscription, item.code.as_str()) {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
         (_, "held") => (super::depth::held_path(line.topic), "Review the change"),
-        (_, "awaiting_answer") => (
-            with_query("/tasks", &[("state", TaskState::Parked.as_str()), ("queue", line.topic)]),
-            "Review and answer",
-        ),
+        (_, "awaiting_answer") => (super::tasks::needs_input_path(line.topic), "Review and answer"),
         (Some(name), code) => {
             let label = match code {
                 "key_blocked" | "blocked" => "Find the message",

@@ -17,6 +17,7 @@ use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
+use danube_ops::tasks::FAILING_LEN_MAX;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -358,6 +359,9 @@ fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
     html! {
         section aria-labelledby="failing" {
             h2 #failing { "Failing messages" }
+            @if per_partition.iter().any(|part| part.failing.len() >= FAILING_LEN_MAX) {
+                p { "Only the first " (FAILING_LEN_MAX) " of each partition are shown." }
+            }
             table.cards {
                 (table_header(
                     "Unacknowledged messages that have failed",

@@ -188,10 +188,13 @@ fn failing(data: &Topic) -> Markup {
         .iter()
         .flat_map(|entry| entry.failing.iter().map(move |failing| (entry, failing)));
     let blocked: Vec<_> = all.filter(|(_, failing)| failing.blocked).collect();
+    let shown = blocked.len() as u64;
+    let total: u64 = data.subscriptions.iter().map(|entry| entry.blocked).sum();
     html! {
         @if !blocked.is_empty() {
             section aria-labelledby="blocked" {
                 h2 #blocked { "Blocked keys and messages" }
+                @if shown < total { p { (number(shown)) " of " (number(total)) " are shown." } }
                 table.cards {
                     (table_header(
                 "Blocking messages",

@@ -7,7 +7,7 @@ use crate::display::{
     StatusLevel, chip, count, durability, intent_description, intent_label, number, rate,
 };
 use crate::layout::ConsolePage;
-use crate::links::{self, base_topic, number_cell, partition, table_header};
+use crate::links::{self, base_topic, number_cell, pager, partition, table_header};
 use crate::model::{BrokerOverview, TopicRow};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
@@ -17,8 +17,8 @@ use serde_json::json;
 
 /// Number of topics per page.
 const ROWS: u64 = 50;
-/// Maximum number of partitions shown below an expanded topic.
-const PARTITIONS_MAX: u32 = 500;
+/// Number of partitions that one request reads.
+const PARTITIONS_PER_READ: u64 = 500;
 
 /// The sort orders of the topic list, as (query value, label).
 const ORDERS: &[(&str, &str)] = &[
@@ -78,7 +78,7 @@ pub(super) async fn show(
         }
         @else if times::is_order(sort) { (times::table(data.fleet.iter().chain(&data.rows))) }
         @else { (table(data.fleet.iter().chain(&data.rows), open.as_ref(), Some(&toggle))) }
-        @if pages > 1 { (pager(page, pages, request)) }
+        @if pages > 1 { (pager(page, pages, |page| page_url(request, page))) }
     };
     Ok(ConsolePage {
         title: "Topics".to_owned(),
@@ -106,11 +106,20 @@ pub(super) async fn partitions(
     shared: &ConsoleState,
     topic: &str,
 ) -> Result<Vec<TopicRow>, ConsoleError> {
-    let arguments =
-        json!({"search": format!("{topic}-part-"), "sort": "name", "limit": PARTITIONS_MAX});
-    let result: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
-    let mut rows = result.data.rows;
-    rows.retain(|row| base_topic(&row.topic) == topic);
+    let search = format!("{topic}-part-");
+    let mut rows = Vec::new();
+    let mut skip = 0;
+    loop {
+        let arguments =
+            json!({"search": search, "sort": "name", "skip": skip, "limit": PARTITIONS_PER_READ});
+        let found = shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?.data;
+        let is_last = (found.rows.len() as u64) < PARTITIONS_PER_READ;
+        rows.extend(found.rows.into_iter().filter(|row| base_topic(&row.topic) == topic));
+        if is_last {
+            break;
+        }
+        skip += PARTITIONS_PER_READ;
+    }
     rows.sort_by_key(|row| partition(&row.topic).parse::<u32>().ok());
     Ok(rows)
 }
@@ -321,18 +330,6 @@ fn state(row: &TopicRow) -> Markup {
     }
 }
 
-fn pager(page: u64, pages: u64, request: &PageRequest) -> Markup {
-    let at = |target: u64| current_url(request, Some(("page", &target.to_string())));
-    html! {
-        nav.pager aria-label="Pages" {
-            @if page > 1 {
-                a.action href=(at(1)) { "First" } a.action rel="prev"
-                href=(at(page - 1)) { "Previous" }
-            }
-            @if page < pages {
-                a.action rel="next" href=(at(page + 1)) { "Next" }
-                a.action href=(at(pages)) { "Last" }
-            }
-        }
-    }
+fn page_url(request: &PageRequest, page: u64) -> String {
+    current_url(request, Some(("page", &page.to_string())))
 }

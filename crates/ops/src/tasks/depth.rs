@@ -29,6 +29,8 @@ pub struct QueueDepth {
     /// Number of partitions that are left out because their broker did not respond. Unless it is 0,
     /// the other values are lower bounds.
     unknown_partitions: u64,
+    /// The parked tasks that wait for an answer or a signal.
+    needs_input: u64,
 }
 
 impl Operation for GetDepth {
@@ -47,8 +49,10 @@ impl Operation for GetDepth {
         let response = call(session.tasks().await?.get_depth(request)).await;
         let response =
             response.map_err(|status| channel::error("tasks cannot be counted", &status))?;
+        let depth = response.depth.unwrap_or_default();
         Ok(QueueDepth {
-            depth: response.depth.unwrap_or_default().into(),
+            needs_input: depth.parked.saturating_sub(depth.self_resuming),
+            depth: depth.into(),
             unknown_partitions: response.unknown_partitions,
         })
     }

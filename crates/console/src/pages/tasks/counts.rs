@@ -1,6 +1,6 @@
 //! The number of tasks in each tab.
 
-use super::navigation::LISTS;
+use super::navigation::{LISTS, List};
 use crate::display::number;
 use crate::model::{BrokerOverview, QueueDepth, Tasks};
 use crate::state::ConsoleState;
@@ -14,8 +14,8 @@ const TOPICS_MAX: u64 = 100;
 /// The number of tasks that are read to count them, if a broker reports no total.
 const LISTED_LEN: u64 = 1_000;
 
-/// The text of each known count, by the state that its tab selects.
-pub(super) type TabCounts = BTreeMap<StateFilter, String>;
+/// The text of each known count, by its tab.
+pub(super) type TabCounts = BTreeMap<List, String>;
 
 /// Counts the tasks of `topic`, which may be a pattern, or of all queues. Omits a count that cannot
 /// be read; the tab's own page reports the cause.
@@ -23,11 +23,12 @@ pub(super) async fn read(shared: &ConsoleState, topic: Option<&str>) -> TabCount
     let depth = shared.admin.read::<QueueDepth>(("tasks", "depth"), json!({"topic": topic})).await;
     let mut counts = depth.map(|depth| of_unfinished(&depth.data)).unwrap_or_default();
     if topic.is_some_and(|topic| !topic.contains('*')) || has_few_topics(shared).await {
-        for (_, state) in LISTS {
-            if state.is_outcome()
+        for (_, list) in LISTS {
+            if let List::State(state) = list
+                && state.is_outcome()
                 && let Some(count) = count_ended(shared, topic, state).await
             {
-                counts.insert(state, count);
+                counts.insert(list, count);
             }
         }
     }
@@ -41,9 +42,12 @@ pub(super) fn of_search(found: &Tasks) -> TabCounts {
             found.states.iter().filter(|(state, _)| tab.selects(TaskState::from_name(state)));
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
-    // A search counts held tasks as parked.
-    let tabs = LISTS.into_iter().filter(|(_, state)| *state != StateFilter::Held);
-    tabs.map(|(_, state)| (state, count(state))).collect()
+    let counts = LISTS.into_iter().filter_map(|(_, list)| match list {
+        // A search counts both as parked.
+        List::NeedsInput | List::State(StateFilter::Held) => None,
+        List::State(state) => Some((list, count(state))),
+    });
+    counts.collect()
 }
 
 async fn count_ended(
@@ -78,20 +82,26 @@ fn of_unfinished(depth: &QueueDepth) -> TabCounts {
     let waiting = depth.ready + depth.paused;
     let all = waiting + depth.running + depth.delayed + depth.parked + depth.blocked;
     let counts = [
-        (StateFilter::Any, all),
-        (StateFilter::Only(TaskState::Running), depth.running),
-        (StateFilter::Only(TaskState::Waiting), waiting),
-        (StateFilter::Only(TaskState::Delayed), depth.delayed.saturating_sub(depth.retrying)),
-        (StateFilter::Only(TaskState::Retrying), depth.retrying),
-        (StateFilter::Only(TaskState::Parked), depth.parked),
-        (StateFilter::Held, depth.held),
+        (List::ALL, all),
+        (List::NeedsInput, depth.needs_input),
+        (List::State(StateFilter::Only(TaskState::Running)), depth.running),
+        (List::State(StateFilter::Only(TaskState::Waiting)), waiting),
+        (
+            List::State(StateFilter::Only(TaskState::Delayed)),
+            depth.delayed.saturating_sub(depth.retrying),
+        ),
+        (List::State(StateFilter::Only(TaskState::Retrying)), depth.retrying),
+        (List::State(StateFilter::Only(TaskState::Parked)), depth.parked),
+        (List::State(StateFilter::Held), depth.held),
     ];
     let described = counts.map(|(state, count)| match state {
         // The part of the backlog that the broker has not examined yet counts as waiting.
-        StateFilter::Only(TaskState::Waiting) if depth.is_estimate => {
+        List::State(StateFilter::Only(TaskState::Waiting)) if depth.is_estimate => {
             (state, format!("about {}", number(count)))
         }
-        StateFilter::Only(TaskState::Delayed) if depth.is_estimate => (state, text(count, true)),
+        List::State(StateFilter::Only(TaskState::Delayed)) if depth.is_estimate => {
+            (state, text(count, true))
+        }
         _ => (state, text(count, depth.unknown_partitions > 0)),
     });
     described.into()

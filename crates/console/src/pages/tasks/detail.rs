@@ -1,8 +1,8 @@
 //! The page of one task: its state, payload, result or error, and timeline.
 
-use super::navigation::{SECTION, Scope, key_path, list_path, tree_path};
+use super::navigation::{List, SECTION, Scope, key_path, list_path, tree_path};
 use super::status::{label, short_detail, task_chip};
-use super::{actions, held, output, timeline, traceback};
+use super::{actions, held, output, timeline, traceback, value};
 use crate::admin::OpResult;
 use crate::display::{bytes, time};
 use crate::layout::ConsolePage;
@@ -14,7 +14,7 @@ use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::{StateFilter, TaskState, result_error_type};
+use danube_ops::tasks::{TaskState, result_error_type};
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
@@ -24,8 +24,10 @@ pub(super) async fn show(
     request: &PageRequest,
     id: &str,
 ) -> Result<ConsolePage, ConsoleError> {
+    let steps = request.number("steps")?;
+    let arguments = json!({"task": id, "steps": steps});
     let OpResult::<TaskDetails> { data, command } =
-        shared.admin.read(("tasks", "get"), json!({"task": id})).await.map_err(explain_id)?;
+        shared.admin.read(("tasks", "get"), arguments).await.map_err(explain_id)?;
     let first =
         data.tasks.first().ok_or_else(|| ConsoleError::not_found("there is no such task"))?;
     let payload = payload(shared, first).await?;
@@ -55,13 +57,17 @@ pub(super) async fn show(
         section: SECTION,
         breadcrumbs: vec![
             ("Tasks".to_owned(), SECTION.to_owned()),
-            (queue.to_owned(), list_path(StateFilter::Any, Scope::of_queue(queue))),
+            (queue.to_owned(), list_path(List::ALL, Scope::of_queue(queue))),
         ],
         commands: vec![command],
         ..ConsolePage::default()
     };
     if data.tasks.iter().all(|task| task.state().has_ended()) {
         return Ok(ConsolePage { body: content, is_final: true, ..page });
+    }
+    if steps.is_some() {
+        // Each live update would read the whole step log again.
+        return Ok(ConsolePage { body: content, ..page });
     }
     // Without JavaScript, a reload would discard an answer that is being typed.
     let skips_reload = data.tasks.iter().any(Task::needs_input);
@@ -218,12 +224,11 @@ fn outcome(task: &Task) -> Markup {
             p.notice.warn { "The task has no result:  " (refusal.payload) }
         } @else if let Some(result) = &task.result {
             h2 { "Result" }
-            (PayloadView::decode(&json!(result.payload), &result.encoding).render_full())
+            (PayloadView::of_value(result).render_full())
             p.quiet {
                 (bytes(result.bytes)) " " (result.content_type)
                 @if result.is_truncated {
-                    ". This is its beginning; " code { "danube ctl tasks result " (task.id) }
-                    " prints all of it."
+                    ". This is its beginning. " a href=(value::path(task, None)) { "Whole result" }
                 }
             }
         } @else if let Some(error) = &task.error {

@@ -49,6 +49,8 @@ pub(super) fn groups(
         let held = list.tasks.iter().filter(|task| task.hold_reason() == Some(reason));
         BTreeSet::from_iter(held.map(|task| base_topic(task.topic())))
     };
+    let explained: u64 = list.hold_reasons.iter().map(|held| held.count).sum();
+    let others = list.total.unwrap_or_default().saturating_sub(explained);
     html! {
         @for held in &list.hold_reasons {
             div.notice.warn {
@@ -63,6 +65,11 @@ pub(super) fn groups(
                 }
             }
         }
-        @if !list.hold_reasons.is_empty() { (advice()) }
+        @if !list.hold_reasons.is_empty() {
+            @if others > 0 {
+                p { (count(others, "more task is", "more tasks are")) " held for other reasons." }
+            }
+            (advice())
+        }
     }
 }

@@ -1,29 +1,26 @@
-//! The table of the tasks in one state, or with one key.
+//! The table of the tasks in one state, with one key, or that wait for input.
 
 use super::counts::{self, TabCounts};
-use super::navigation::{SECTION, Scope, key_path, list_path, state_param, tabs, tree_path};
+use super::navigation::{List, SECTION, Scope, key_path, list_path, tabs, tree_path};
+use super::paging::Paging;
 use super::status::{short_detail, task_chip};
 use super::{actions, held};
 use crate::admin::{OpResult, expect_op};
 use crate::broker_names::BrokerNames;
-use crate::display::{count, number, sentence, table_time};
+use crate::display::{number, sentence, table_time};
 use crate::form;
 use crate::layout::{ConsolePage, error_notice, live_tab_counts};
 use crate::links::{fits_a_column, table_header, task_path};
 use crate::model::{BrokerOverview, Task, Tasks};
 use crate::problem::ConsoleError;
-use crate::request::{PageRequest, append_param};
+use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::StateFilter;
 use danube_ops::text::excerpt;
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
 
-/// Number of tasks in a list until the user asks for more.
-const ROWS_DEFAULT: usize = 50;
-const ROWS_MAX: usize = 1_000;
 /// Number of topics considered as suggestions when a search names no queue.
 const SUGGESTIONS: u32 = 20;
 /// Number of bytes of a key that a row shows.
@@ -34,29 +31,34 @@ pub(super) async fn show(
     request: &PageRequest,
     scope: Scope<'_>,
 ) -> Result<ConsolePage, ConsoleError> {
-    let Scope { queue, key } = scope;
-    let state = StateFilter::parse(request.query("state").unwrap_or_default())
-        .map_err(|fault| ConsoleError::invalid(fault.message))?;
-    let limit = request.query("limit").and_then(|text| text.parse::<usize>().ok());
-    let limit = limit.unwrap_or(ROWS_DEFAULT).clamp(1, ROWS_MAX);
-    let path = list_path(state, scope);
-    let with_limit = |limit: usize| append_param(&path, "limit", &limit.to_string());
+    let Scope { queue, key, signal } = scope;
+    let selected = List::parse(request.query("state").unwrap_or_default())?;
+    let list = if signal.is_some() { List::NeedsInput } else { selected };
+    let needs_input = list == List::NeedsInput;
+    let path = list_path(list, scope);
+    let paging = Paging::of(request, &path);
     let page = ConsolePage {
         title: "Tasks".to_owned(),
         section: SECTION,
         tabs: tabs(&path, scope, &TabCounts::new()),
-        top: search_form(state, scope),
+        top: search_form(list, scope),
         ..ConsolePage::default()
     };
     let topic = queue.map(|queue| shared.qualify(queue));
-    let arguments =
-        json!({"state": state_param(state), "topic": topic, "key": key, "limit": limit});
-    let listed = shared.admin.read::<Tasks>(("tasks", "list"), arguments).await;
+    let filters = json!({
+        "state": list.name().filter(|_| !needs_input),
+        "topic": topic,
+        "key": key,
+        "signal": signal,
+        "needs_input": needs_input.then_some(true),
+    });
+    let listed = paging.read(shared, filters).await;
     let OpResult { mut data, command } = match (listed, queue) {
         (Err(problem), Some(queue))
-            if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&problem.status) =>
+            if !paging.has_cursor()
+                && [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&problem.status) =>
         {
-            let similar = similar_queues(shared, state, queue, key).await;
+            let similar = similar_queues(shared, list, queue, scope).await;
             return Ok(ConsolePage {
                 body: similar.unwrap_or_else(|| error_notice(&problem)),
                 ..page
@@ -68,24 +70,9 @@ pub(super) async fn show(
     let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let rows = html! {
         // A search by key lists fewer tasks than a button for their reason would accept.
-        @if key.is_none() { (held::groups(shared, &data, single_queue, &with_limit(limit))) }
-        (table(shared, &data, &with_limit(limit)))
-        @if data.tasks.len() >= ROWS_MAX {
-            p.quiet {
-                "Only " (number(ROWS_MAX as u64))
-                " tasks are shown. Search by queue, key or task ID to find others."
-            }
-        }
-        @else if data.tasks.len() >= limit {
-            div.actions { a.action href=(with_limit(limit * 4)) { "Show more" } }
-        }
-        @else if let Some(total) = data.total.filter(|total| *total > data.tasks.len() as u64) {
-            p.quiet {
-                "Of " (count(total, "task", "tasks")) " in this state, the queues still store "
-                (number(data.tasks.len() as u64)) ". The setting " code { "keep_finished" }
-                " keeps them longer."
-            }
-        }
+        @if key.is_none() { (held::groups(shared, &data, single_queue, &paging.path())) }
+        (table(shared, &data, &paging.path()))
+        (paging.footer(&data))
     };
     let page = ConsolePage { commands: vec![command], ..page };
     if key.is_some() {
@@ -98,10 +85,22 @@ pub(super) async fn show(
                  attempt. The setting " code { "keep_finished" } " keeps both."
             }
         };
+        if needs_input || paging.has_cursor() {
+            // The response does not count the key's other tasks.
+            return Ok(ConsolePage { body, ..page });
+        }
         let tabs = tabs(&path, scope, &counts::of_search(&data));
         return Ok(ConsolePage { tabs, body, ..page });
     }
-    let tabs = tabs(&path, scope, &counts::read(shared, topic.as_deref()).await);
+    let mut counts = counts::read(shared, topic.as_deref()).await;
+    if signal.is_some() {
+        counts.remove(&List::NeedsInput);
+    }
+    let tabs = tabs(&path, scope, &counts);
+    if paging.has_cursor() {
+        // A live update would move tasks between this page and the next one.
+        return Ok(ConsolePage { tabs, body: html! { (rows) (gaps(&data)) }, ..page });
+    }
     let fields = single_queue.map(|topic| ("topic", topic));
     let body = html! {
         div.actions {
@@ -112,10 +111,10 @@ pub(super) async fn show(
     Ok(ConsolePage { tabs, live: Some(live), body, ..page })
 }
 
-pub(super) fn search_form(state: StateFilter, scope: Scope<'_>) -> Markup {
+pub(super) fn search_form(list: List, scope: Scope<'_>) -> Markup {
     html! {
         form.search method="get" action=(SECTION) role="search" {
-            @if let Some(state) = state_param(state) {
+            @if let Some(state) = list.name() {
                 input type="hidden" name="state" value=(state);
             }
             div {
@@ -131,6 +130,11 @@ pub(super) fn search_form(state: StateFilter, scope: Scope<'_>) -> Markup {
                 spellcheck="false";
             }
             div {
+                label for="signal" { "Awaited signal" }
+                input #signal type="search" name="signal" value=[scope.signal]
+                placeholder="approval" autocapitalize="none" spellcheck="false";
+            }
+            div {
                 label for="task-id" { "Task ID or tree" }
                 input #task-id type="search" name="id" placeholder="emails@17" autocapitalize="none"
                 spellcheck="false";
@@ -143,21 +147,24 @@ pub(super) fn search_form(state: StateFilter, scope: Scope<'_>) -> Markup {
 /// Renders links to the queues whose name contains `text`, if there are any.
 async fn similar_queues(
     shared: &ConsoleState,
-    state: StateFilter,
+    list: List,
     text: &str,
-    key: Option<&str>,
+    scope: Scope<'_>,
 ) -> Option<Markup> {
     let arguments = json!({"search": text.trim_matches('*'), "sort": "name", "limit": SUGGESTIONS});
-    let mut rows =
-        shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await.ok()?.data.rows;
+    let BrokerOverview { mut rows, found, .. } =
+        shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await.ok()?.data;
     rows.retain(|row| row.delivery == "Reliable" && row.topic != shared.qualify(text));
     let links = html! {
         p { "Queues whose name contains " q { (text.trim_matches('*')) } ":" }
         ul {
             @for row in &rows {
-                @let scope = Scope { queue: Some(&row.topic), key };
-                li { a href=(list_path(state, scope)) { (row.topic) } }
+                @let scope = Scope { queue: Some(&row.topic), ..scope };
+                li { a href=(list_path(list, scope)) { (row.topic) } }
             }
+        }
+        @if found > u64::from(SUGGESTIONS) {
+            p.quiet { "Only the first " (SUGGESTIONS) " of " (number(found)) " were considered." }
         }
     };
     (!rows.is_empty()).then_some(links)
@@ -180,7 +187,9 @@ pub(super) fn gaps(tasks: &Tasks) -> Markup {
 fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
     let columns = ["Task", "State", "Key", "Worker", "Since (UTC)", "#Waited", "#Ran", "Actions"];
     html! {
-        @if tasks.tasks.is_empty() { p.notice { "No matching tasks." } }
+        @if tasks.tasks.is_empty() {
+            p.notice { "No matching tasks" @if tasks.is_truncated { " so far" } "." }
+        }
         @else {
             table.cards.tasks {
                 (table_header("Tasks", &columns))

@@ -8,12 +8,16 @@ mod held;
 mod list;
 mod navigation;
 pub(super) mod output;
+mod paging;
 pub(super) mod schedules;
 mod status;
 mod steps;
 mod timeline;
 mod traceback;
 mod tree;
+pub(super) mod value;
+
+pub(super) use navigation::needs_input_path;
 
 use crate::layout::ConsolePage;
 use crate::problem::ConsoleError;
@@ -33,7 +37,7 @@ pub(super) async fn show(
     let searched = |name| request.query(name).map(str::trim).filter(|text| !text.is_empty());
     let queue = searched("queue");
     let Some(id) = searched("id").or(queue.filter(|text| text.contains('@'))) else {
-        let scope = Scope { queue, key: request.query("key") };
+        let scope = Scope { queue, key: request.query("key"), signal: request.query("signal") };
         return list::show(shared, request, scope).await;
     };
     match queue {

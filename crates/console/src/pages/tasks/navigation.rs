@@ -2,25 +2,60 @@
 
 use super::counts::TabCounts;
 use crate::layout::Tab;
+use crate::problem::ConsoleError;
 use crate::request::with_query;
 use danube_ops::tasks::{StateFilter, TaskState};
 
 pub(super) const SECTION: &str = "/tasks";
 pub(super) const SCHEDULES: &str = "/tasks/schedules";
 
-/// The label of each list, and the state that it selects.
-pub(super) const LISTS: [(&str, StateFilter); 11] = [
-    ("Unfinished", StateFilter::Any),
-    ("Running", StateFilter::Only(TaskState::Running)),
-    ("Waiting", StateFilter::Only(TaskState::Waiting)),
-    ("Delayed", StateFilter::Only(TaskState::Delayed)),
-    ("Retrying", StateFilter::Only(TaskState::Retrying)),
-    ("Parked", StateFilter::Only(TaskState::Parked)),
-    ("Held", StateFilter::Held),
-    ("Failed", StateFilter::Failed),
-    ("Done", StateFilter::Only(TaskState::Done)),
-    ("Cancelled", StateFilter::Only(TaskState::Cancelled)),
-    ("Discarded", StateFilter::Only(TaskState::Discarded)),
+/// The `state` in the address of [`List::NeedsInput`].
+const NEEDS_INPUT: &str = "needs-input";
+
+/// The tasks that a tab selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum List {
+    State(StateFilter),
+    /// The tasks that wait for an answer or a signal.
+    NeedsInput,
+}
+
+impl List {
+    pub(super) const ALL: List = List::State(StateFilter::Any);
+
+    pub(super) fn parse(name: &str) -> Result<List, ConsoleError> {
+        if name == NEEDS_INPUT {
+            return Ok(List::NeedsInput);
+        }
+        StateFilter::parse(name)
+            .map(List::State)
+            .map_err(|fault| ConsoleError::invalid(fault.message))
+    }
+
+    /// Returns the `state` in the list's address.
+    pub(super) fn name(self) -> Option<&'static str> {
+        match self {
+            List::ALL => None,
+            List::State(filter) => Some(filter.as_str()),
+            List::NeedsInput => Some(NEEDS_INPUT),
+        }
+    }
+}
+
+/// The lists with their labels.
+pub(super) const LISTS: [(&str, List); 12] = [
+    ("Unfinished", List::ALL),
+    ("Needs input", List::NeedsInput),
+    ("Running", List::State(StateFilter::Only(TaskState::Running))),
+    ("Waiting", List::State(StateFilter::Only(TaskState::Waiting))),
+    ("Delayed", List::State(StateFilter::Only(TaskState::Delayed))),
+    ("Retrying", List::State(StateFilter::Only(TaskState::Retrying))),
+    ("Parked", List::State(StateFilter::Only(TaskState::Parked))),
+    ("Held", List::State(StateFilter::Held)),
+    ("Failed", List::State(StateFilter::Failed)),
+    ("Done", List::State(StateFilter::Only(TaskState::Done))),
+    ("Cancelled", List::State(StateFilter::Only(TaskState::Cancelled))),
+    ("Discarded", List::State(StateFilter::Only(TaskState::Discarded))),
 ];
 
 /// The search that all tabs share.
@@ -29,28 +64,30 @@ pub(super) struct Scope<'a> {
     /// A queue or a pattern, as the user has typed it.
     pub(super) queue: Option<&'a str>,
     pub(super) key: Option<&'a str>,
+    /// An awaited signal. Only [`List::NeedsInput`] keeps it.
+    pub(super) signal: Option<&'a str>,
 }
 
 impl<'a> Scope<'a> {
     pub(super) fn of_queue(queue: &'a str) -> Scope<'a> {
-        Scope { queue: Some(queue), key: None }
+        Scope { queue: Some(queue), ..Scope::default() }
     }
 }
 
-/// Returns the `state` of an address or an operation.
-pub(super) fn state_param(state: StateFilter) -> Option<&'static str> {
-    (state != StateFilter::Any).then_some(state.as_str())
+pub(in crate::pages) fn needs_input_path(queue: &str) -> String {
+    list_path(List::NeedsInput, Scope::of_queue(queue))
 }
 
-pub(super) fn list_path(state: StateFilter, scope: Scope<'_>) -> String {
-    let state = state_param(state);
-    let pairs = [("state", state), ("queue", scope.queue), ("key", scope.key)].into_iter();
-    let pairs: Vec<_> = pairs.filter_map(|(name, value)| Some((name, value?))).collect();
+pub(super) fn list_path(list: List, scope: Scope<'_>) -> String {
+    let signal = scope.signal.filter(|_| list == List::NeedsInput);
+    let pairs =
+        [("state", list.name()), ("queue", scope.queue), ("key", scope.key), ("signal", signal)];
+    let pairs = Vec::from_iter(pairs.into_iter().filter_map(|(name, value)| Some((name, value?))));
     with_query(SECTION, &pairs)
 }
 
 pub(super) fn key_path(key: &str) -> String {
-    list_path(StateFilter::Any, Scope { queue: None, key: Some(key) })
+    list_path(List::ALL, Scope { key: Some(key), ..Scope::default() })
 }
 
 pub(super) fn tree_path(root: &str) -> String {
@@ -59,10 +96,10 @@ pub(super) fn tree_path(root: &str) -> String {
 
 /// Returns the tabs, of which the one with the path `here` is current. The lists keep `scope`.
 pub(super) fn tabs(here: &str, scope: Scope<'_>, counts: &TabCounts) -> Vec<Tab> {
-    let lists = LISTS.into_iter().map(|(name, state)| {
+    let lists = LISTS.into_iter().map(|(name, list)| {
         // A search by key includes finished tasks.
-        let name = if state == StateFilter::Any && scope.key.is_some() { "All" } else { name };
-        (name, list_path(state, scope), counts.get(&state).cloned().unwrap_or_default())
+        let name = if list == List::ALL && scope.key.is_some() { "All" } else { name };
+        (name, list_path(list, scope), counts.get(&list).cloned().unwrap_or_default())
     });
     let all = lists.chain([("Schedules", SCHEDULES.to_owned(), String::new())]);
     all.map(|(name, path, count)| Tab { name, is_current: path == here, path, count }).collect()

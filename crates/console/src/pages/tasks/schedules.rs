@@ -1,7 +1,7 @@
 //! The page that lists the schedules of all queues.
 
 use super::counts;
-use super::navigation::{SCHEDULES, SECTION, Scope, list_path, tabs};
+use super::navigation::{List, SCHEDULES, SECTION, Scope, list_path, tabs};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{sentence, table_time};
 use crate::form;
@@ -10,7 +10,6 @@ use crate::links::table_header;
 use crate::model::Schedules;
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
-use danube_ops::tasks::StateFilter;
 use maud::html;
 use serde_json::json;
 
@@ -38,7 +37,7 @@ pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage,
                     tr {
                         th scope="row" { (schedule.name) }
                         td data-label="Queue" {
-                            a href=(list_path(StateFilter::Any, Scope::of_queue(&schedule.topic))) {
+                            a href=(list_path(List::ALL, Scope::of_queue(&schedule.topic))) {
                                 (schedule.topic)
                             }
                         }

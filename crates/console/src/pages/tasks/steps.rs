@@ -2,10 +2,12 @@
 
 use super::navigation::tree_path;
 use super::status::{label, state_chip};
-use super::{held, traceback};
+use super::{held, traceback, value};
 use crate::display::{StatusLevel, bytes, capitalize, chip, count, number};
 use crate::links::{self, task_path};
 use crate::model::{DeferredTask, Task, TaskChildren, TaskResult, TaskStep};
+use crate::payload::PayloadView;
+use crate::request::append_param;
 use danube_ops::view::duration;
 use maud::{Markup, html};
 
@@ -40,7 +42,10 @@ pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
         @if let Some(text) = &step.traceback {
             (traceback::collapsed(text, &format!("step-{}-{}", step.at, step.name)))
         }
-        @if let Some(recorded) = &step.value { p.error[is_error] { (value(recorded)) } }
+        @if let Some(recorded) = &step.value { p.error[is_error] { (preview(recorded)) } }
+        @if step.is_cut || step.value.as_ref().is_some_and(has_more_to_show) {
+            p { (value_link(task, step.position)) }
+        }
         @if let Some(spawned) = &step.children { (children(task, spawned)) }
         @if let Some(later) = &step.deferred { (deferred(later)) }
     }
@@ -64,11 +69,20 @@ fn deferred(task: &DeferredTask) -> Markup {
 pub(super) fn omitted(task: &Task, steps: u64) -> Markup {
     html! {
         (count(steps, "earlier step", "earlier steps"))
-        p.quiet { code { "danube ctl tasks get " (task.id) " --steps 10000" } " lists them all." }
+        p { a href=(append_param(&task_path(&task.id), "steps", "10000")) { "Show all steps" } }
     }
 }
 
-fn value(value: &TaskResult) -> Markup {
+/// Returns whether the page of a value shows more than its preview, or formats it.
+fn has_more_to_show(value: &TaskResult) -> bool {
+    value.is_truncated || !matches!(PayloadView::of_value(value), PayloadView::Text(_))
+}
+
+fn value_link(task: &Task, position: u32) -> Markup {
+    html! { a href=(value::path(task, Some(position))) { "Whole value" } }
+}
+
+fn preview(value: &TaskResult) -> Markup {
     html! {
         @if value.encoding != "text" { span.quiet { (bytes(value.bytes)) " of binary data" } }
         @else if value.is_truncated {
@@ -93,7 +107,12 @@ fn children(parent: &Task, children: &TaskChildren) -> Markup {
                 @if let Some(id) = &child.task { a href=(task_path(id)) { (id) } " " }
                 (state_chip(&child.state))
                 @if let Some(detail) = &child.detail { " " span.quiet { (detail) } }
-                @if let Some(result) = &child.value { " " (value(result)) }
+                @if let Some(result) = &child.value {
+                    " " (preview(result))
+                    @if let Some(position) = child.position.filter(|_| has_more_to_show(result)) {
+                        " " (value_link(parent, position))
+                    }
+                }
             } }
             @if unlisted > 0 { li { a href=(tree) { (number(unlisted)) " more in the tree" } } }
         }

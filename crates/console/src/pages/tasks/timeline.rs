@@ -59,6 +59,9 @@ pub(super) fn render(task: &Task) -> Markup {
         ol.timeline { @for event in &events {
             li { (event.description) @if let Some(at) = event.at { span.under { (time(at)) } } }
         } }
+        @if let Some(first) = task.history.first().filter(|first| first.number > 1) {
+            p.quiet { "The attempts before attempt " (first.number) " are not shown." }
+        }
         @if let Some(gap) = task.steps.as_ref().and_then(|log| log.gap.as_ref()) {
             p.quiet { (sentence(&gap.replace('`', ""))) }
         }

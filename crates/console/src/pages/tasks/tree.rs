@@ -1,7 +1,7 @@
 //! The page of a task tree: its tasks below their parents, on a common timeline.
 
 use super::bars::{Axis, legend};
-use super::navigation::{SECTION, Scope, tree_path};
+use super::navigation::{List, SECTION, Scope, tree_path};
 use super::status::{label, level, short_detail, task_chip};
 use super::{actions, list};
 use crate::admin::{OpResult, expect_op};
@@ -13,7 +13,7 @@ use crate::model::{Task, Tasks};
 use crate::problem::ConsoleError;
 use crate::request::append_param;
 use crate::state::ConsoleState;
-use danube_ops::tasks::{StateFilter, TaskState};
+use danube_ops::tasks::TaskState;
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
@@ -51,7 +51,7 @@ pub(super) async fn show(
                 ". Other text is the name of a tree."
             }
         };
-        let top = list::search_form(StateFilter::Any, Scope::default());
+        let top = list::search_form(List::ALL, Scope::default());
         return Ok(ConsolePage { top, live: Some(live), ..page });
     }
     let whole = tree_path(root);
