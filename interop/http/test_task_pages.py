@@ -6,7 +6,7 @@ import unittest
 from collections.abc import Iterator
 from typing import Any
 
-from brokers import DANUBE, TIMEOUT_S, Broker
+from brokers import DANUBE, TIMEOUT_S, Broker, wait_until
 from harness import Api, PatientApi, assert_becomes, ok
 from test_steps import StepsCase, apply, wait
 from test_task_search import attributes
@@ -45,6 +45,10 @@ def run_ctl(broker: Broker, *arguments: Any) -> subprocess.CompletedProcess[str]
     return done
 
 
+def patient_json(broker: Broker, *arguments: str) -> Any:
+    return json.loads(broker.ctl_until_done(*arguments, "--output", "json"))
+
+
 class Listing(StepsCase):
     def listed(self, **query: Any) -> Any:
         return ok(self.api.get("/tasks", params={"topic": self.topic, **query}))
@@ -81,6 +85,15 @@ class Listing(StepsCase):
         self.assertTrue(self.listed(signal="approval", limit=1)["is_truncated"])
         self.assertTrue(self.listed(state="parked", limit=1000)["is_truncated"])
         self.assertEqual(self.paged(state="parked", limit=1000), [f"{self.topic}@{offset}" for offset in range(1104)])
+
+    def test_a_delayed_task_is_found_behind_waiting_ones(self) -> None:
+        self.create_topic()
+        submit(self.api, self.topic, 1001)
+        delayed = self.api.publish(self.topic, headers={"Danube-Delay-Ms": str(DAY_MS)})
+        self.assertEqual(self.paged(state="delayed"), [delayed])
+        found = self.listed(state="delayed")
+        # Only their messages tell these states apart, and a busy broker may not read them all.
+        self.assertIn((ids(found["tasks"]), found["is_truncated"]), [([delayed], False), ([], True)])
 
     def test_signals_that_a_worker_has_not_named_are_a_gap(self) -> None:
         task = self.park(seen=0, reason=f"{APPROVAL} or 40 more")
@@ -192,18 +205,22 @@ class Cancelling(unittest.TestCase):
 
 
 class InCluster(unittest.TestCase):
-    def test_a_listing_continues_across_a_move_and_the_loss_of_a_broker(self) -> None:
+    def test_a_listing_continues_across_a_move_and_a_failover(self) -> None:
         brokers = self.enterContext(Broker.cluster())
         api = self.enterContext(PatientApi(brokers[0]))
         topic = "/default/orders"
         options = ["--intent", "task_queue", "--persistence", "replicated", "--partitions", 3, "--if-not-exists"]
         brokers[0].ctl_until_done("topics", "create", topic, *options)
         expected = [api.publish(f"{topic}-part-{number}") for number in range(3) for _ in range(7)]
-        listing = each(api, limit=2)
+        listing = each(api, topic=topic, limit=2)
         found = [next(listing)]
         brokers[0].ctl_until_done("topics", "unload", f"{topic}-part-0")
+        wait_until(lambda: patient_json(brokers[0], "brokers", "moves")["total"] == 0)
         found += [next(listing) for _ in range(3)]
-        brokers[1].kill()
+        owner = patient_json(brokers[0], "topics", "describe", f"{topic}-part-0")["broker_id"]
+        [url] = [row["broker_addr"] for row in patient_json(brokers[0], "brokers", "list") if row["broker_id"] == owner]
+        api.broker = next(broker for broker in brokers if broker.url != url)
+        next(broker for broker in brokers if broker.url == url).kill()
         found += listing
         # A publish that was repeated during an election may have left a further task.
         self.assertEqual([task for task in ids(found) if task in expected], expected)

@@ -18,18 +18,16 @@ pub struct List {
     /// unfinished tasks]
     #[arg(long, value_name = "STATE", value_parser = choices::task_state())]
     state: Option<String>,
-    /// Show only tasks with this fairness, routing or deduplication key, including finished ones
-    /// whose message or history is still stored
+    /// Show only tasks with this fairness, routing or deduplication key, also finished ones
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
-    /// Show only tasks that wait for the signal with this name
+    /// Show only tasks that await this signal
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     signal: Option<String>,
-    /// Show only tasks that wait for an answer or for any signal
+    /// Show only tasks that await an answer or a signal
     #[arg(long)]
     needs_input: bool,
-    /// List in pages, ordered by ID: `start`, and then each page's next_cursor with the same
-    /// filters
+    /// List in pages: `start`, then each page's next_cursor
     #[arg(long, value_name = "CURSOR", value_parser = NonEmptyStringValueParser::new())]
     cursor: Option<String>,
     /// Maximum number of tasks to show
