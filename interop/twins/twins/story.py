@@ -59,6 +59,8 @@ class Story:
         self.sides = sides
         self.comparison = Comparison()
         self.transcript: list[str] = []
+        #: When each chapter began. A disturbance separates two chapters.
+        self.chapter_times: list[float] = []
         self.random = random.Random()
         self.labels: dict[str, str] = {}
         #: Whether a write has come since the last disturbance. Until then, the first response to a read must be right.

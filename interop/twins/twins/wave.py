@@ -82,6 +82,7 @@ class Player:
         if self.story.transcript:
             self.story.transcript.append(f"=== {self.disturbances[number - 1]} ===")
         self.story.has_written = False
+        self.story.chapter_times.append(time.time())
         for side in self.story.sides:
             side.entry = self.random.randrange(3)
         self.played.chapters.append([])
