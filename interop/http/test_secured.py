@@ -17,6 +17,7 @@ PERMISSIONS = ["Lookup", "Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
 STATUSES |= dict(NOT_FOUND=404)
 QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
+TASK_ADMIN = "danube.task.v1.TaskAdmin"
 CONTROL = "danube.control.v1.Control"
 SCHEMA_ROUTES = (":schema", "/encode", "/decode")
 # A broker records only 20 denials of one caller a second.
@@ -113,6 +114,8 @@ class SecuredCluster(unittest.TestCase):
             ("Consume", f"/tasks{task}:cancel", {}, f"{TASKS}/CancelTasks", topic | {"root": task}),
             ("ManageTopic Produce", f"{path}:schedule", schedule, f"{TASKS}/SetSchedule", topic | schedule),
             ("ManageTopic", f"{path}:schedules", None, f"{TASKS}/ListSchedules", topic),
+            ("ManageTopic ReadPayload", f"/tasks{task}:retry", {}, f"{TASK_ADMIN}/RetryTask", {"task": task}),
+            ("ManageTopic", f"{path}:pause", {"is_paused": False}, f"{TASK_ADMIN}/SetQueuePaused", topic),
             ("Lookup", f"{path}:depth", None, f"{TASKS}/GetDepth", topic),
             ("Produce", f"{path}:create", {}, f"{TASKS}/CreateQueue", topic),
             ("Produce", f"{path}:probe", None, f"{TASKS}/ProbeTask", topic),
@@ -134,7 +137,7 @@ class SecuredCluster(unittest.TestCase):
                 outcomes[token, route] = outcome
                 with self.subTest(route=route, granted=granted):
                     admitted = {"resume": 409, "signal": 409, "receive": 404, "subscribe": 400}.get(route.partition(":")[2], 200)
-                    if route == f"/tasks{task}:accept":
+                    if route in (f"/tasks{task}:accept", f"/tasks{task}:retry"):
                         admitted = 409
                     may = all(granted & set(choice.split("|")) for choice in needed.split())
                     self.assertEqual(outcome[0], admitted if may else 403 if token else 401, outcome)

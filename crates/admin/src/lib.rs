@@ -46,6 +46,7 @@ mod security;
 mod seek_subscription;
 mod storage;
 mod subscriptions;
+mod task_admin;
 mod templates;
 mod topic_replication;
 mod unload_topic;
@@ -69,6 +70,7 @@ use danube_wire::proto::{control, danube_admin as proto};
 pub use deps::{AdminDeps, AdminState, ConfigFiles};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+pub use task_admin::TaskAdminService;
 
 /// Implements all admin gRPC services.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use danube_broker_access::budget::PeerBudget;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::push::PushPolicy;
 use danube_broker_access::shares::Resource;
-use danube_broker_admin::{Admin, AdminDeps, AdminState};
+use danube_broker_admin::{Admin, AdminDeps, AdminState, TaskAdminService};
 use danube_broker_api::queues::{AttachedConsumers, QueueDeps, QueueService};
 use danube_broker_api::rpc::{Rpc, RpcDeps};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
@@ -442,12 +442,19 @@ impl Parts {
         Admin::new(self.dispatcher.clone(), self.admin_deps.clone())
     }
 
+    fn task_service(&self) -> TaskService {
+        TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() }
+    }
+
+    pub(crate) fn task_admin(&self) -> TaskAdminService {
+        TaskAdminService { admin: self.admin(), tasks: self.task_service() }
+    }
+
     pub(crate) fn web_backend(&self, options: WebOptions) -> Arc<Backend> {
-        let tasks =
-            TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() };
         Arc::new(Backend {
             queues: self.queues.clone(),
-            tasks,
+            tasks: self.task_service(),
+            task_admin: self.task_admin(),
             admin: self.admin(),
             registry: self.registry(),
             native_schemas: self.native_schemas(),

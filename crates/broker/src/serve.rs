@@ -29,6 +29,7 @@ use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
 use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
 use danube_wire::proto::queue::queues_server::QueuesServer;
 use danube_wire::proto::stream::schemas_server::SchemasServer;
+use danube_wire::proto::task::task_admin_server::TaskAdminServer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +62,7 @@ impl Servers<'_> {
         let watching = self.stop.clone().run_until_cancelled_owned(watching);
         self.tasks.spawn(async move { _ = watching.await });
         let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
+        let task_admin = TaskAdminServer::new(parts.task_admin());
         let registry = SchemaRegistryServer::new(parts.registry());
         let rpc = parts.rpc();
         let producers = ProducerServiceServer::new(rpc.clone());
@@ -76,6 +78,7 @@ impl Servers<'_> {
             )
             .add_service(SchemasServer::new(parts.native_schemas()))
             .add_service(task_server())
+            .add_service(task_admin.clone())
             .add_service(registry.clone());
         let clients = match parts.peer_routes() {
             Some(peers) => clients.merge_unlisted(peers),
@@ -100,7 +103,10 @@ impl Servers<'_> {
             Some(listener) => {
                 self.serve_grpc(clients, listeners.broker, for_clients, addresses.broker);
                 let admins = self.administration(
-                    Services::default().add_service(registry).add_service(task_server()),
+                    Services::default()
+                        .add_service(registry)
+                        .add_service(task_server())
+                        .add_service(task_admin),
                 );
                 self.serve_grpc(admins, listener, for_admins, addresses.admin);
             }

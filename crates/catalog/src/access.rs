@@ -193,6 +193,8 @@ pub const CALLS: &[Access] = &[
     row("/danube.task.v1.Tasks/UnblockTask", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/SetSchedule", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/ListSchedules", ManageTopic, Topic, Read),
+    row("/danube.task.v1.TaskAdmin/RetryTask", ManageTopic, Topic, Write),
+    row("/danube.task.v1.TaskAdmin/SetQueuePaused", ManageTopic, Topic, Write),
     row("/danube.queue.v1.Queues/Publish", Produce, Topic, Write),
     row("/danube.queue.v1.Queues/Pull", Consume, Topic, Write),
     row("/danube.queue.v1.Queues/Settle", Consume, Topic, Write),

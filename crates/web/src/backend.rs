@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use danube_broker_access::AccessControl;
 use danube_broker_access::guard::{CallContext, CallHead, is_authenticated};
-use danube_broker_admin::Admin;
+use danube_broker_admin::{Admin, TaskAdminService};
 use danube_broker_api::queues::{Malformed, Operation, QueueService};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::tasks::TaskService;
@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Backend {
     pub queues: QueueService,
     pub tasks: TaskService,
+    pub task_admin: TaskAdminService,
     pub admin: Admin,
     pub registry: Registry,
     pub native_schemas: NativeSchemas,

@@ -31,6 +31,7 @@ pub mod stream;
 mod stream_body;
 pub mod task_event;
 pub mod task_log;
+pub mod task_retry;
 mod task_state;
 pub mod trace_context;
 pub mod unary;

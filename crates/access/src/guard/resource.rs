@@ -389,6 +389,7 @@ resources! {
     task::CreateQueueRequest: |req, _| topic(&req.topic);
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
     task::UnblockTaskRequest: |req, _| task_topic(&req.task);
+    task::RetryTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::SignalTaskRequest: |req, _| task_topic(&req.task);
     task::ReadStepsRequest: |req, _| task_topic(&req.task);

@@ -18,6 +18,7 @@ mod schemas;
 mod settle;
 mod setup;
 mod steps;
+mod task_admin;
 mod tasks;
 #[cfg(test)]
 mod tests;

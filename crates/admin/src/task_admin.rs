@@ -1,0 +1,113 @@
+//! The service `danube.task.v1.TaskAdmin`, with which applications retry tasks and pause queues.
+//!
+//! Its calls run on the broker that receives them, because a queue's owner may be of an earlier
+//! release. Each RPC that a retry makes is routed, authorized and audited as the caller's own.
+
+use crate::{Admin, pause};
+use danube_broker_access::guard::CallContext;
+use danube_broker_api::dispatch::Method;
+use danube_broker_api::tasks::TaskService;
+use danube_broker_api::{CallFuture, adapter};
+use danube_core::task::TaskId;
+use danube_core::{Fault, FaultKind};
+use danube_wire::proto::task::task_admin_server::TaskAdmin;
+use danube_wire::proto::{control, task as proto};
+use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
+
+#[derive(Clone)]
+pub struct TaskAdminService {
+    pub admin: Admin,
+    pub tasks: TaskService,
+}
+
+/// The service type that the RPC macros implement methods for.
+type This = TaskAdminService;
+
+/// The calls that the HTTP API makes too.
+impl TaskAdminService {
+    pub fn retry_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::RetryTaskRequest,
+    ) -> CallFuture<'a, proto::RetryTaskResponse> {
+        const METHOD: Method = Method::of("TaskAdmin", "retry_task");
+        let handler = move |_, request| self.retry(context, request);
+        let retried = self.admin.dispatcher.local(&METHOD, context, request, handler);
+        Box::pin(async move { Ok(retried.await?) })
+    }
+
+    pub fn set_queue_paused<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::SetQueuePausedRequest,
+    ) -> CallFuture<'a, proto::SetQueuePausedResponse> {
+        const METHOD: Method = Method::of("TaskAdmin", "set_queue_paused");
+        let proto::SetQueuePausedRequest { topic, subscription, is_paused } = request;
+        let request = control::SetPausedRequest { topic, subscription, is_paused };
+        let handler = move |caller, request| pause::set(&self.admin.deps, caller, request);
+        let changed = self.admin.dispatcher.local(&METHOD, context, request, handler);
+        Box::pin(async move {
+            changed.await?;
+            Ok(proto::SetQueuePausedResponse {})
+        })
+    }
+
+    async fn retry(
+        &self,
+        context: &CallContext,
+        request: proto::RetryTaskRequest,
+    ) -> Result<proto::RetryTaskResponse, Fault> {
+        let id: TaskId = request.task.parse()?;
+        let lookup = proto::ListTasksRequest { task: id.to_string(), ..Default::default() };
+        let found = self.tasks.list_tasks(context, lookup).await?;
+        if found.tasks.is_empty() {
+            return Err(if found.gaps.is_empty() {
+                Fault::not_found(format!("there is no task `{id}`"))
+            } else {
+                Fault::retry(format!("task `{id}` cannot be read: {}", found.gaps.join("; ")))
+            });
+        }
+        let calls = CallerRpcs { service: self, context, id: &id };
+        let mut response = task_retry::retry(&calls, &id, found, request).await?;
+        if response.has_expired_steps {
+            let warning = "its steps have expired, so they all run again";
+            response.plan.get_or_insert_default().warnings.push(warning.to_owned());
+        }
+        Ok(response)
+    }
+}
+
+impl TaskAdmin for TaskAdminService {
+    adapter!(retry_task, proto::RetryTaskRequest => proto::RetryTaskResponse);
+    adapter!(set_queue_paused, proto::SetQueuePausedRequest => proto::SetQueuePausedResponse);
+}
+
+/// Makes the RPCs of one retry with the credentials of its caller.
+struct CallerRpcs<'a> {
+    service: &'a TaskAdminService,
+    context: &'a CallContext,
+    id: &'a TaskId,
+}
+
+impl RetryCalls for CallerRpcs<'_> {
+    type Error = Fault;
+
+    async fn unblock(&self, request: proto::UnblockTaskRequest) -> Result<proto::Changed, Fault> {
+        Ok(self.service.tasks.unblock_task(self.context, request).await?)
+    }
+
+    async fn replay(
+        &self,
+        request: control::ReplayDeadLettersRequest,
+    ) -> Result<control::ReplayDeadLettersResponse, Fault> {
+        Ok(self.service.admin.replay_dead_letters(self.context, request).await?)
+    }
+
+    fn is_not_found(error: &Fault) -> bool {
+        error.kind == FaultKind::NotFound
+    }
+
+    fn refuse(&self, refusal: RetryRefusal) -> Fault {
+        Fault::precondition(format!("task `{}` cannot be retried: {refusal}", self.id))
+    }
+}
