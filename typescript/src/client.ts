@@ -2,8 +2,17 @@
 
 import { Refused, TimeoutError } from "./errors.js";
 import type { StoredMessage } from "./message.js";
+import {
+  listSchedules,
+  type Retried,
+  retryTask,
+  type RetryTaskOptions,
+  type ScheduleInfo,
+  setPaused,
+} from "./messaging/admin.js";
 import { Backend } from "./messaging/backend.js";
 import { draftOf } from "./messaging/encoder.js";
+import { Listing, type ListOptions, type TaskPage } from "./messaging/listing.js";
 import { request, type RequestOptions } from "./messaging/requests.js";
 import { noTask } from "./messaging/results.js";
 import { sending } from "./messaging/sending.js";
@@ -15,7 +24,7 @@ import {
   type OutputUrlOptions,
 } from "./messaging/task-output.js";
 import { readSteps, sendSignal, type SignalOptions, type StepEntry } from "./messaging/task-steps.js";
-import { cancelTree, fullRoot, listTasks } from "./messaging/trees.js";
+import { cancelTree, listTasks } from "./messaging/trees.js";
 import {
   type DataAnd,
   type Given,
@@ -28,7 +37,7 @@ import {
   type TaskId,
 } from "./queue.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
-import { hasEnded, infoOf, resultOf, type TaskInfo, type TaskState } from "./task.js";
+import { hasEnded, infoOf, resultOf, type TaskInfo } from "./task.js";
 import { onAbort } from "./transport/async.js";
 import { baseUrl } from "./transport/brokers.js";
 import { events, type EventsOptions } from "./transport/events.js";
@@ -42,7 +51,6 @@ import {
   attributesOf,
   checkNames,
   checkText,
-  choice,
   type Optional,
   type Options,
   PREFIX,
@@ -233,26 +241,33 @@ export class Client implements AsyncDisposable {
     return infoOf(tasks[0], this.#backend.transport.readInteger);
   }
 
-  /** Lists unfinished tasks, those of a tree, those in a state, or the latest with a fairness, routing or deduplication key. */
-  async tasks(
-    topic = "",
-    options: Optional<{ root: string; key: string; state: TaskState | "failed" | "held"; limit: number }> = {},
-  ): Promise<TaskInfo[]> {
-    checkNames(options, ["root", "key", "state", "limit"]);
-    const { transport } = this.#backend;
-    const { tasks, gaps } = await listTasks(transport, {
-      topic: topic && topicName(topic),
-      root: await fullRoot(transport, options.root ?? ""),
-      key: options.key ?? "",
-      state: choice(options.state ?? ""),
-      limit: String(options.limit ?? ""),
-    });
-    if (options.key && gaps.length) {
-      const message = `the search for key ${JSON.stringify(options.key)} is incomplete: ${gaps.join("; ")}`;
-      if (!tasks.length) throw new Refused(message);
-      transport.logger.warn(message);
-    }
-    return tasks.map((task) => infoOf(task, transport.readInteger));
+  /** Lists unfinished tasks, or those that the options select. Logs a warning if more may match than it returns. */
+  async tasks(topic = "", options: ListOptions = {}): Promise<TaskInfo[]> {
+    return (await Listing.of(this.#backend.transport, topic, options)).first();
+  }
+
+  /** Returns up to 1,000 of the same tasks, in a stable order. For more, repeat the call with the page's `nextCursor`. */
+  async taskPage(topic = "", options: ListOptions & Optional<{ cursor: string }> = {}): Promise<TaskPage> {
+    const { cursor, ...filters } = options;
+    return (await Listing.of(this.#backend.transport, topic, filters)).page(cursor);
+  }
+
+  /** Runs a failed task again. Throws `Refused` if it has not failed. After any other error, check the task. */
+  async retry(task: string, options: RetryTaskOptions = {}): Promise<Retried> {
+    return retryTask(this.#backend.transport, task, options);
+  }
+
+  /** Stops deliveries until `resumeQueue`. Running tasks continue, and new ones are stored. */
+  async pauseQueue(topic: string | Queue | Worker, options: Optional<{ subscription: string }> = {}): Promise<void> {
+    await setPaused(this.#backend.transport, nameOf(topic), options, true);
+  }
+
+  async resumeQueue(topic: string | Queue | Worker, options: Optional<{ subscription: string }> = {}): Promise<void> {
+    await setPaused(this.#backend.transport, nameOf(topic), options, false);
+  }
+
+  async schedules(topic: string | Queue | Worker): Promise<ScheduleInfo[]> {
+    return listSchedules(this.#backend.transport, nameOf(topic));
   }
 
   /** Has the broker submit a task by `cron`, or `every` so often. Repeating the call changes nothing. */

@@ -33,6 +33,8 @@ export type { StoredMessage } from "./message.js";
 export { aroundHandler, aroundSubmit, type Middleware, type Submission } from "./middleware.js";
 export type { Options } from "./values/options.js";
 export { Queue, type QueueOptions, type TaskId } from "./queue.js";
+export type { Retried, RetryTaskOptions, ScheduleInfo } from "./messaging/admin.js";
+export type { ListOptions, TaskPage } from "./messaging/listing.js";
 export type { RequestOptions } from "./messaging/requests.js";
 export { Retry, type RetryOptions } from "./retry.js";
 export { run } from "./run.js";

@@ -67,6 +67,12 @@ export interface TaskInfo {
   yesOrNo?: boolean;
   /** Present if the task is parked because its replay has left its recorded path. `detail` has the reason. */
   heldSince?: Date;
+  /** Its fairness key, or else its routing key. Absent if it has neither. */
+  key?: string;
+  /** The names of the signals that it waits for. Absent if there are none. */
+  signals?: string[];
+  /** Present if it waits for more signals than `signals` names. */
+  hasUnnamedSignals?: boolean;
 }
 
 export function hasEnded(task: Task): boolean {
@@ -102,6 +108,9 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     ...(task.duplicate_of && { duplicateOf: task.duplicate_of }),
     ...(!!task.held_since && { heldSince: new Date(task.held_since) }),
     ...(task.yes_or_no && { yesOrNo: true }),
+    ...(task.key && { key: task.key }),
+    ...(task.signals && { signals: task.signals }),
+    ...((task.has_unnamed_signals ?? (task.awaits === "signal" && !task.signals)) && { hasUnnamedSignals: true }),
   };
 }
 

@@ -20,6 +20,7 @@ from ._errors import (
     TaskFailed,
 )
 from ._message import Options
+from ._messaging.admin import Retried, ScheduleInfo
 from ._middleware import Middleware, Submission, around_handler, around_submit
 from ._queue import Queue
 from ._retry import Retry
@@ -30,7 +31,7 @@ from ._step_errors import ChildFailed, OutputTooLarge, StepFailed, StepRefused, 
 from ._step_types import Child, OutputEvent, ParentEnd, Signal, StepEntry, Winner
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._sync import SyncClient, SyncMessage, SyncSubscription
-from ._task import Attempt, TaskError, TaskEvent, TaskInfo
+from ._task import Attempt, TaskError, TaskEvent, TaskInfo, TaskPage
 from ._task_id import TaskId
 from ._worker import Worker, worker, workflow
 
@@ -56,7 +57,9 @@ __all__ = [
     "RequestFailed",
     "ResponderLost",
     "ResultExpired",
+    "Retried",
     "Retry",
+    "ScheduleInfo",
     "Signal",
     "StepEntry",
     "StepFailed",
@@ -73,6 +76,7 @@ __all__ = [
     "TaskFailed",
     "TaskId",
     "TaskInfo",
+    "TaskPage",
     "WaitTimeout",
     "Winner",
     "Worker",

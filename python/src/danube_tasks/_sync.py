@@ -94,9 +94,14 @@ class SyncClient:
     steps = blocking(Client.steps)
     output_url = blocking(Client.output_url)
     tasks = blocking(Client.tasks)
+    task_page = blocking(Client.task_page)
     get = blocking(Client.get)
     schedule: Schedule = blocking_overloaded(Client.schedule)
     unschedule = blocking(Client.unschedule)
+    schedules = blocking(Client.schedules)
+    retry = blocking(Client.retry)
+    pause_queue = blocking(Client.pause_queue)
+    resume_queue = blocking(Client.resume_queue)
 
     def output(self, task: str, *, after: str | None = None, subscription: str = "") -> Iterator[OutputEvent]:
         """Yields what a task emits, like `Client.output`."""

@@ -112,6 +112,28 @@ class TaskInfo:
         """Whether it is parked with a yes-or-no question."""
         return False
 
+    @cached_property
+    def key(self) -> str:
+        """Its fairness key, or else its routing key."""
+        return ""
+
+    @cached_property
+    def signals(self) -> tuple[str, ...]:
+        """The names of the signals that it waits for."""
+        return ()
+
+    @cached_property
+    def has_unnamed_signals(self) -> bool:
+        """Whether it waits for more signals than `signals` names."""
+        return False
+
+
+@dataclass(frozen=True)
+class TaskPage:
+    tasks: list[TaskInfo]
+    next_cursor: str | None
+    """The `cursor` of the next page, or None after the last."""
+
 
 def info_of(task: Any) -> TaskInfo:
     result, stored_error = None, _stored_error(task.result)
@@ -125,6 +147,8 @@ def info_of(task: Any) -> TaskInfo:
     vars(info).update(error=stored_error or error_of(task), result=result, history=tuple(history))
     vars(info).update(events=tuple(map(_event, task.events)), yes_or_no=task.yes_or_no, held_since=_time(task.held_since))
     vars(info).update(retried_as=task.retried_as, retry_of=task.retry_of, duplicate_of=task.duplicate_of or None)
+    has_unnamed_signals = task.has_unnamed_signals or (task.awaits == "signal" and not task.signals)
+    vars(info).update(key=task.key, signals=tuple(task.signals), has_unnamed_signals=has_unnamed_signals)
     return info
 
 

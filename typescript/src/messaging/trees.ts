@@ -5,6 +5,9 @@ import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
 import { baseName, parseTaskId, topicPath } from "../values/names.js";
 
+const SHORT_ID = /^[^/].*@\d{1,15}$/;
+const FULL_ID = /^\/[^/]+\/.+@\d{1,15}$/;
+
 export function listTasks(transport: Transport, query: Record<string, string>): Promise<TaskList> {
   const given = Object.entries(query).filter(([, value]) => value);
   return transport.call(`/v1/tasks?${new URLSearchParams(given).toString()}`);
@@ -12,7 +15,7 @@ export function listTasks(transport: Transport, query: Record<string, string>): 
 
 /** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
 export async function fullRoot(transport: Transport, root: string, topics: string[] = []): Promise<string> {
-  if (!/^[^/].*@\d{1,15}$/.test(root)) return root;
+  if (!SHORT_ID.test(root)) return root;
   const { id, partition } = parseTaskId(root);
   try {
     for (const name of [root, id]) if ((await topicsOf(transport, name)).length) return name;
@@ -38,12 +41,19 @@ export async function cancelTree(
     for (const topic of topics.length ? topics : await topicsOf(transport, root)) {
       if (cancelled.has(topic)) continue;
       cancelled.add(topic);
-      const path = topicPath(topic, "cancel");
-      const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, { root, reason });
-      interrupted += answer.interrupted;
-      if (answer.is_incomplete) {
-        const cause = "not all could be found, or this client may not cancel them";
-        transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);
+      interrupted += await cancelOn(transport, topic, root, reason);
+    }
+  }
+  // A client may cancel a task that it may not list. The broker then finds the descendants.
+  const isTask = !topics.length && (FULL_ID.test(root) || (SHORT_ID.test(root) && !cancelled.size));
+  if (isTask && !cancelled.has(queueOf(root))) {
+    try {
+      return interrupted + (await cancelOn(transport, queueOf(root), parseTaskId(root).id, reason));
+    } catch (error) {
+      if (!(error instanceof Refused)) throw error;
+      if (error.kind !== "not_found") {
+        if (!cancelled.size) throw error;
+        transport.logger.warn(`task ${root} itself may go on: ${error.message}`);
       }
     }
   }
@@ -51,10 +61,31 @@ export async function cancelTree(
   throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
 }
 
+async function cancelOn(transport: Transport, topic: string, root: string, reason: string): Promise<number> {
+  const path = topicPath(topic, "cancel");
+  const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, { root, reason });
+  if (answer.is_incomplete) {
+    const cause = "not all could be found, or this client may not cancel them";
+    transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);
+  }
+  return answer.interrupted;
+}
+
 async function topicsOf(transport: Transport, root: string): Promise<string[]> {
-  const { topics, gaps } = await listTasks(transport, { root, limit: "1" });
-  for (const gap of gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
+  let found: TaskList;
+  try {
+    found = await listTasks(transport, { root, limit: "1" });
+  } catch (error) {
+    if (error instanceof Refused && error.kind === "denied" && (FULL_ID.test(root) || SHORT_ID.test(root))) return [];
+    throw error;
+  }
+  for (const gap of found.gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
+  const topics = found.topics.map(baseName);
   // The broker that did not respond may be the owner of the task itself.
-  if (gaps.length && /^\/[^/]+\/.+@\d{1,15}$/.test(root)) topics.push(parseTaskId(root).partition);
-  return topics.map(baseName);
+  if (found.gaps.length && FULL_ID.test(root)) topics.push(queueOf(root));
+  return topics;
+}
+
+function queueOf(task: string): string {
+  return baseName(parseTaskId(task).partition);
 }

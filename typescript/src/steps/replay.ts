@@ -64,6 +64,8 @@ export function compareMoments(a: Moment, b: Moment): number {
 
 /** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
+/** Leaves room for a count within the 1,024 bytes that the broker keeps of a reason. */
+const REASON_LEN = 1_000;
 
 export class StepLog {
   readonly path = new Path();
@@ -338,11 +340,26 @@ export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unk
 /** The console offers a form for the signals that it finds in this text. */
 function reasonOf(needs: readonly Need[]): string {
   const signals = new Set(needs.flatMap((need) => need.signals ?? []));
-  if (signals.size) return `waiting for signal ${[...signals].map((name) => JSON.stringify(name)).join(" or ")}`;
+  if (signals.size) return signalsReason(signals);
   const { step, children, isBackoff } = needs.find((need) => need.children) ?? needs[0] ?? {};
   if (isBackoff) return `retrying step ${JSON.stringify(step)}`;
   if (!children) return `sleeping in ${JSON.stringify(step)}`;
   return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
+}
+
+/** The broker reads the names as JSON, so those that do not fit are left out whole, and counted. */
+function signalsReason(names: Iterable<string>): string {
+  let text = "waiting for signal ";
+  let separator = "";
+  let omitted = 0;
+  for (const name of names) {
+    const longer = text + separator + JSON.stringify(name);
+    if (new TextEncoder().encode(longer).length <= REASON_LEN) {
+      text = longer;
+      separator = " or ";
+    } else omitted++;
+  }
+  return omitted ? `${text}${separator}${omitted} more` : text;
 }
 
 function least(numbers: (number | undefined)[]): number | undefined {

@@ -1,6 +1,7 @@
 //! Tests the Rust SDK's workers and request-reply against a real broker. The broker's other task
 //! features are tested in `python/tests`.
 
+mod admin;
 mod commands;
 mod reload;
 pub mod results;

@@ -7,6 +7,7 @@ use crate::names::qualified;
 use crate::session::consumer::Waiting;
 use crate::task_error::TaskError;
 use crate::{Client, Error, FaultKind};
+use danube_core::delivery::task_log::Awaited;
 use danube_core::task::{TaskId, TaskState};
 use std::fmt::Display;
 use std::time::Duration;
@@ -15,6 +16,16 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TaskInfo {
+    /// The task's id, such as `/default/jobs@17`.
+    pub id: String,
+    /// The subscription in which it has this state. Empty if its topic has none.
+    pub subscription: String,
+    /// Its fairness key, or else its routing key.
+    pub key: Option<String>,
+    /// The names of the signals that it waits for.
+    pub signals: Vec<String>,
+    /// Whether it waits for more signals than `signals` names.
+    pub has_unnamed_signals: bool,
     /// Unfinished: `running`, `parked`, `blocked`, `retrying`, `waiting` or `delayed`. Finished:
     /// `dead_lettered`, `dropped`, `discarded`, `cancelled`, `duplicate` or `done`.
     pub state: String,
@@ -86,7 +97,7 @@ impl TaskEvent {
 }
 
 impl TaskInfo {
-    fn from_proto(task: proto::Task) -> TaskInfo {
+    pub(super) fn from_proto(task: proto::Task) -> TaskInfo {
         let history = task.history.into_iter().map(|attempt| TaskAttempt {
             number: attempt.number,
             worker: attempt.worker,
@@ -96,7 +107,13 @@ impl TaskInfo {
         });
         let duplicate_of = Some(task.duplicate_of).filter(|id| !id.is_empty());
         let with_original = |error: TaskError| error.with_duplicate_of(duplicate_of.as_deref());
+        let names_none = task.awaits == Awaited::Signal.as_str() && task.signals.is_empty();
         TaskInfo {
+            id: task.id,
+            subscription: task.subscription,
+            key: Some(task.key).filter(|key| !key.is_empty()),
+            signals: task.signals,
+            has_unnamed_signals: task.has_unnamed_signals || names_none,
             state: task.state,
             detail: task.detail,
             progress: task.status,

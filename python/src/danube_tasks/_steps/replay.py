@@ -306,10 +306,13 @@ def _reason(needs: Sequence[Need]) -> str:
 
 
 def _listed(beginning: str, names: Iterable[str]) -> str:
-    """Leaves out whole names that do not fit, because the console reads them as JSON."""
+    """The broker reads the names as JSON, so those that do not fit are left out whole, and counted."""
     text, separator = beginning, ""
+    omitted = 0
     for name in names:
         longer = text + separator + json.dumps(name, ensure_ascii=False)
         if len(longer.encode()) <= _REASON_LEN:
             text, separator = longer, " or "
-    return text
+        else:
+            omitted += 1
+    return f"{text}{separator}{omitted} more" if omitted else text

@@ -1,0 +1,86 @@
+"""Retries tasks and pauses queues, and describes retries and schedules."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from .._cluster import Cluster
+from .._errors import Away, DanubeError, Refused
+from .._transport.io import log
+from .backend import TASKS
+
+_TASK_ADMIN = "/danube.task.v1.TaskAdmin/"
+# The gRPC status of a call that the broker does not have.
+_UNIMPLEMENTED = 12
+
+
+@dataclass(frozen=True)
+class Retried:
+    """What a retry does with a failed task. Each list of steps has the first 50 names."""
+
+    new_task: str
+    """The id under which it runs again. A blocked task keeps its own."""
+    subscription: str
+    repeated: tuple[str, ...]
+    """The recorded steps that run again."""
+    repeated_count: int
+    kept_failures: tuple[str, ...]
+    """The steps that stay failed."""
+    deferred_again: tuple[str, ...]
+    """The deferred tasks that have run, and can run again when the retry ends."""
+    has_expired_steps: bool
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class ScheduleInfo:
+    name: str
+    when: str
+    """Its times, as text for people."""
+    next: datetime | None
+    """None if it is suspended, or never fires again."""
+
+
+def schedule_of(listed: Any) -> ScheduleInfo:
+    return ScheduleInfo(listed.name, listed.when, datetime.fromtimestamp(listed.next / 1000, UTC) if listed.next else None)
+
+
+async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]) -> Retried:
+    """Sends the request only once, because a repeat could run the task again. A read waits out an outage first."""
+    task = request["task"]
+    await cluster.call(TASKS + "ListTasks", task=task)
+    try:
+        with _needing_upgrade():
+            response = await cluster.call_once(_TASK_ADMIN + "RetryTask", timeout_s, request)
+    except Away as why:
+        raise DanubeError(f"the retry of task {task} is not confirmed, and may still take effect; {why}") from None
+    plan = response.plan
+    for warning in plan.warnings:
+        log.warning("the retry of task %s: %s", task, warning)
+    return Retried(
+        new_task=response.new_task,
+        subscription=response.subscription,
+        repeated=tuple(plan.repeated),
+        repeated_count=plan.repeated_count,
+        kept_failures=tuple(plan.kept_failures),
+        deferred_again=tuple(plan.deferred_again),
+        has_expired_steps=response.has_expired_steps,
+        warnings=tuple(plan.warnings),
+    )
+
+
+async def set_paused(cluster: Cluster, topic: str, subscription: str, is_paused: bool) -> None:
+    with _needing_upgrade():
+        await cluster.call(_TASK_ADMIN + "SetQueuePaused", topic=topic, subscription=subscription or None, is_paused=is_paused)
+
+
+@contextmanager
+def _needing_upgrade() -> Iterator[None]:
+    try:
+        yield
+    except Refused as refusal:
+        if refusal._code == _UNIMPLEMENTED:
+            raise Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`") from None
+        raise

@@ -1,0 +1,85 @@
+"""Lists tasks, at once or in pages, and reports what a listing leaves out."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from .._errors import Refused
+from .._task import TaskInfo, TaskPage, info_of
+from .._transport.io import log
+
+_LIMIT_DEFAULT = 100
+_PAGE_LEN_MAX = 1_000
+
+
+@dataclass(frozen=True)
+class Filters:
+    topic: str
+    root: str
+    key: str
+    state: str
+    signal: str
+    needs_input: bool
+
+
+class Listing:
+    def __init__(self, call: Callable[..., Awaitable[Any]], filters: Filters) -> None:
+        self._call = call
+        self._filters = filters
+
+    async def first(self, limit: int) -> list[TaskInfo]:
+        """Returns up to `limit` tasks, and warns if there may be more."""
+        limit = limit or _LIMIT_DEFAULT
+        found = await self._request(limit)
+        if limit > _PAGE_LEN_MAX and found.is_truncated:
+            try:
+                return await self._collect(limit)
+            except (Refused, TimeoutError) as error:
+                # Unlike the first request, a page fails if one broker is down or not upgraded.
+                log.warning("cannot list more than %d tasks: %s", len(found.tasks), error)
+        if self._filters.key and found.gaps and not found.tasks:
+            raise Refused(f"the search for key {self._filters.key!r} is incomplete: {'; '.join(found.gaps)}")
+        self._warn_of_gaps(found)
+        is_full = len(found.tasks) >= min(limit, _PAGE_LEN_MAX)
+        if found.is_truncated or (is_full and not found.knows_paging):
+            _warn_of_cut(len(found.tasks))
+        return [info_of(task) for task in found.tasks]
+
+    async def page(self, limit: int, cursor: str | None) -> TaskPage:
+        """Skips empty pages, which the broker returns because it bounds the work of each."""
+        while True:
+            found = await self._request(limit, cursor or "start")
+            self._warn_of_gaps(found)
+            cursor = found.next_cursor or None
+            if found.tasks or cursor is None:
+                return TaskPage([info_of(task) for task in found.tasks], cursor)
+
+    async def _collect(self, limit: int) -> list[TaskInfo]:
+        tasks: list[TaskInfo] = []
+        cursor = None
+        while len(tasks) < limit:
+            page = await self.page(limit - len(tasks), cursor)
+            tasks += page.tasks
+            cursor = page.next_cursor
+            if cursor is None:
+                return tasks
+        _warn_of_cut(len(tasks))
+        return tasks
+
+    async def _request(self, limit: int, cursor: str = "") -> Any:
+        filters = self._filters
+        found = await self._call("ListTasks", **asdict(filters), limit=min(limit, _PAGE_LEN_MAX), cursor=cursor)
+        if filters.key and not found.is_by_key:
+            raise Refused("the broker runs a version that cannot search tasks by key; upgrade it")
+        if (cursor or filters.signal or filters.needs_input) and not found.knows_paging:
+            raise Refused("the broker runs a version that cannot list tasks in pages or by what they wait for; upgrade it")
+        return found
+
+    def _warn_of_gaps(self, found: Any) -> None:
+        if found.gaps:
+            subject = f"key {self._filters.key!r}" if self._filters.key else "the listing"
+            log.warning("%s may have more tasks: %s", subject, "; ".join(found.gaps))
+
+
+def _warn_of_cut(count: int) -> None:
+    log.warning("the listing was cut after %d tasks, and more may match; raise `limit`, or use `task_page`", count)

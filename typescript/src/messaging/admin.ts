@@ -1,0 +1,104 @@
+// Retries tasks, pauses queues and lists schedules.
+
+import { DanubeError, Refused, Unavailable } from "../errors.js";
+import type { Transport } from "../transport/transport.js";
+import { parseTaskId, taskPath, topicPath } from "../values/names.js";
+import { checkNames, type Optional } from "../values/options.js";
+import { listTasks } from "./trees.js";
+
+export type RetryTaskOptions = Optional<{
+  /** Runs this step and all later ones again. By default the task continues at its failure. */
+  fromStep: string;
+  fromStart: boolean;
+  /** The steps that get new idempotency keys, because their effects were undone. */
+  newKeys: readonly string[];
+  /** Retries even if the dead letter was already retried or discarded. */
+  again: boolean;
+  subscription: string;
+}>;
+
+/** What a retry does with a failed task. Each list of steps has the first 50 names. */
+export interface Retried {
+  /** The id under which it runs again. A blocked task keeps its own. */
+  newTask: string;
+  subscription: string;
+  /** The recorded steps that run again. */
+  repeated: string[];
+  repeatedCount: number;
+  /** The steps that stay failed. */
+  keptFailures: string[];
+  /** The deferred tasks that have run, and can run again when the retry ends. */
+  deferredAgain: string[];
+  hasExpiredSteps: boolean;
+  warnings: string[];
+}
+
+export interface ScheduleInfo {
+  name: string;
+  /** Its times, as text for people. */
+  when: string;
+  /** Undefined if it is suspended, or never fires again. */
+  next: Date | undefined;
+}
+
+interface RetryResponse {
+  new_task: string;
+  subscription: string;
+  repeated: string[];
+  repeated_count: number;
+  kept_failures: string[];
+  deferred_again: string[];
+  has_expired_steps: boolean;
+  warnings: string[];
+}
+
+/** Sends the request only once, because a repeat could run the task again. A read waits out an outage first. */
+export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
+  checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription"]);
+  const { id } = parseTaskId(task);
+  if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
+    throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
+  }
+  const body = JSON.stringify({
+    from_step: options.fromStep,
+    from_start: options.fromStart,
+    new_keys: options.newKeys,
+    again: options.again,
+    subscription: options.subscription || undefined,
+  });
+  let response: RetryResponse;
+  try {
+    response = await transport.once(taskPath(id, "retry"), body, { timeoutMs: transport.timeoutMs });
+  } catch (error) {
+    if (!(error instanceof Unavailable)) throw error;
+    throw new DanubeError(`the retry of task ${id} is not confirmed, and may still take effect; ${error.message}`);
+  }
+  for (const warning of response.warnings) transport.logger.warn(`the retry of task ${id}: ${warning}`);
+  return {
+    newTask: response.new_task,
+    subscription: response.subscription,
+    repeated: response.repeated,
+    repeatedCount: response.repeated_count,
+    keptFailures: response.kept_failures,
+    deferredAgain: response.deferred_again,
+    hasExpiredSteps: response.has_expired_steps,
+    warnings: response.warnings,
+  };
+}
+
+export async function setPaused(
+  transport: Transport,
+  topic: string,
+  options: Optional<{ subscription: string }>,
+  isPaused: boolean,
+): Promise<void> {
+  checkNames(options, ["subscription"]);
+  const subscription = options.subscription || undefined;
+  await transport.call(topicPath(topic, "pause"), { subscription, is_paused: isPaused });
+}
+
+export async function listSchedules(transport: Transport, topic: string): Promise<ScheduleInfo[]> {
+  const path = topicPath(topic, "schedules");
+  const { schedules } = await transport.call<{ schedules: { name: string; when: string; next: number }[] }>(path);
+  return schedules.map(({ name, when, next }) => ({ name, when, next: next ? new Date(next) : undefined }));
+}

@@ -1,0 +1,125 @@
+// Lists tasks, at once or in pages, and reports what a listing leaves out.
+
+import { Refused, TimeoutError } from "../errors.js";
+import { infoOf, type TaskInfo, type TaskState } from "../task.js";
+import type { Transport } from "../transport/transport.js";
+import type { TaskList } from "../transport/wire.js";
+import { topicName } from "../values/names.js";
+import { checkNames, checkText, choice, type Optional } from "../values/options.js";
+import { fullRoot, listTasks } from "./trees.js";
+
+const LIMIT_DEFAULT = 100;
+const PAGE_LEN_MAX = 1_000;
+
+export type ListOptions = Optional<{
+  root: string;
+  /** A fairness, routing or deduplication key. */
+  key: string;
+  state: TaskState | "failed" | "held";
+  /** Only the tasks that wait for the signal with this name. */
+  signal: string;
+  /** Only the tasks that wait for any signal or answer. */
+  needsInput: boolean;
+  /** The default is 100. */
+  limit: number;
+}>;
+
+export interface TaskPage {
+  tasks: TaskInfo[];
+  /** The `cursor` of the next page, or undefined after the last. */
+  nextCursor: string | undefined;
+}
+
+type Filters = Record<"topic" | "root" | "key" | "state" | "signal" | "needs_input", string>;
+
+export class Listing {
+  private constructor(
+    private readonly transport: Transport,
+    private readonly filters: Filters,
+    private readonly limit: number,
+  ) {}
+
+  static async of(transport: Transport, topic: string, options: ListOptions): Promise<Listing> {
+    checkNames(options, ["root", "key", "state", "signal", "needsInput", "limit"]);
+    checkText("signal", options.signal ?? "");
+    const filters = {
+      topic: topic && topicName(topic),
+      root: await fullRoot(transport, options.root ?? ""),
+      key: options.key ?? "",
+      state: choice(options.state ?? ""),
+      signal: options.signal ?? "",
+      needs_input: options.needsInput ? "true" : "",
+    };
+    return new Listing(transport, filters, options.limit ?? LIMIT_DEFAULT);
+  }
+
+  /** Returns up to `limit` tasks, and warns if there may be more. */
+  async first(): Promise<TaskInfo[]> {
+    const found = await this.#request(this.limit, "");
+    const count = found.tasks.length;
+    if (this.limit > PAGE_LEN_MAX && found.is_truncated) {
+      try {
+        return await this.#collect();
+      } catch (error) {
+        // Unlike the first request, a page fails if one broker is down or not upgraded.
+        if (!(error instanceof Refused || error instanceof TimeoutError)) throw error;
+        this.transport.logger.warn(`cannot list more than ${count} tasks: ${error.message}`);
+      }
+    }
+    if (this.filters.key && found.gaps.length && !count) throw new Refused(this.#describeGaps(found));
+    if (found.is_truncated ?? count >= Math.min(this.limit, PAGE_LEN_MAX)) this.#warnOfCut(count);
+    return this.#read(found);
+  }
+
+  /** Skips empty pages, which the broker returns because it bounds the work of each. */
+  async page(cursor: string | undefined, limit = this.limit): Promise<TaskPage> {
+    for (;;) {
+      const found = await this.#request(limit, cursor || "start");
+      const tasks = this.#read(found);
+      cursor = found.next_cursor;
+      if (tasks.length || !cursor) return { tasks, nextCursor: cursor };
+    }
+  }
+
+  async #collect(): Promise<TaskInfo[]> {
+    const tasks: TaskInfo[] = [];
+    let cursor: string | undefined;
+    while (tasks.length < this.limit) {
+      const page = await this.page(cursor, this.limit - tasks.length);
+      tasks.push(...page.tasks);
+      cursor = page.nextCursor;
+      if (!cursor) return tasks;
+    }
+    this.#warnOfCut(tasks.length);
+    return tasks;
+  }
+
+  async #request(limit: number, cursor: string): Promise<TaskList> {
+    const { transport, filters } = this;
+    try {
+      return await listTasks(transport, { ...filters, cursor, limit: String(Math.min(limit, PAGE_LEN_MAX)) });
+    } catch (error) {
+      const needsPaging = cursor || filters.signal || filters.needs_input;
+      if (!(needsPaging && error instanceof Refused && error.kind === "invalid")) throw error;
+      const plain = await listTasks(transport, { topic: filters.topic, limit: "1" });
+      if (plain.is_truncated !== undefined) throw error;
+      const message = "the broker runs a version that cannot list tasks in pages or by what they wait for; upgrade it";
+      throw new Refused(message, "unsupported");
+    }
+  }
+
+  #read(found: TaskList): TaskInfo[] {
+    if (found.gaps.length) this.transport.logger.warn(this.#describeGaps(found));
+    return found.tasks.map((task) => infoOf(task, this.transport.readInteger));
+  }
+
+  #describeGaps({ gaps }: TaskList): string {
+    const { key } = this.filters;
+    return `${key ? `the search for key ${JSON.stringify(key)}` : "the listing"} is incomplete: ${gaps.join("; ")}`;
+  }
+
+  #warnOfCut(count: number): void {
+    const remedy = "raise `limit`, or use `taskPage`";
+    this.transport.logger.warn(`the listing was cut after ${count} tasks, and more may match; ${remedy}`);
+  }
+}
