@@ -18,6 +18,8 @@ use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 pub struct TaskAdminService {
     pub admin: Admin,
     pub tasks: TaskService,
+    /// Whether it refuses all calls, because only the admin port tells operators from clients.
+    pub is_closed: bool,
 }
 
 /// The service type that the RPC macros implement methods for.
@@ -44,7 +46,10 @@ impl TaskAdminService {
         const METHOD: Method = Method::of("TaskAdmin", "set_queue_paused");
         let proto::SetQueuePausedRequest { topic, subscription, is_paused } = request;
         let request = control::SetPausedRequest { topic, subscription, is_paused };
-        let handler = move |caller, request| pause::set(&self.admin.deps, caller, request);
+        let handler = move |caller, request| async move {
+            self.check_open()?;
+            pause::set(&self.admin.deps, caller, request).await
+        };
         let changed = self.admin.dispatcher.local(&METHOD, context, request, handler);
         Box::pin(async move {
             changed.await?;
@@ -52,11 +57,22 @@ impl TaskAdminService {
         })
     }
 
+    fn check_open(&self) -> Result<(), Fault> {
+        if self.is_closed {
+            return Err(Fault::precondition(
+                "this broker has --admin-addr and no authentication, so only its admin port \
+                 retries tasks and pauses queues; use danube ctl, or enable authentication",
+            ));
+        }
+        Ok(())
+    }
+
     async fn retry(
         &self,
         context: &CallContext,
         request: proto::RetryTaskRequest,
     ) -> Result<proto::RetryTaskResponse, Fault> {
+        self.check_open()?;
         let id: TaskId = request.task.parse()?;
         let lookup = proto::ListTasksRequest { task: id.to_string(), ..Default::default() };
         let found = self.tasks.list_tasks(context, lookup).await?;

@@ -446,15 +446,19 @@ impl Parts {
         TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() }
     }
 
-    pub(crate) fn task_admin(&self) -> TaskAdminService {
-        TaskAdminService { admin: self.admin(), tasks: self.task_service() }
+    pub(crate) fn task_admin(&self, is_closed: bool) -> TaskAdminService {
+        TaskAdminService { admin: self.admin(), tasks: self.task_service(), is_closed }
     }
 
-    pub(crate) fn web_backend(&self, options: WebOptions) -> Arc<Backend> {
+    pub(crate) fn web_backend(
+        &self,
+        options: WebOptions,
+        task_admin: TaskAdminService,
+    ) -> Arc<Backend> {
         Arc::new(Backend {
             queues: self.queues.clone(),
             tasks: self.task_service(),
-            task_admin: self.task_admin(),
+            task_admin,
             admin: self.admin(),
             registry: self.registry(),
             native_schemas: self.native_schemas(),

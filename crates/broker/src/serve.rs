@@ -62,7 +62,9 @@ impl Servers<'_> {
         let watching = self.stop.clone().run_until_cancelled_owned(watching);
         self.tasks.spawn(async move { _ = watching.await });
         let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
-        let task_admin = TaskAdminServer::new(parts.task_admin());
+        let is_guarded_by_port =
+            listeners.admin.is_some() && self.options.security.tokens.is_none();
+        let task_admin = parts.task_admin(is_guarded_by_port);
         let registry = SchemaRegistryServer::new(parts.registry());
         let rpc = parts.rpc();
         let producers = ProducerServiceServer::new(rpc.clone());
@@ -78,7 +80,7 @@ impl Servers<'_> {
             )
             .add_service(SchemasServer::new(parts.native_schemas()))
             .add_service(task_server())
-            .add_service(task_admin.clone())
+            .add_service(TaskAdminServer::new(task_admin.clone()))
             .add_service(registry.clone());
         let clients = match parts.peer_routes() {
             Some(peers) => clients.merge_unlisted(peers),
@@ -106,14 +108,14 @@ impl Servers<'_> {
                     Services::default()
                         .add_service(registry)
                         .add_service(task_server())
-                        .add_service(task_admin),
+                        .add_service(TaskAdminServer::new(parts.task_admin(false))),
                 );
                 self.serve_grpc(admins, listener, for_admins, addresses.admin);
             }
         }
         let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
         let router = limit_pages(router, parts.access.clone());
-        let backend = parts.web_backend(self.options.web.clone());
+        let backend = parts.web_backend(self.options.web.clone(), task_admin);
         let guard = self.options.browser_guard(addresses.http);
         let web = WebServer::new(backend, addresses.http, guard.clone());
         let router = misdirected::reject_grpc(guard.protect(router), addresses);
