@@ -59,7 +59,7 @@ export class Listing {
     const count = found.tasks.length;
     if (this.limit > PAGE_LEN_MAX && found.is_truncated) {
       try {
-        return await this.#collect();
+        return await this.#extend(found.tasks.map((task) => infoOf(task, this.transport.readInteger)));
       } catch (error) {
         // Unlike the first request, a page fails if one broker is down or not upgraded.
         if (!(error instanceof Refused || error instanceof TimeoutError)) throw error;
@@ -72,26 +72,27 @@ export class Listing {
   }
 
   /** Skips empty pages, which the broker returns because it bounds the work of each. */
-  async page(cursor: string | undefined, limit = this.limit): Promise<TaskPage> {
+  async page(cursor: string | undefined): Promise<TaskPage> {
     for (;;) {
-      const found = await this.#request(limit, cursor || "start");
+      const found = await this.#request(this.limit, cursor || "start");
       const tasks = this.#read(found);
       cursor = found.next_cursor;
       if (tasks.length || !cursor) return { tasks, nextCursor: cursor };
     }
   }
 
-  async #collect(): Promise<TaskInfo[]> {
-    const tasks: TaskInfo[] = [];
+  /** Keeps `first` in front, because pages do not begin with the running or the latest tasks. */
+  async #extend(first: TaskInfo[]): Promise<TaskInfo[]> {
+    const keyOf = (task: TaskInfo) => `${task.id} ${task.subscription}`;
+    const tasks = new Map(first.map((task) => [keyOf(task), task]));
     let cursor: string | undefined;
-    while (tasks.length < this.limit) {
-      const page = await this.page(cursor, this.limit - tasks.length);
-      tasks.push(...page.tasks);
+    do {
+      const page = await this.page(cursor);
+      for (const task of page.tasks) tasks.set(keyOf(task), task);
       cursor = page.nextCursor;
-      if (!cursor) return tasks;
-    }
-    this.#warnOfCut(tasks.length);
-    return tasks;
+    } while (cursor && tasks.size <= this.limit);
+    if (tasks.size > this.limit) this.#warnOfCut(this.limit);
+    return [...tasks.values()].slice(0, this.limit);
   }
 
   async #request(limit: number, cursor: string): Promise<TaskList> {

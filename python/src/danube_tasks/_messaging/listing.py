@@ -33,7 +33,7 @@ class Listing:
         found = await self._request(limit)
         if limit > _PAGE_LEN_MAX and found.is_truncated:
             try:
-                return await self._collect(limit)
+                return await self._extend([info_of(task) for task in found.tasks], limit)
             except (Refused, TimeoutError) as error:
                 # Unlike the first request, a page fails if one broker is down or not upgraded.
                 log.warning("cannot list more than %d tasks: %s", len(found.tasks), error)
@@ -54,17 +54,19 @@ class Listing:
             if found.tasks or cursor is None:
                 return TaskPage([info_of(task) for task in found.tasks], cursor)
 
-    async def _collect(self, limit: int) -> list[TaskInfo]:
-        tasks: list[TaskInfo] = []
+    async def _extend(self, first: list[TaskInfo], limit: int) -> list[TaskInfo]:
+        """Keeps `first` in front, because pages do not begin with the running or the latest tasks."""
+        tasks = {(task.id, task.subscription): task for task in first}
         cursor = None
-        while len(tasks) < limit:
-            page = await self.page(limit - len(tasks), cursor)
-            tasks += page.tasks
+        while True:
+            page = await self.page(_PAGE_LEN_MAX, cursor)
+            tasks.update({(task.id, task.subscription): task for task in page.tasks})
             cursor = page.next_cursor
-            if cursor is None:
-                return tasks
-        _warn_of_cut(len(tasks))
-        return tasks
+            if cursor is None or len(tasks) > limit:
+                break
+        if len(tasks) > limit:
+            _warn_of_cut(limit)
+        return list(tasks.values())[:limit]
 
     async def _request(self, limit: int, cursor: str = "") -> Any:
         filters = self._filters
