@@ -81,6 +81,14 @@ impl DeliveryEngine {
         }
     }
 
+    /// Applies the policy to the messages that consumers had when it changed, and have since
+    /// released. A restart would do the same.
+    pub(super) fn apply_policy_to_released(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
+        for id in self.find_slots(|slot| slot.attempts > 0 && slot.state() == SlotState::Ready) {
+            self.reapply_policy(now, id, out);
+        }
+    }
+
     /// Returns whether the current policy dead-letters a message that waits or is blocked.
     fn becomes_dead_letter(&self, id: SlotId) -> bool {
         let slot = self.slots.get(id);

@@ -282,6 +282,7 @@ impl DeliveryEngine {
         let offset = slot.offset;
         let attempt = slot.attempts;
         self.transition(id, SlotState::Ready);
+        self.has_released_exhausted |= attempt > 0 && self.is_exhausted(offset, attempt);
         if let Some(expiries) = &mut self.expiries {
             expiries.rearm(offset);
         }

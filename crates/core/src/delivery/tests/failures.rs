@@ -195,6 +195,31 @@ fn a_seek_releases_a_blocked_message() {
 }
 
 #[test]
+fn a_lowered_limit_applies_to_a_released_message_as_it_does_after_a_restart() {
+    check(
+        "exclusive 9,30000,1000,60000,block
+        join a
+        publish k
+        nack 0 x
+        +1s
+        policy 0,30000,1000,60000,block
+        extend 0 0
+        restart
+        join a",
+        expect![[r#"
+            join a                 |
+            publish k              | a<-0#1
+            nack 0 x               | failed:0#1(x)
+            +1s                    | 1.000s:a<-0#2
+            policy 0,30000,1000,60000,block |
+            extend 0 0             | blocked:0#1(x) Applied
+            restart                |
+            join a                 |
+        "#]],
+    );
+}
+
+#[test]
 fn the_drop_policy_discards_a_poison_message() {
     check(
         "exclusive 1,30000,1000,60000,drop window=1 delayed=0

@@ -44,7 +44,7 @@ pub fn failures(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(EngineEffect::Record(step @ Failed { offset, blocked, .. })) => {
             // This record also blocks or unblocks a message that has failed earlier.
-            let is_relabelled = ledger.step.revisits_failures
+            let is_relabelled = ledger.revisits_failure(*offset)
                 && ledger.holder(*offset).is_none()
                 && env.progress.attempts(*offset).is_some_and(|known| known.blocked != *blocked);
             ensure!(ledger.unfinished.contains(offset), "{step:?} for a finished message");

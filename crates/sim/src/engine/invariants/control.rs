@@ -48,11 +48,11 @@ pub fn expiry(State { ledger, .. }: &State<'_>, observation: Observation<'_>) ->
     Ok(())
 }
 
-/// A task that has used up its attempts is not delivered until it is unblocked, and only a dead
+/// A message that has used up its attempts is not delivered until it is unblocked, and only a dead
 /// letter is recorded as replayed.
 pub fn retry(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
-        Observation::Effect(Deliver { offset, .. }) if ledger.has_tasks => {
+        Observation::Effect(Deliver { offset, .. }) => {
             ensure!(!ledger.is_exhausted(*offset), "offset {offset} has no attempts left");
         }
         Observation::Effect(Record(ProgressStep::Task(step))) => {

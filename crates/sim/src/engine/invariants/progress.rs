@@ -26,7 +26,7 @@ pub fn no_loss(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -
             let policy = &ledger.config.policy;
             let is_poison = ledger.message(*offset).attempts > policy.max_redelivery_count
                 && policy.poison_policy == PoisonPolicy::Drop
-                && (step.revisits_failures || step.must_fail.contains(offset))
+                && (ledger.revisits_failure(*offset) || step.must_fail.contains(offset))
                 && ledger.holder(*offset).is_none();
             ensure!(is_poison, "offset {offset} is dropped without a reason");
         }

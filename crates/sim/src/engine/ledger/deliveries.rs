@@ -25,6 +25,7 @@ impl Ledger {
             awaits_start: runs_alone,
         };
         self.out.insert(offset, delivery);
+        self.message_mut(offset).has_missed_policy = false;
         if !std::mem::replace(&mut self.message_mut(offset).was_dispatched, true) {
             self.newest = Some(offset);
         }

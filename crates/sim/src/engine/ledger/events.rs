@@ -118,6 +118,9 @@ impl Ledger {
             EngineEvent::PolicyChanged(ref policy) => {
                 self.config.policy = policy.clone();
                 self.step.revisits_failures = true;
+                for offset in self.out.keys() {
+                    self.messages[offset.0 as usize].has_missed_policy = true;
+                }
                 // The poison policy replaces the retry delay.
                 let messages = self.messages.iter_mut();
                 for message in messages.filter(|message| policy.is_exhausted(message.attempts)) {

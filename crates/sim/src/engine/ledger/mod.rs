@@ -65,6 +65,8 @@ pub(super) struct Message {
     pub retry_at: u64,
     /// Whether it was delivered since the last seek or restart, or has journaled attempts.
     pub was_dispatched: bool,
+    /// Whether the policy has changed during its last delivery, and so applies when that ends.
+    has_missed_policy: bool,
     /// Whether it may have been in flight at the last crash, so that an ack must be accepted.
     pub may_predate_crash: bool,
     /// Whether the engine must have read it by now, so that it competes for delivery.

@@ -64,6 +64,11 @@ impl Ledger {
             && self.config.policy.is_exhausted(self.message(offset).attempts)
     }
 
+    /// Returns whether this step may apply the poison policy to a message's earlier failure.
+    pub fn revisits_failure(&self, offset: Offset) -> bool {
+        self.step.revisits_failures || self.message(offset).has_missed_policy
+    }
+
     pub fn is_blocked(&self, offset: Offset) -> bool {
         self.config.policy.poison_policy == PoisonPolicy::Block && self.is_exhausted(offset)
     }
