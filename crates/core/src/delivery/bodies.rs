@@ -182,6 +182,9 @@ impl DeliveryEngine {
     pub(super) fn request_next_bodies(&mut self, next: SlotId) {
         let mut bytes = 0;
         for id in self.dispatcher.to_read(&self.slots, next, self.bodies.is_full(&self.config)) {
+            if id != next && self.may_overtake_unread(id) {
+                return;
+            }
             if id == next || !self.bodies.is_memory_short || bytes < SHORT_MEMORY_BYTES {
                 bytes += u64::from(self.slots.get(id).len);
                 self.request_body(id);

@@ -13,6 +13,7 @@ use super::records::EndReason;
 use super::slot::SlotId;
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
 use crate::ids::{ConsumerId, Offset, Tick};
+use crate::policy::SubscriptionType;
 
 /// Maximum number of messages per fetch from the log.
 const FETCH_LEN_MAX: u32 = 1_024;
@@ -167,10 +168,10 @@ impl DeliveryEngine {
             && self.fetch_capacity() >= FETCH_LEN_MIN
     }
 
-    /// Returns whether an earlier message with the same ordering key may still be unread. This
-    /// happens after a restart, if a pull held several messages of a key and the first had failed.
+    /// Returns whether a message that must be delivered before this one may still be unread. This
+    /// happens after a restart, if several messages were leased and the first had failed.
     pub(super) fn may_overtake_unread(&self, id: SlotId) -> bool {
-        matches!(self.dispatcher, Dispatcher::PerKey(_))
+        self.config.kind != SubscriptionType::Shared
             && self.progress.first_unfinished(self.reader.next) < self.slots.get(id).offset
     }
 

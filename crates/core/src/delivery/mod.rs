@@ -646,7 +646,7 @@ impl DeliveryEngine {
                     self.record_discarded(offset, offset.next(), DiscardReason::Unmatched, out);
                     self.finish(id, out);
                 }
-                // The fetch that reaches this message tracks it again, in the order of its key.
+                // The fetch that reaches this message tracks it again, in order.
                 DispatchDecision::Read(id) if self.may_overtake_unread(id) => {
                     self.untrack_ready(id, out)
                 }

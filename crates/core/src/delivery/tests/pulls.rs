@@ -137,6 +137,26 @@ fn a_key_has_one_lease_at_a_time_also_after_a_restart() {
 }
 
 #[test]
+fn a_message_that_returns_after_a_restart_overtakes_none_that_returned_before() {
+    let release =
+        |offset| EngineEvent::Extended { offset: Offset(offset), attempt: None, by_ms: 0 };
+    for kind in ["exclusive", "failover"] {
+        let mut queue = Queue::new(kind, "", 3);
+        assert_eq!(queue.drain(0), [0, 1, 2]);
+        queue.send(0, release(1));
+        let progress = queue.0.progress().clone();
+        let mut queue = Queue(DeliveryEngine::new(queue.0.config().clone(), progress, Offset(3)));
+        queue.0.set_clock(Tick(0), STARTED);
+        queue.send(0, release(0));
+        queue.send(0, release(2));
+
+        let consumer = ConsumerId(1);
+        queue.send(0, EngineEvent::Attached { consumer, key_filters: Default::default() });
+        assert_eq!(queue.send(0, EngineEvent::Opened { consumer, capacity: 10 }), [0, 1, 2]);
+    }
+}
+
+#[test]
 fn a_receipt_from_before_a_seek_is_stale() {
     let mut queue = Queue::new("shared", "", 1);
     queue.drain(0);
