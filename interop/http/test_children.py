@@ -166,7 +166,7 @@ class Children(BrokerCase):
         for queue in far, self.topic, far:
             subtasks.append(self.api.publish(queue, headers={f"Danube-Attr-{PARENT}": subtasks[-1]}))
         cousin = self.api.publish(far, headers={f"Danube-Attr-{ROOT}": "tree", f"Danube-Attr-{PARENT}": sibling})
-        self.assertEqual(self.api.call(f"/tasks{task}:cancel"), {"interrupted": 0, "topics": [far]})
+        self.assertEqual(self.api.call(f"/tasks{task}:cancel"), {"interrupted": 0})
         subtasks.append(self.api.publish(far, headers=lineage))
         self.assertEqual([self.api.task(subtask)["state"] for subtask in subtasks], ["cancelled"] * 5)
         self.assertEqual(self.api.task(cousin)["state"], "waiting")

@@ -189,18 +189,23 @@ class Listing(StepsCase):
 
 
 class Cancelling(unittest.TestCase):
-    def test_a_consumer_cancels_a_task_and_learns_the_queues_of_its_children(self) -> None:
+    def test_a_consumer_cancels_a_task_and_a_reader_learns_the_queues_of_its_children(self) -> None:
         broker = self.enterContext(Broker(secured=True))
         api = self.enterContext(Api(broker, broker.admin_token()))
-        token = broker.home / "worker.token"
-        token.write_text(broker.grant("worker", "Produce,Consume"))
-        for arguments in (["/default/orders@0"], ["orders@1"], ["orders@2", "--topic", "orders"]):
+        worker = broker.home / "worker.token"
+        worker.write_text(broker.grant("worker", "Produce,Consume"))
+        for token, arguments, others in (
+            (worker, ["/default/orders@0"], []),
+            (worker, ["orders@1"], []),
+            (worker, ["orders@2", "--topic", "orders"], []),
+            (broker.admin_token_file, ["orders@3", "--topic", "orders"], ["/default/mail"]),
+        ):
             parent = api.publish("/default/orders")
             child = api.publish("/default/mail", headers=attributes(parent_msg_id=parent))
             done = run_ctl(
                 broker, "tasks", "cancel", *arguments, "--yes", "--output", "json", "--ca", broker.ca, "--token-file", token
             )
-            self.assertEqual(json.loads(done.stdout)["topics"], ["/default/mail", "/default/orders"])
+            self.assertEqual(json.loads(done.stdout)["topics"], [*others, "/default/orders"])
             self.assertEqual([api.task(task)["state"] for task in (parent, child)], ["cancelled"] * 2)
 
 

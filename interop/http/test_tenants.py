@@ -81,9 +81,7 @@ class Tenants(unittest.TestCase):
         task = self.shop.publish(self.queue(self.shop, "/shop"))
         child = self.child(self.globex, shared, task)
         hidden = [self.child(self.globex, private, parent) for parent in (task, child)]
-        self.assertEqual(
-            partner.call(f"/tasks{task}:cancel"), {"interrupted": 0, "topics": [shared]}, "it does not learn of the others"
-        )
+        self.assertEqual(partner.call(f"/tasks{task}:cancel"), {"interrupted": 0}, "it does not learn of the others")
         self.assertEqual([self.globex.task(one)["state"] for one in (child, *hidden)], ["cancelled", "waiting", "waiting"])
 
     def test_a_flood_of_subtasks_in_another_namespace_fails_no_cancel(self) -> None:

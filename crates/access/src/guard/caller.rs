@@ -142,10 +142,6 @@ impl Caller {
         })
     }
 
-    pub fn has_task_token(&self) -> bool {
-        self.claims.as_ref().is_some_and(|claims| claims.scope.is_some())
-    }
-
     /// Returns whether a response may reveal what `cluster status` shows.
     pub fn may_manage_cluster(&self, control: &AccessControl, view: &Catalog) -> bool {
         self.claims.as_ref().is_none_or(|claims| {

@@ -61,13 +61,6 @@ pub(crate) async fn call(
             descendants::cancel(deps, &caller, &id, &cancellation, &mut response).await?;
         }
     }
-    if caller.has_task_token() {
-        // Its holder knows only its own task.
-        response.topics.clear();
-    }
-    response.topics.retain(|queue| queue != topic.base().as_str());
-    response.topics.sort();
-    response.topics.dedup();
     Ok(response)
 }
 

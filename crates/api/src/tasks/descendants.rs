@@ -173,20 +173,15 @@ impl Search<'_> {
         let deps = self.deps;
         let cancellation = self.cancellation;
         let commits = stream::iter(targets).map(|Target { queue, name }| async move {
-            (queue.base(), cancellation.apply(deps, &queue, name).await)
+            (queue.namespace(), cancellation.apply(deps, &queue, name).await)
         });
         let mut commits = commits.buffer_unordered(CONCURRENT_COMMITS);
-        while let Some((queue, applied)) = commits.next().await {
+        while let Some((namespace, applied)) = commits.next().await {
             match applied {
-                Ok(interrupted) => {
-                    self.response.interrupted += interrupted;
-                    self.response.topics.push(queue.to_string());
-                }
+                Ok(interrupted) => self.response.interrupted += interrupted,
                 // The queue was deleted meanwhile.
                 Err(fault) if fault.kind == FaultKind::NotFound => {}
-                Err(fault) if queue.namespace() == self.task.topic.namespace() => {
-                    return Err(fault);
-                }
+                Err(fault) if namespace == self.task.topic.namespace() => return Err(fault),
                 Err(fault) => {
                     tracing::warn!(
                         task = %self.task, %fault,

@@ -8,6 +8,7 @@ use crate::session::Session;
 use crate::view;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
+use danube_core::task::TaskState;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::task::{CancelTasksRequest, ListTasksRequest};
 use schemars::JsonSchema;
@@ -60,13 +61,20 @@ impl Operation for Cancel {
         let mut done = Cancelled { root: self.root.clone(), ..Cancelled::default() };
         if TopicName::parse(&search.topic).is_ok() {
             self.cancel_on(session, search.topic, &mut done).await?;
+            if self
+                .root
+                .parse::<TaskId>()
+                .is_ok_and(|id| done.topics.contains(id.topic.base().as_str()))
+            {
+                done.topics.extend(self.queues_of_cancelled(session).await);
+            }
             return Ok(done);
         }
         // Search until no new topic turns up: before it is interrupted, a task may submit a child
         // to a topic that had no task of this tree.
         loop {
             let found = find(session, search.clone()).await?;
-            let before = done.requested.len();
+            let before = done.topics.len();
             done.add_gaps(found.gaps);
             for partition in found.topics {
                 self.cancel_on(
@@ -76,7 +84,7 @@ impl Operation for Cancel {
                 )
                 .await?;
             }
-            match done.requested.len() {
+            match done.topics.len() {
                 0 => return Err(self.nothing_found(&done.gaps)),
                 now if now == before => return Ok(done),
                 _ => {}
@@ -109,6 +117,20 @@ impl Cancel {
         Ok((!is_tree).then_some(id))
     }
 
+    /// Returns the readable queues on which the broker has cancelled descendants of the root.
+    async fn queues_of_cancelled(&self, session: &Session) -> Vec<String> {
+        let search = ListTasksRequest {
+            root: self.root.clone(),
+            state: TaskState::Cancelled.as_str().to_owned(),
+            limit: 1_000,
+            ..ListTasksRequest::default()
+        };
+        // The cancellation has succeeded, also if the caller may not list tasks.
+        let found = find(session, search).await.unwrap_or_default();
+        let ids = found.tasks.iter().filter_map(|task| task.id.parse::<TaskId>().ok());
+        ids.map(|id| id.topic.base().to_string()).collect()
+    }
+
     /// Returns the error for a search without a result. With `gaps`, the tree may still exist.
     fn nothing_found(&self, gaps: &[String]) -> OpError {
         let event = format!("no task of `{}` was found", self.root);
@@ -126,8 +148,7 @@ impl Cancel {
         topic: String,
         done: &mut Cancelled,
     ) -> Result<(), OpError> {
-        if done.requested.insert(topic.clone()) {
-            done.topics.insert(topic.clone());
+        if done.topics.insert(topic.clone()) {
             let context = format!("`{}` cannot be cancelled on `{topic}`", self.root);
             let request = CancelTasksRequest {
                 topic,
@@ -138,7 +159,6 @@ impl Cancel {
                 call(session.tasks().await?.cancel_tasks(session.request(request))).await;
             let response = response.map_err(|status| channel::error(&context, &status))?;
             done.interrupted += response.interrupted;
-            done.topics.extend(response.topics);
             if response.is_incomplete {
                 done.add_gaps(vec![INCOMPLETE.to_owned()]);
             }
@@ -153,9 +173,6 @@ pub struct Cancelled {
     root: String,
     /// Topics on which the cancellation was recorded, so that no further task of the tree starts.
     topics: BTreeSet<String>,
-    /// Those that this command has named. The broker has found descendants on the others.
-    #[serde(skip)]
-    requested: BTreeSet<String>,
     /// Number of running tasks that were interrupted.
     interrupted: u32,
     /// Topics or brokers that could not be searched; tasks of the tree may still run there.

@@ -143,9 +143,9 @@ async fn cancel_tree(
     reason: Option<String>,
 ) -> Result<Response, Fault> {
     let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
-    let proto::CancelTasksResponse { interrupted, is_incomplete, topics } =
+    let proto::CancelTasksResponse { interrupted, is_incomplete } =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
-    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete, topics }))
+    Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
 }
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {

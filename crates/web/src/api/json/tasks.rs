@@ -284,9 +284,6 @@ pub(crate) struct CancelResponse {
     /// Whether descendants of the task may go on, because not all could be found or cancelled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
-    /// The other queues on which descendants were cancelled.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub topics: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
