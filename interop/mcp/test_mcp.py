@@ -127,7 +127,7 @@ class McpTest(BrokerTest):
             await self.call(session, "publish_message", {"topic": "/default/t", "message": "m"})
             await self.call(session, "signal_task", {"task": "/default/t@0", "name": "go", "value": "true"})
             known = {
-                "task": "/default/t@0", "root": "run-7",
+                "task": "/default/t@0", "root": "run-7", "position": 1,
                 "pattern": "/default/agents/**",
                 "topic": "/default/t", "subscription": "w", "subject": "s", "namespace": "default",
                 "key": "/topics/default/t/delivery", "manifest": "topics: [{name: /default/u}]",
