@@ -16,7 +16,7 @@ use xshell::{Shell, cmd};
 /// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
 const BROKER_MB_MAX: u64 = 70;
 /// The size limit of the stripped exporter, in megabytes.
-const EXPORTER_MB_MAX: u64 = 122;
+const EXPORTER_MB_MAX: u64 = 57;
 
 pub fn setup(workspace: &Workspace) -> Result<()> {
     debian::install_cargo_deb(workspace)
