@@ -16,6 +16,7 @@ import { Listing, type ListOptions, type TaskPage } from "./messaging/listing.js
 import { request, type RequestOptions } from "./messaging/requests.js";
 import { noTask } from "./messaging/results.js";
 import { sending } from "./messaging/sending.js";
+import { resolveTask } from "./messaging/sessions.js";
 import {
   type OutputEvent,
   output,
@@ -23,8 +24,15 @@ import {
   outputUrl,
   type OutputUrlOptions,
 } from "./messaging/task-output.js";
-import { readSteps, sendSignal, type SignalOptions, type StepEntry } from "./messaging/task-steps.js";
-import { cancelTree, listTasks } from "./messaging/trees.js";
+import {
+  explained,
+  readSteps,
+  sendSignal,
+  signalOf,
+  type SignalOptions,
+  type StepEntry,
+} from "./messaging/task-steps.js";
+import { cancelNamed, cancelTree, fullRoot, listTasks } from "./messaging/trees.js";
 import {
   type DataAnd,
   type Given,
@@ -35,6 +43,7 @@ import {
   Subscriptions,
   type Target,
   type TaskId,
+  TaskName,
 } from "./queue.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { hasEnded, infoOf, resultOf, type TaskInfo } from "./task.js";
@@ -42,18 +51,21 @@ import { onAbort } from "./transport/async.js";
 import { baseUrl } from "./transport/brokers.js";
 import { events, type EventsOptions } from "./transport/events.js";
 import type { Logger, Settings, Token } from "./transport/transport.js";
+import type { NewSignal } from "./transport/wire.js";
 import { bounded } from "./values/checkpoint.js";
 import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
-import { parseTaskId, topicName, topicPath } from "./values/names.js";
+import { parseTask, topicName, topicOf, topicPath } from "./values/names.js";
 import {
   type Attributes,
   attributesOf,
   checkNames,
   checkText,
+  OPTION_NAMES,
   type Optional,
   type Options,
   PREFIX,
+  type SubmitOptions,
 } from "./values/options.js";
 import type { Worker } from "./worker.js";
 import { waitForTask } from "./workers/dispatcher.js";
@@ -88,6 +100,9 @@ export type PublishOptions = Optional<{ key: string; attributes: Attributes; sch
 
 export type ScheduleOptions = Omit<Options, "delay" | "at" | "schema"> &
   Optional<{ cron: string; timezone: string; every: Duration }>;
+
+/** The options of a submit apply only if the signal starts a task. */
+export type StartOptions<T = unknown> = { start: T } & Omit<SignalOptions, "subscription"> & Options;
 
 const DEFAULT_LOGGER: Logger = {
   info: () => undefined,
@@ -128,28 +143,33 @@ export class Client implements AsyncDisposable {
   }
 
   /** Submits a task, and returns its id once it is stored. A missing topic is created as a task queue. */
-  submit(topic: string, data?: unknown, options?: Options): Promise<string>;
+  submit(topic: string, data?: unknown, options?: SubmitOptions): Promise<string>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
-  async submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
-    const task = await this.#submit(resolve(target, data, options), data, options);
+  submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, SubmitOptions>): Promise<TaskId<R>>;
+  submit(target: Named, data?: unknown, options: SubmitOptions = {}): Promise<string> {
+    return this.#submit(target, data, options);
+  }
+
+  async #submit(target: Named, data: unknown, options: SubmitOptions, signal?: NewSignal): Promise<string> {
+    const topic = topicName(resolve(target, data, options));
+    const send = (final: SubmitOptions) => this.#backend.submit(topic, data, final, signal);
+    const task = await sending("submit", topic, data, options, send);
     this.#subscriptions.remember(task, target);
     return task;
   }
 
-  #submit(topic: string, data: unknown, options: Options): Promise<string> {
-    return sending("submit", topicName(topic), data, options, (final) => this.#backend.prepare(topic, data, final)());
-  }
-
   /** Waits for a task, and returns what its handler returned. Throws `TaskFailed`, `ResultExpired` or `TimeoutError`. */
-  async result<R = unknown>(task: string | TaskId<R>, options: ResultOptions<R> = {}): Promise<R> {
+  async result<R = unknown>(task: string | TaskId<R> | TaskName<never, R>, options: ResultOptions<R> = {}): Promise<R> {
     checkNames(options, ["timeout", "resultType", "subscription", "signal"]);
     const { timeout, resultType, subscription = this.#subscriptions.of(task), signal } = options;
     const { results, transport } = this.#backend;
-    const id = parseTaskId(task);
+    const given = parseTask(task);
     const timeoutMs = timeout === undefined ? Infinity : millis(timeout);
     const found = await waitForTask(
-      id.partition,
-      timeoutMs ? results.watch(id, subscription, { timeoutMs, signal }) : results.check(id, subscription, { signal }),
+      topicOf(given),
+      timeoutMs
+        ? results.watch(given, subscription, { timeoutMs, signal })
+        : results.check(given, subscription, { signal }),
     );
     if (!hasEnded(found)) throw new TimeoutError(`task ${found.id} has not ended`);
     return convert(resultOf(found, transport.readInteger), resultType);
@@ -192,47 +212,77 @@ export class Client implements AsyncDisposable {
   }
 
   /** Cancels a task with its descendants, or a tree, on `topics` or wherever it has tasks. Counts the interrupted. */
-  async cancel(root: string, options: Optional<{ topics: readonly string[]; reason: string }> = {}): Promise<number> {
+  async cancel(
+    root: string | TaskName,
+    options: Optional<{ topics: readonly string[]; reason: string }> = {},
+  ): Promise<number> {
     checkNames(options, ["topics", "reason"]);
-    return cancelTree(
-      this.#backend.transport,
-      root,
-      [options.topics ?? []].flat().map(topicName),
-      options.reason ?? "",
-    );
+    const { transport } = this.#backend;
+    const topics = [options.topics ?? []].flat().map(topicName);
+    const reason = options.reason ?? "";
+    if (!(root instanceof TaskName)) return cancelTree(transport, root, topics, reason);
+    if (!topics.length) return cancelNamed(transport, root, reason);
+    return cancelTree(transport, await fullRoot(transport, root), topics, reason);
   }
 
   /** Resumes a parked task. The first answer counts, and a second one is refused. A yes-or-no question takes a boolean. */
-  async resume(task: string, answer?: unknown): Promise<void> {
-    const { id, partition } = parseTaskId(task);
-    await this.#backend.transport.call(topicPath(partition, "resume"), { task: id, answer: toBase64(bounded(answer)) });
+  async resume(task: string | TaskName, answer?: unknown): Promise<void> {
+    const { transport } = this.#backend;
+    const given = parseTask(task);
+    const sent = transport.call(topicPath(topicOf(given), "resume"), {
+      task: given.id,
+      answer: toBase64(bounded(answer)),
+    });
+    await explained(transport, given.id, sent);
   }
 
   /** Sends a signal for `ctx.wait`, at any time until the task ends. The task ignores one with a repeated `id`. */
-  async signal(task: string, name: string, value?: unknown, options: SignalOptions = {}): Promise<void> {
-    await sendSignal(this.#backend.transport, task, name, value, options);
+  signal(
+    task: string | TaskName,
+    name: string,
+    value?: unknown,
+    options?: SignalOptions & { start?: never },
+  ): Promise<void>;
+  /** Signals the unfinished task of that name, or else starts one with the data `start`. Returns the task's id. */
+  signal<T, R>(task: TaskName<T, R>, name: string, value: unknown, options: StartOptions<Given<T>>): Promise<TaskId<R>>;
+  async signal(task: string | TaskName, name: string, value?: unknown, given: SignalOptions = {}): Promise<unknown> {
+    if (!("start" in Object(given))) return sendSignal(this.#backend.transport, String(task), name, value, given);
+    const parsed = parseTask(task);
+    if (!("text" in parsed)) throw new TypeError("`start` needs a name: pass named(queue, text) as the task");
+    checkNames(given, ["start", "id", "allowLarge", ...OPTION_NAMES]);
+    const { start, id, allowLarge, ...options } = given as StartOptions;
+    if (start === undefined) throw new TypeError("`start` is undefined; for a task without data, pass null");
+    const signal = signalOf(name, value, { id, allowLarge });
+    const target = task instanceof TaskName ? task.target : parsed.topic;
+    return this.#submit(target, start, { ...options, taskName: parsed.text }, signal);
   }
 
   /** Returns the entries of a task's step log. Throws `ResultExpired` if they are no longer kept. */
-  async steps(task: string, options: Optional<{ subscription: string }> = {}): Promise<StepEntry[]> {
+  async steps(task: string | TaskName, options: Optional<{ subscription: string }> = {}): Promise<StepEntry[]> {
     checkNames(options, ["subscription"]);
-    return readSteps(this.#backend.transport, task, options.subscription ?? this.#subscriptions.of(task));
+    return readSteps(this.#backend.transport, String(task), options.subscription ?? this.#subscriptions.of(task));
   }
 
   /** Follows what a task emits, up to the event `end`. After an outage it continues without a gap or a repeat. */
-  output<Chunk = unknown>(task: string, options: OutputOptions = {}): AsyncGenerator<OutputEvent<Chunk>, void> {
+  output<Chunk = unknown>(
+    task: string | TaskName,
+    options: OutputOptions = {},
+  ): AsyncGenerator<OutputEvent<Chunk>, void> {
     const subscription = options.subscription ?? this.#subscriptions.of(task);
-    return output(this.#backend.transport, task, { ...options, subscription });
+    return output(this.#backend.transport, String(task), { ...options, subscription });
   }
 
   /** Returns a URL at which a browser's `EventSource` can follow this task's output, and nothing else. */
-  async outputUrl(task: string, options: OutputUrlOptions = {}): Promise<string> {
-    return outputUrl(this.#backend.transport, task, { ...options, baseUrl: options.baseUrl ?? this.#settings.urls[0] });
+  async outputUrl(task: string | TaskName, options: OutputUrlOptions = {}): Promise<string> {
+    return outputUrl(this.#backend.transport, String(task), {
+      ...options,
+      baseUrl: options.baseUrl ?? this.#settings.urls[0],
+    });
   }
 
   /** Returns a task's state, attempts and result. */
-  async get(task: string): Promise<TaskInfo> {
-    const { id } = parseTaskId(task);
+  async get(task: string | TaskName): Promise<TaskInfo> {
+    const { id } = await resolveTask(this.#backend.transport, task);
     const { tasks, gaps } = await listTasks(this.#backend.transport, { task: id });
     if (!tasks[0]) throw gaps.length ? new Refused(gaps.join("; ")) : noTask(id);
     for (const gap of gaps) {
@@ -253,8 +303,8 @@ export class Client implements AsyncDisposable {
   }
 
   /** Runs a failed task again. Throws `Refused` if it has not failed. After any other error, check the task. */
-  async retry(task: string, options: RetryTaskOptions = {}): Promise<Retried> {
-    return retryTask(this.#backend.transport, task, options);
+  async retry(task: string | TaskName, options: RetryTaskOptions = {}): Promise<Retried> {
+    return retryTask(this.#backend.transport, String(task), options);
   }
 
   /** Stops deliveries until `resumeQueue`. Running tasks continue, and new ones are stored. */

@@ -6,7 +6,7 @@ import { type ChildFailed, isPermanent, Parked, Refused, StepRefused } from "./e
 import { StoredMessage } from "./message.js";
 import { below, passedOn, sendChild, withTenant } from "./messaging/lineage.js";
 import { isRequest, type RequestOptions } from "./messaging/requests.js";
-import { type DataAnd, type Given, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
+import { type DataAnd, type Given, type Named, nameOf, Queue, resolve, type Target, type TaskId } from "./queue.js";
 import { StepRun } from "./steps/branches.js";
 import { never } from "./steps/call.js";
 import { Steps } from "./steps/calls.js";
@@ -21,8 +21,9 @@ import { bounded, checkpointOf, savedBytes, savedValue } from "./values/checkpoi
 import { type DataType, shortened, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
 import type { IntegerReader } from "./values/json.js";
-import { topicName } from "./values/names.js";
-import { checkNames, type Optional, type Options, PREFIX } from "./values/options.js";
+import { baseName, topicName } from "./values/names.js";
+import { FIRST_TASK, TASK_NAME } from "./values/naming.js";
+import { checkNames, type Optional, type Options, PREFIX, type SubmitOptions } from "./values/options.js";
 
 export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown; yesOrNo: boolean }>;
 
@@ -72,6 +73,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** Ends the innermost `leavable`. */
   #leave: ((parked: Parked) => void) | undefined;
   #isLeft = false;
+  #hasReturned = false;
 
   constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
     super(delivery.message, readInteger);
@@ -124,6 +126,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return this.attributes[`${PREFIX}root-msg-id`] ?? this.id;
   }
 
+  /** The name under which the task, or the first of its chain, was started. */
+  get taskName(): string | undefined {
+    return this.attributes[TASK_NAME];
+  }
+
   /** How the task that has deferred this one has ended. */
   get parentEnd(): ParentEnd | undefined {
     const task = this.attributes[`${PREFIX}deferred-by`];
@@ -168,6 +175,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
   park(reason: string, options: ParkOptions = {}): Promise<never> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);
     this.#steps?.calls.checkOutsideStep("park");
+    this.#steps?.continuation.checkCall();
     if (this.parked?.wait) return this.#never();
     const yesOrNo = !!options.yesOrNo;
     const fallback = yesOrNo ? (options.default ?? false) : options.default;
@@ -192,9 +200,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /** Submits a task below this one, in its tree. */
-  submit(topic: string, data?: unknown, options?: Options): Promise<string>;
+  submit(topic: string, data?: unknown, options?: SubmitOptions): Promise<string>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
-  submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
+  submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, SubmitOptions>): Promise<TaskId<R>>;
+  submit(target: Named, data?: unknown, options: SubmitOptions = {}): Promise<string> {
     const child = withTenant(this, below(this, data, options));
     return this.#counted(() =>
       sendChild(this, child, (final) => this.client.submit<unknown, unknown>(target, data, final)),
@@ -347,13 +356,41 @@ export class Context<T = unknown> extends StoredMessage<T> {
     );
   }
 
+  /**
+   * Has this task's ack start a successor with `data` and an empty log. It gets the name, the key, the deferred tasks
+   * and the signals that were not taken. Write `return ctx.continueWith(data)`: a further durable call fails the task.
+   * It resolves to nothing, with a type that fits the result of any handler.
+   */
+  continueWith(data: T): Promise<never> {
+    if (this.#hasReturned) {
+      this.#ownSteps().run.host.warn(
+        `task ${this.id} ignores a \`continueWith\` after its handler's end; \`return\` it`,
+      );
+      return never();
+    }
+    const queue = new Queue(baseName(this.topic), { dataType: this.dataType });
+    const encodeSuccessor = ({ host }: StepRun) => {
+      if (isRequest(this.attributes)) throw new StepRefused("continue", "Invalid", "a request cannot continue");
+      return runAsTask(this, () => host.encodeChild({ topic: resolve(queue, data, {}), data, options: {} }, {}));
+    };
+    return this.#durable(({ continuation, run }) =>
+      continuation.continueWith(queue.topic, () => encodeSuccessor(run)),
+    ) as Promise<never>;
+  }
+
+  /** Resolves to whether the log has become long enough for `continueWith`. A replay gets the same answers. */
+  shouldContinue(): Promise<boolean> {
+    return this.#durable((steps) => steps.continuation.shouldContinue());
+  }
+
   /** Adds a JSON value to the task's output, and resolves once it is buffered. The default `part` is the step, or "main". */
   emit(chunk: unknown, options: Optional<{ part: string }> = {}): Promise<void> {
     if (this.#isLeft || this.parked?.isHold) return this.#never();
     const emit = async () => {
       currentStep()?.limit?.signal.throwIfAborted();
       this.#abort?.signal.throwIfAborted();
-      await this.#ownSteps().emit(chunk, options);
+      // Readers get a chain as one output, in which a successor's parts must not replace the earlier ones.
+      await this.#ownSteps().emit(chunk, options, FIRST_TASK in this.attributes ? `@${this.offset}` : "");
     };
     return handled(emit());
   }
@@ -367,6 +404,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
     let ending: PromiseSettledResult<R>;
     try {
       ending = { status: "fulfilled", value: await this.leavable(work) };
+      this.#hasReturned = true;
+      if (this.#steps?.continuation.isRequested) await this.#steps.continuation.checkReturn(ending.value);
     } catch (reason) {
       ending = { status: "rejected", reason };
     }
@@ -389,6 +428,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
         if (this.#leave !== leave) return;
         this.#leave = outer;
         this.#steps?.run.dropWaiters();
+        this.#steps?.continuation.endHandler();
       };
       const leave = (error: Error) => {
         end();
@@ -410,6 +450,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** @internal */
   mayHaveLostStep(): boolean {
     return this.#ownSteps().run.log.mayHaveLostStep(this.attempt);
+  }
+
+  /** @internal */
+  possibleRenames(): string[] {
+    return this.#steps?.run.log.path.possibleRenames() ?? [];
   }
 
   /** @internal */
@@ -435,7 +480,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** @internal */
   entriesWithAck(): Entries["record"] | undefined {
-    const entries = this.#steps?.children.entriesWithAck();
+    const entries = this.#steps?.entriesWithAck();
     return entries?.length ? entries : undefined;
   }
 
@@ -484,6 +529,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     const checked = async () => {
       // The handler has caught what `park` has thrown.
       if (this.parked) throw this.parked;
+      steps.continuation.checkCall();
       return call(steps);
     };
     return handled(steps.races.track(checked));
@@ -525,6 +571,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
       await steps.recordFailure(ending.reason);
       this.hasFailedForGood = true;
     }
+    const isFinal = ending.status === "fulfilled" ? !steps.continuation.entry : this.#endsTask(ending.reason);
+    if (isFinal && !this.parked && !this.cancelled) steps.warnOfUntakenSignals();
     if (!this.parked?.wait) return;
     steps.warnOfCaughtError();
     this.#isLeft = true;
@@ -532,8 +580,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   #endsWorkflow(error: unknown): boolean {
-    if (!this.workflow || this.parked || isRequest(this.attributes)) return false;
-    return isPermanent(error) || this.isLastAttempt;
+    return !!this.workflow && !this.parked && !isRequest(this.attributes) && this.#endsTask(error);
+  }
+
+  #endsTask(error: unknown): boolean {
+    return this.hasFailedForGood || isPermanent(error) || this.isLastAttempt;
   }
 
   #spawn(steps: Steps, name: string, target: Named, items: unknown[], options: Options): Promise<Child[]> {

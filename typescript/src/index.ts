@@ -3,7 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export { Client } from "./client.js";
-export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions } from "./client.js";
+export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions, StartOptions } from "./client.js";
 export type { DataType } from "./values/codec.js";
 export { Context, type ParkOptions } from "./context.js";
 export { currentTask } from "./current.js";
@@ -31,8 +31,8 @@ export type { TaskError } from "./errors.js";
 export type { EventsOptions } from "./transport/events.js";
 export type { StoredMessage } from "./message.js";
 export { aroundHandler, aroundSubmit, type Middleware, type Submission } from "./middleware.js";
-export type { Options } from "./values/options.js";
-export { Queue, type QueueOptions, type TaskId } from "./queue.js";
+export type { Options, SubmitOptions } from "./values/options.js";
+export { named, Queue, type QueueOptions, type TaskId, TaskName } from "./queue.js";
 export type { Retried, RetryTaskOptions, ScheduleInfo } from "./messaging/admin.js";
 export type { ListOptions, TaskPage } from "./messaging/listing.js";
 export type { RequestOptions } from "./messaging/requests.js";

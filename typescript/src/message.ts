@@ -53,6 +53,11 @@ export class StoredMessage<T = unknown> {
   }
 
   /** @internal */
+  get dataType(): DataType<T> | undefined {
+    return this.#dataType;
+  }
+
+  /** @internal */
   decodeAs(dataType: DataType<T>): T {
     this.#dataType = dataType;
     this.#decoded = undefined;

@@ -1,14 +1,14 @@
 // The application's code around submits and handlers.
 
 import type { Context } from "./context.js";
-import type { Attributes, Options } from "./values/options.js";
+import type { Attributes, SubmitOptions } from "./values/options.js";
 
 /** What a client is about to send. A middleware may change the properties of `options` and `attributes`. */
 export interface Submission {
   readonly method: "submit" | "request" | "publish" | "schedule";
   readonly topic: string;
   readonly data: unknown;
-  readonly options: Options;
+  readonly options: SubmitOptions;
   readonly attributes: Attributes;
 }
 

@@ -1,12 +1,20 @@
 // Submits tasks in the application's PostgreSQL transaction, as rows that a relay publishes after the commit.
 
-import { DanubeError, Refused } from "./errors.js";
+import { DanubeError, Refused, ResultExpired } from "./errors.js";
 import { sending } from "./messaging/sending.js";
 import { checkTask, checkTopic, storedLength } from "./outbox-checks.js";
 import { type DataAnd, type Named, resolve, type Target } from "./queue.js";
 import { bytesOf, encodeLabelled, toBase64 } from "./values/codec.js";
 import { topicName } from "./values/names.js";
-import { attributesOf, checkNames, checkText, OPTION_NAMES, type Optional, type Options } from "./values/options.js";
+import { namingOf, SUBMIT_OPTION_NAMES } from "./values/naming.js";
+import {
+  attributesOf,
+  checkNames,
+  checkText,
+  type Optional,
+  PREFIX,
+  type SubmitOptions as Options,
+} from "./values/options.js";
 
 /** One connection, such as a `Client` of `pg`. `query` resolves to `{ rows }`, or to the rows. */
 export interface Database {
@@ -24,6 +32,12 @@ const INSERT =
   "INSERT INTO danube_outbox (ticket, topic, attributes, payload, schema_subject, track) " +
   "VALUES ($1::text::uuid, $2::text, $3::text::jsonb, decode($4::text, 'base64'), $5::text, $6::text::boolean)";
 const LOOKUP = "SELECT task, error FROM danube_outbox WHERE ticket = $1::text::uuid AND track";
+/** Its value is not text, so a relay that knows no names refuses the row and keeps it. */
+const NAMED_TASK = `${PREFIX}named-task`;
+
+const WARNED_MAX = 1_024;
+/** The tickets without a row about which this process has warned. */
+const warned = new Set<string>();
 
 /**
  * Inserts a task in the connection's transaction, and returns its ticket. A relay publishes it after the commit.
@@ -40,14 +54,15 @@ export async function submit(db: Database, target: Named, data?: unknown, given:
   // Each query of a pool may use another connection, and commits by itself.
   if ("totalCount" in db)
     throw new TypeError("a pool is not part of your transaction; pass what `pool.connect()` has given you");
-  checkNames(given, [...OPTION_NAMES, "track"]);
+  checkNames(given, [...SUBMIT_OPTION_NAMES, "track"]);
   const { track, ...options } = given;
   const topic = topicName(resolve(target, data, options));
   return sending("submit", topic, data, options, (final) => insert(db, topic, data, final, Boolean(track)));
 }
 
-async function insert(db: Database, topic: string, data: unknown, options: Options, track: boolean): Promise<string> {
+async function insert(db: Database, topic: string, data: unknown, given: Options, track: boolean): Promise<string> {
   checkTopic(topic);
+  const { taskName, restart, options } = namingOf(given);
   const attributes = attributesOf(options);
   const payload = bytesOf(encodeLabelled(data, attributes));
   checkTask(topic, payload.length, attributes);
@@ -55,15 +70,22 @@ async function insert(db: Database, topic: string, data: unknown, options: Optio
   checkText("`schema`", subject);
   storedLength("`schema`", subject);
   const ticket = crypto.randomUUID();
-  await run(db, INSERT, [ticket, topic, JSON.stringify(attributes), toBase64(payload), subject || null, String(track)]);
+  const members = taskName === undefined ? attributes : { ...attributes, [NAMED_TASK]: { name: taskName, restart } };
+  await run(db, INSERT, [ticket, topic, JSON.stringify(members), toBase64(payload), subject || null, String(track)]);
   return ticket;
 }
 
 /**
  * Returns the id of a task that was submitted with `track`, or `null` until it is relayed and after its row is deleted.
- * Throws `Refused` with the reason while its row is refused.
+ * Throws `Refused` with the reason while its row is refused. For a ticket without a row, it logs a warning, or with
+ * `strict` throws `ResultExpired`.
  */
-export async function taskId(db: Database, ticket: string): Promise<string | null> {
+export async function taskId(
+  db: Database,
+  ticket: string,
+  options: Optional<{ strict: boolean }> = {},
+): Promise<string | null> {
+  checkNames(options, ["strict"]);
   checkDatabase(db);
   // PostgreSQL would abort the transaction.
   if (typeof ticket !== "string" || !/^[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}$/i.test(ticket))
@@ -71,12 +93,24 @@ export async function taskId(db: Database, ticket: string): Promise<string | nul
   const result = await run(db, LOOKUP, [ticket]);
   const rows = Array.isArray(result) ? result : (result as { rows?: unknown } | undefined)?.rows;
   if (!Array.isArray(rows)) throw new TypeError("`db.query` must resolve to `{ rows }`, or to an array of rows");
+  if (!rows.length) reportMissingRow(ticket, !!options.strict);
   const { task = null, error = null } = (rows[0] ?? {}) as { task?: string | null; error?: string | null };
   if (error !== null)
     throw new Refused(
       `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
     );
   return task;
+}
+
+function reportMissingRow(ticket: string, isStrict: boolean): void {
+  const message =
+    `the outbox has no tracked row for ticket ${ticket}: it has expired, is not committed, or lacks \`track\`; ` +
+    "to address a task for as long as it lives, give it a `taskName`";
+  if (isStrict) throw new ResultExpired(message);
+  if (warned.has(ticket)) return;
+  if (warned.size >= WARNED_MAX) warned.clear();
+  warned.add(ticket);
+  console.warn(`danube-tasks: ${message}`);
 }
 
 function checkDatabase(db: unknown): void {

@@ -2,7 +2,7 @@
 
 import { InvalidPayload, Refused } from "./errors.js";
 import { checkDataType, contentTypeOf, convertExactly, type DataType, decode, encodeLabelled } from "./values/codec.js";
-import { topicName } from "./values/names.js";
+import { namedTask, topicName } from "./values/names.js";
 import { checkNames, checkText, type Optional, type Options } from "./values/options.js";
 
 export const DEFAULT_SUBSCRIPTION = "workers";
@@ -49,6 +49,48 @@ export class Queue<T = unknown, R = unknown> implements Target<T, R> {
     this.dataType = options.dataType;
     checkText("subscription", this.subscription);
   }
+
+  /** Returns the address of this queue's task with that name. */
+  named(text: string): TaskName<T, R> {
+    return named<T, R>(this, text);
+  }
+}
+
+/** Stands for the task that has a name in a queue, wherever a client takes an id. `named` returns one. */
+export class TaskName<T = unknown, R = unknown> {
+  readonly topic: string;
+  readonly text: string;
+  readonly #spelling: string;
+  readonly #target: Named;
+  /** Only for the compiler. */
+  "~types"?(data: T): R;
+
+  constructor(queue: string | Target<T, R>, text: string) {
+    const { id, topic } = namedTask(nameOf(queue), text);
+    this.topic = topic;
+    this.text = text;
+    this.#spelling = id;
+    this.#target = queue;
+  }
+
+  /** @internal */
+  get target(): Named {
+    return this.#target;
+  }
+
+  /** Returns the spelling that HTTP and the command line take too, such as `/default/chat@name:order-42`. */
+  toString(): string {
+    return this.#spelling;
+  }
+
+  toJSON(): string {
+    return this.#spelling;
+  }
+}
+
+/** Returns the address of the task with this name. No such task need exist yet. */
+export function named<T = unknown, R = unknown>(topic: string | Target<T, R>, text: string): TaskName<T, R> {
+  return new TaskName(topic, text);
 }
 
 /** What names a queue in a call. */
@@ -87,13 +129,19 @@ export class Subscriptions {
   readonly #byTask = new Map<string, string>();
 
   remember(task: string, target: Named): void {
-    // Any program may work on a `Queue`, so its default says nothing.
-    if (typeof target === "string" || (target instanceof Queue && target.subscription === DEFAULT_SUBSCRIPTION)) return;
-    this.#byTask.set(task, target.subscription);
+    const subscription = subscriptionOf(target);
+    if (!subscription) return;
+    this.#byTask.set(task, subscription);
     if (this.#byTask.size > REMEMBERED_IDS_MAX) this.#byTask.delete(this.#byTask.keys().next().value ?? "");
   }
 
-  of(task: string): string {
-    return this.#byTask.get(task) ?? "";
+  of(task: string | TaskName): string {
+    return task instanceof TaskName ? subscriptionOf(task.target) : (this.#byTask.get(task) ?? "");
   }
+}
+
+function subscriptionOf(target: Named): string {
+  if (typeof target === "string") return "";
+  // Any program may work on a `Queue`, so its default says nothing.
+  return target instanceof Queue && target.subscription === DEFAULT_SUBSCRIPTION ? "" : target.subscription;
 }

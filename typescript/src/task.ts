@@ -73,6 +73,14 @@ export interface TaskInfo {
   signals?: string[];
   /** Present if it waits for more signals than `signals` names. */
   hasUnnamedSignals?: boolean;
+  /** The name under which it was started, if any. */
+  taskName?: string;
+  /** The id of its successor, if it has one. */
+  continuedAs?: string;
+  /** For a successor, the id of the first task of its chain. */
+  firstTask?: string;
+  /** How many signals of each name a finished task has neither taken nor passed on. Absent if there are none. */
+  untakenSignals?: Record<string, number>;
 }
 
 export function hasEnded(task: Task): boolean {
@@ -111,6 +119,10 @@ export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
     ...(task.key && { key: task.key }),
     ...(task.signals && { signals: task.signals }),
     ...((task.has_unnamed_signals ?? (task.awaits === "signal" && !task.signals)) && { hasUnnamedSignals: true }),
+    ...(task.task_name && { taskName: task.task_name }),
+    ...(task.continued_as && { continuedAs: task.continued_as }),
+    ...(task.first_task && { firstTask: task.first_task }),
+    ...(task.untaken_signals && { untakenSignals: task.untaken_signals }),
   };
 }
 

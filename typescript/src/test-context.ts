@@ -5,16 +5,35 @@ import type { Client, ScheduleOptions } from "./client.js";
 import { Context, type Delivery } from "./context.js";
 import { asError, LeaseLost, NoResponder } from "./errors.js";
 import type { RequestOptions } from "./messaging/requests.js";
-import { type StepEntry, stepEntryOf } from "./messaging/task-steps.js";
-import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
-import { Simulation, type TestTask } from "./steps/simulation.js";
+import { type SignalOptions, type StepEntry, stepEntryOf } from "./messaging/task-steps.js";
+import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId, type TaskName } from "./queue.js";
+import { Simulation, successorAttributes, type TestTask } from "./steps/simulation.js";
 import type { Submitted } from "./steps/store.js";
+import type { LogEntry, NewMessage, NewStep } from "./transport/wire.js";
 import { bounded, checkpointOf } from "./values/checkpoint.js";
-import { CONTENT_TYPE, convert, decode, encode, encodeLabelled, PAYLOAD_TYPE, toBase64 } from "./values/codec.js";
+import {
+  CONTENT_TYPE,
+  contentTypeOf,
+  convert,
+  decode,
+  encode,
+  encodeLabelled,
+  PAYLOAD_TYPE,
+  toBase64,
+} from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
 import { type IntegerReader, integerReader, parseJson } from "./values/json.js";
-import { topicName } from "./values/names.js";
-import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./values/options.js";
+import { checkTaskName, topicName } from "./values/names.js";
+import { namingOf, TASK_NAME } from "./values/naming.js";
+import {
+  type Attributes,
+  attributesOf,
+  checkNames,
+  checkUnnamed,
+  type Optional,
+  type Options,
+  type SubmitOptions,
+} from "./values/options.js";
 import { encodeSignal } from "./values/sizes.js";
 import type { Worker } from "./worker.js";
 
@@ -25,6 +44,7 @@ export type TestContextOptions = Optional<{
   attempt: number;
   isLastAttempt: boolean;
   idempotencyKey: string;
+  taskName: string;
   attributes: Attributes;
   checkpoint: unknown;
   answer: unknown;
@@ -48,7 +68,8 @@ export type TestContextOptions = Optional<{
 
 /** Gives types to the parameters of a stub, which a method with overloads does not. */
 interface CallsByName {
-  submit(topic: string, data?: unknown, options?: Options): Promise<string>;
+  submit(topic: string, data?: unknown, options?: SubmitOptions): Promise<string>;
+  signal(task: string | TaskName, name: string, value?: unknown, options?: SignalOptions): Promise<unknown>;
   request<R>(topic: string, data?: unknown, options?: RequestOptions<R>): Promise<R>;
   schedule(topic: string, name: string, data: unknown, options: ScheduleOptions): Promise<void>;
 }
@@ -65,6 +86,12 @@ export class TestContext<T = unknown> extends Context<T> {
   readonly #readInteger: IntegerReader;
   readonly #simulation: Simulation;
   readonly #task: TestTask;
+  readonly #options: TestContextOptions;
+  /** The virtual time of each signal that has not arrived yet. */
+  readonly #laterSignals = new Map<SignalEntry, number>();
+  /** The signals of earlier tasks of the chain, whose repeats are ignored. */
+  #earlierSignals: LogEntry[] = [];
+  #successor: TestContext<T> | undefined;
 
   constructor(data?: T, options: TestContextOptions = {}) {
     checkNames(options, [
@@ -72,6 +99,7 @@ export class TestContext<T = unknown> extends Context<T> {
       "attempt",
       "isLastAttempt",
       "idempotencyKey",
+      "taskName",
       "attributes",
       "checkpoint",
       "answer",
@@ -85,6 +113,10 @@ export class TestContext<T = unknown> extends Context<T> {
     ]);
     const { id = "/default/test@0", attempt = 1, checkpoint, answer, signals = {}, workers = [] } = options;
     const attributes = { ...options.attributes };
+    if (options.taskName !== undefined) {
+      checkTaskName(options.taskName);
+      attributes[TASK_NAME] = options.taskName;
+    }
     const client = options.client as Client;
     const replies = new Map(Object.entries(options.replies ?? {}).map(([topic, reply]) => [topicName(topic), reply]));
     const stub = (ctx: Context, task: TestTask) => this.#stub(ctx, task);
@@ -111,6 +143,7 @@ export class TestContext<T = unknown> extends Context<T> {
     this.#replies = replies;
     this.#simulation = simulation;
     this.#task = task;
+    this.#options = options;
     for (const [name, value] of Object.entries(signals)) this.sendSignal(name, value);
     if (options.cancelled) this.abort(new LeaseLost(`task ${id} was cancelled`));
   }
@@ -130,6 +163,14 @@ export class TestContext<T = unknown> extends Context<T> {
     return Object.fromEntries([...this.#task.log.output].map(([part, chunks]) => [part, chunks.map(parse)]));
   }
 
+  /** After `continueWith`, the context of the next task, with the signals that are left. It has not run yet. */
+  get successor(): TestContext<T> | undefined {
+    // A handler that is called directly has no ack.
+    const withAck = this.entriesWithAck() ?? [];
+    const message = this.#task.successor ?? withAck.find(({ tag }) => tag === "continue")?.spawn?.messages[0];
+    return message && (this.#successor ??= this.#handOver(message, withAck));
+  }
+
   /** How often `run` has called the handler. */
   get deliveries(): number {
     return this.#task.deliveries;
@@ -144,7 +185,7 @@ export class TestContext<T = unknown> extends Context<T> {
     checkNames(options, ["after", "id", "allowLarge"]);
     const content = encodeSignal(value, options.allowLarge);
     const entry = { kind: "signal", name, value: content, id: options.id ?? "", is_failure: false };
-    this.#simulation.after(millis(options.after ?? 0), () => this.#task.log.add(entry));
+    this.#addSignal(entry, this.#simulation.now + millis(options.after ?? 0));
   }
 
   /** Accepts the change for which `run` has thrown `Held` with this reason, as an operator would. */
@@ -168,9 +209,10 @@ export class TestContext<T = unknown> extends Context<T> {
     return this.#simulation.run(this.#task, worker, options.replay ?? false);
   }
 
-  override submit(topic: string, data?: unknown, options?: Options): Promise<string>;
+  override submit(topic: string, data?: unknown, options?: SubmitOptions): Promise<string>;
   override submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
-  override submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
+  override submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, SubmitOptions>): Promise<TaskId<R>>;
+  override submit(target: Named, data?: unknown, options: SubmitOptions = {}): Promise<string> {
     return note(this.submitted, target, data, options);
   }
 
@@ -178,6 +220,7 @@ export class TestContext<T = unknown> extends Context<T> {
   override submitWithAck(topic: string, data?: unknown, options?: Options): Promise<void>;
   override submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
   override async submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
+    checkUnnamed(options);
     await note(this.submitted, target, data, options);
   }
 
@@ -187,11 +230,37 @@ export class TestContext<T = unknown> extends Context<T> {
     return this.#request(this, target, data, given);
   }
 
+  #addSignal(entry: SignalEntry, at: number): void {
+    if (entry.id && this.#earlierSignals.some(({ name, id }) => name === entry.name && id === entry.id)) return;
+    this.#laterSignals.set(entry, at);
+    this.#simulation.after(at - this.#simulation.now, () => {
+      this.#laterSignals.delete(entry);
+      this.#task.log.add(entry);
+    });
+  }
+
+  #handOver(message: NewMessage, withAck: readonly NewStep[]): TestContext<T> {
+    const { bigints, replies, workers, client } = this.#options;
+    const { log, deferred } = this.#task;
+    const data = decode(message, contentTypeOf(message.attributes), this.#readInteger) as T;
+    const id = `${this.topic}@${this.offset + 1}`;
+    const attributes = successorAttributes(this.#task, message);
+    const next = new TestContext(data, { id, attributes, bigints, replies, workers, client });
+    next.#simulation.began = this.#simulation.began;
+    next.#simulation.now = this.#simulation.now;
+    next.#task.deferred.push(...deferred);
+    next.#earlierSignals = this.#earlierSignals.concat(log.entries.filter(({ id }) => id));
+    for (const entry of log.untakenSignals(withAck)) next.#task.log.add(entry);
+    for (const [entry, at] of this.#laterSignals) next.#addSignal(entry, at);
+    return next;
+  }
+
   async #request<R>(ctx: Context, target: Named, data: unknown, given: RequestOptions<R>): Promise<R> {
     const topic = nameOf(target);
     const { resultType, signal = ctx.signal, ...options } = given;
     delete options.timeout;
     delete options.replyTopic;
+    checkUnnamed(options);
     signal.throwIfAborted();
     await ctx.submit<unknown, unknown>(target, data, options);
     if (!this.#replies.has(topicName(topic)))
@@ -205,13 +274,15 @@ export class TestContext<T = unknown> extends Context<T> {
   /** Each delivery has a context of its own, so that a branch of an earlier one cannot act in it. */
   #stub(ctx: Context, task: TestTask): void {
     Object.assign(ctx, {
-      submit: (target: Named, data?: unknown, options: Options = {}) => note(task.submitted, target, data, options),
+      submit: (target: Named, data?: unknown, options: SubmitOptions = {}) =>
+        note(task.submitted, target, data, options),
       request: (target: Named, data?: unknown, given: RequestOptions = {}) => this.#request(ctx, target, data, given),
     });
     if (this.cancelled) ctx.abort(asError(this.signal.reason));
   }
 }
 
+type SignalEntry = Omit<LogEntry, "position" | "at">;
 type Message = Delivery["message"];
 
 /** Takes from a saved task what the test has not given. */
@@ -231,8 +302,8 @@ function continued(saved: Message, given: Message, data: unknown, options: TestC
 }
 
 /** Checks a task as a client would, lists it, and returns an id. */
-async function note(submitted: Submitted[], target: Named, data: unknown, options: Options): Promise<string> {
+async function note(submitted: Submitted[], target: Named, data: unknown, options: SubmitOptions): Promise<string> {
   const topic = resolve(target, data, options);
-  encodeLabelled(data, attributesOf(options));
+  encodeLabelled(data, attributesOf(namingOf(options).options));
   return Promise.resolve(`${topicName(topic)}@${submitted.push({ topic, data, options }) - 1}`);
 }

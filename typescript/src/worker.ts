@@ -1,8 +1,9 @@
 // The definition of a worker: a handler, its queue and its options.
 
 import type { Context } from "./context.js";
-import { DEFAULT_SUBSCRIPTION, type Given, Queue } from "./queue.js";
+import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
+import { stepNamesOf } from "./steps/source-names.js";
 import { checkPositive, checkTryOptions } from "./steps/tries.js";
 import { checkDataType, type DataType } from "./values/codec.js";
 import type { Duration } from "./values/duration.js";
@@ -48,6 +49,8 @@ export interface Worker<R = unknown, T = unknown> extends Readonly<WorkerOptions
   readonly policy: WorkflowPolicy | undefined;
   /** The options as they were given. */
   readonly options: Readonly<WorkerOptions>;
+  /** Returns the address of its queue's task with that name. */
+  named(text: string): TaskName<T, R>;
 }
 
 type Handler<T, R> = (ctx: Context<T>) => R | Promise<R>;
@@ -104,7 +107,9 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   const options = queue instanceof Queue ? withQueue(given, queue) : given;
   // The command wraps a workflow in order to override its options.
   const wrapped = isWorker(handler) ? handler.policy : undefined;
-  const policy = hasRules ? { options: { ...options }, recentHolds: new RecentHolds() } : wrapped;
+  const policy = hasRules
+    ? { options: { ...options }, names: stepNamesOf(handler, workflow), recentHolds: new RecentHolds() }
+    : wrapped;
   const call = async (ctx: Context) => {
     if (policy) ctx.workflow ??= policy;
     if (options.dataType) ctx.decodeAs(options.dataType);
@@ -113,12 +118,14 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   Object.defineProperty(call, "name", { value: handler.name || "anonymous" });
   const { concurrency = 1, subscription = DEFAULT_SUBSCRIPTION, storeResult = true } = options;
   const members = { ...options, concurrency, subscription, storeResult, function: handler as Handler<unknown, R> };
-  return Object.assign(call, members, {
+  const defined: Worker<R, T> = Object.assign(call, members, {
     topic: topicName(topic),
     options: { ...options },
     policy,
     isWorkflow: !!policy,
+    named: (text: string) => named(defined, text),
   });
+  return defined;
 }
 
 export function isWorker(value: unknown): value is Worker {

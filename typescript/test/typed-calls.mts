@@ -124,6 +124,24 @@ is<string | null>()(await outbox.taskId(db, await outbox.submit(db, tick)));
 // @ts-expect-error
 await outbox.submit(db, emails, 1);
 
+const session = emails.named("ann");
+is<Receipt>()(await client.result(session));
+is<Receipt>()(await client.result(await client.signal(send.named("ann"), "go", 1, { start: { to: "a" }, key: "a" })));
+await client.signal(session, "go", 1, { id: "first" });
+await client.cancel(session);
+await client.submit(emails, { to: "a" }, { taskName: "ann", restart: true });
+// @ts-expect-error
+await client.signal(session, "go", 1, { start: 1 });
+// @ts-expect-error
+await client.signal("emails@1", "go", 1, { start: { to: "a" } });
+workflow(emails, async (ctx) => {
+  // @ts-expect-error
+  await ctx.spawn("child", emails, ctx.data, { taskName: "ann" });
+  // @ts-expect-error
+  if (await ctx.shouldContinue()) return ctx.continueWith(1);
+  return ctx.continueWith(ctx.data);
+});
+
 // As in earlier releases.
 const plain = await client.submit("emails", 1);
 is<string>()(plain);
@@ -139,3 +157,4 @@ const inferred = [send, tick];
 await run([...all, one, ...inferred, worker<Email, Receipt>("emails", () => assigned)]);
 new TestContext(1, { client: { submit: async (topic: string) => `${topic}@1` } });
 new TestContext(1, { client: { submit: async (topic, data) => `${topic}@${String(data)}` } });
+new TestContext(1, { client: { signal: async (task, name) => console.log(task, name) } });

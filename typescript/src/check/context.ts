@@ -3,7 +3,7 @@
 import { Client } from "../client.js";
 import { Context } from "../context.js";
 import { asError } from "../errors.js";
-import { type Named, nameOf } from "../queue.js";
+import { type Named, nameOf, TaskName } from "../queue.js";
 import type { Child, JoinOptions } from "../steps/children.js";
 import type { StepHost } from "../steps/store.js";
 import { SimulatedTask } from "../steps/test-store.js";
@@ -75,7 +75,8 @@ function dryClient(observer: Observer): Client {
     publish: send,
     cancel: () => Promise.resolve(0),
     resume: drop,
-    signal: drop,
+    signal: (task: unknown, _name: string, _value: unknown, options: object = {}) =>
+      task instanceof TaskName && "start" in options ? send(task.topic) : drop(),
     schedule: drop,
     unschedule: drop,
     close: drop,

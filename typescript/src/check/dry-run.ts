@@ -4,7 +4,7 @@ import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { asError, ChildFailed, InvalidPayload, StepFailed, WaitTimeout } from "../errors.js";
 import { handlerMiddleware } from "../middleware.js";
-import { hasEffect } from "../steps/path.js";
+import { hasEffect, unnumbered } from "../steps/path.js";
 import { Deferred } from "../transport/async.js";
 import type { IntegerReader } from "../values/json.js";
 import type { Worker } from "../worker.js";
@@ -15,8 +15,7 @@ import type { Finding } from "./report.js";
 import type { Unfinished } from "./unfinished.js";
 
 const NEEDS_BROKER = "the handler needs a response from the broker outside a step";
-const UNKNOWN_STEP =
-  "is running or was interrupted, so its current step is unknown; renamed, that would get another key";
+const UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step";
 const HOLDS_LATER = "it is held at any new call that may be this one under another name";
 const SUBJECTS: Record<string, string> = {
   step: "the value of step",
@@ -124,6 +123,9 @@ class DryRun implements Observer {
         kind: "warning",
         reason: `calls \`${unnumbered(name)}\` with other arguments than it has recorded`,
       });
+    // The replay has stopped before such a step, and the task may never get there.
+    for (const rename of this.#ctx.possibleRenames())
+      warnings.push({ kind: "warning", reason: `may be held later: ${rename}` });
     return warnings;
   }
 }
@@ -132,8 +134,4 @@ class DryRun implements Observer {
 function isRecorded(error: unknown): boolean {
   if (error instanceof AggregateError) return (error.errors as unknown[]).every(isRecorded);
   return error instanceof StepFailed || error instanceof ChildFailed || error instanceof WaitTimeout;
-}
-
-function unnumbered(name: string): string {
-  return name.replace(/#\d+$/, "");
 }

@@ -2,8 +2,9 @@
 
 import { DanubeError, Refused, Unavailable } from "../errors.js";
 import type { Transport } from "../transport/transport.js";
-import { parseTaskId, taskPath, topicPath } from "../values/names.js";
+import { taskPath, topicPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
+import { resolveTask } from "./sessions.js";
 import { listTasks } from "./trees.js";
 
 export type RetryTaskOptions = Optional<{
@@ -55,7 +56,7 @@ interface RetryResponse {
 /** Sends the request only once, because a repeat could run the task again. A read waits out an outage first. */
 export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
   checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription"]);
-  const { id } = parseTaskId(task);
+  const { id } = await resolveTask(transport, task);
   if ((await listTasks(transport, { task: id })).is_truncated === undefined) {
     throw new Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`", "unsupported");
   }

@@ -2,13 +2,16 @@
 
 import { Refused } from "../errors.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
+import type { NewSignal } from "../transport/wire.js";
 import { topicName, topicPath } from "../values/names.js";
-import { attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
+import { namingOf } from "../values/naming.js";
+import type { ChildOptions, SubmitOptions } from "../values/options.js";
 import { Settler } from "../workers/settler.js";
-import { draftOf, Encoder } from "./encoder.js";
+import { draftOfTask, Encoder } from "./encoder.js";
 import { Publisher } from "./publisher.js";
 import { Replies } from "./replies.js";
 import { Results } from "./results.js";
+import { type Start, Starter } from "./sessions.js";
 
 export class Backend {
   readonly transport: Transport;
@@ -21,6 +24,7 @@ export class Backend {
   readonly consumers = new Set<{ close(): Promise<void> }>();
   /** The pending calls that ask whether a topic has consumers, by topic. Concurrent requests share one call. */
   readonly probes = new Map<string, Promise<{ has_consumers: boolean }>>();
+  readonly #starter: Starter;
   #enforcesExpires = false;
   /** The pending calls that ask whether the broker enforces `expires`, by topic. Concurrent submits share one. */
   readonly #expiresProbes = new Map<string, Promise<void>>();
@@ -32,14 +36,32 @@ export class Backend {
     this.settler = new Settler(this.transport);
     this.replies = new Replies(this.transport, this.settler);
     this.results = new Results(this.transport);
+    this.#starter = new Starter(this.transport);
+  }
+
+  /** Submits a task, and returns its id. Only a task with a name takes a `signal`. */
+  submit(topic: string, data: unknown, given: SubmitOptions, signal?: NewSignal): Promise<string> {
+    const { taskName, restart, options } = namingOf(given);
+    if (taskName !== undefined) return this.#start(topic, data, options, { taskName, restart, signal });
+    if (signal) throw new TypeError("a middleware has removed the `taskName` of a signal with `start`");
+    return this.prepare(topic, data, options)();
+  }
+
+  async #start(topic: string, data: unknown, options: ChildOptions, start: Start): Promise<string> {
+    try {
+      const message = await this.encoder.encode(topic, draftOfTask(data, options), options.schema);
+      return await this.#starter.start(topic, message, start);
+    } catch (error) {
+      // The schema may have changed.
+      if (error instanceof Refused) this.encoder.forgetSchema(topic, options.schema);
+      throw error;
+    }
   }
 
   /** Checks and encodes a task. Returns the function that submits it. */
   prepare(topic: string, data: unknown, options: ChildOptions, mustStore = true): (limits?: Limits) => Promise<string> {
     const name = topicName(topic);
-    const own = attributesOf(options);
-    const attributes = options[INHERITED] ? { ...options[INHERITED], ...own } : own;
-    const draft = draftOf(data, attributes, own[`${PREFIX}fairness-key`], true);
+    const draft = draftOfTask(data, options);
     const send = (limits?: Limits) =>
       this.encoder.send(name, draft, { must_store: mustStore, schema: options.schema }, limits);
     if (options.expires == null || this.#enforcesExpires) return send;

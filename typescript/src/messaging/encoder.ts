@@ -7,7 +7,7 @@ import type { Limits, Transport } from "../transport/transport.js";
 import type { Body, NewMessage, TopicSchema } from "../transport/wire.js";
 import { CONTENT_TYPE, encodeLabelled, exceeds, PAYLOAD_TYPE } from "../values/codec.js";
 import { topicPath } from "../values/names.js";
-import type { Attributes } from "../values/options.js";
+import { type Attributes, attributesOf, type ChildOptions, INHERITED, PREFIX } from "../values/options.js";
 import { isBinary, mark, unmark } from "../values/typed-json.js";
 import { MESSAGE_LEN_MAX, type Publisher } from "./publisher.js";
 import { CACHED_MAX, contentTypeFor, convertAll, type Converted } from "./registry.js";
@@ -42,6 +42,12 @@ interface Route {
 
 export function draftOf(data: unknown, attributes: Attributes, key: string | undefined, isTask: boolean): Draft {
   return { message: { ...encodeLabelled(data, attributes, mark), attributes, key }, isTask };
+}
+
+export function draftOfTask(data: unknown, options: ChildOptions): Draft {
+  const own = attributesOf(options);
+  const attributes = options[INHERITED] ? { ...options[INHERITED], ...own } : own;
+  return draftOf(data, attributes, own[`${PREFIX}fairness-key`], true);
 }
 
 export class Encoder {
@@ -80,6 +86,11 @@ export class Encoder {
     if (route.waiting.push({ ...draft, send, sent }) === 1) void this.#drain(route);
     await sent.promise;
     return encoded;
+  }
+
+  /** Has the next message look up the schema again. */
+  forgetSchema(topic: string, subject: string | undefined): void {
+    this.#route(topic, subject).refreshAt = 0;
   }
 
   /** Returns false also if this client may not read the topic's setting. */

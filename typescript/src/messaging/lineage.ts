@@ -4,6 +4,7 @@ import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
 import { Refused } from "../errors.js";
 import { dropStaleLabel } from "../values/codec.js";
+import { FIRST_TASK, TASK_NAME } from "../values/naming.js";
 import { type Attributes, INHERITED, type Options, PREFIX } from "../values/options.js";
 
 const TENANT_ATTRIBUTES = [`${PREFIX}priority`, `${PREFIX}fairness-key`];
@@ -15,7 +16,8 @@ const OWN_ATTRIBUTES = [
   "allow-large-result",
 ]
   .map((name) => PREFIX + name)
-  .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt");
+  .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt")
+  .concat(TASK_NAME, FIRST_TASK);
 
 /** Returns the options of a task below `ctx`, in its tree. */
 export function below<O extends Options>(ctx: Context, data: unknown, options: O): O {

@@ -1,10 +1,11 @@
 // Lists tasks, at once or in pages, and reports what a listing leaves out.
 
 import { Refused, TimeoutError } from "../errors.js";
+import type { TaskName } from "../queue.js";
 import { infoOf, type TaskInfo, type TaskState } from "../task.js";
 import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
-import { topicName } from "../values/names.js";
+import { checkTaskName, topicName } from "../values/names.js";
 import { checkNames, checkText, choice, type Optional } from "../values/options.js";
 import { fullRoot, listTasks } from "./trees.js";
 
@@ -12,7 +13,7 @@ const LIMIT_DEFAULT = 100;
 const PAGE_LEN_MAX = 1_000;
 
 export type ListOptions = Optional<{
-  root: string;
+  root: string | TaskName;
   /** A fairness, routing or deduplication key. */
   key: string;
   state: TaskState | "failed" | "held";
@@ -20,6 +21,8 @@ export type ListOptions = Optional<{
   signal: string;
   /** Only the tasks that wait for any signal or answer. */
   needsInput: boolean;
+  /** Only the task that has this name in each queue, even if it is finished. */
+  taskName: string;
   /** The default is 100. */
   limit: number;
 }>;
@@ -30,7 +33,7 @@ export interface TaskPage {
   nextCursor: string | undefined;
 }
 
-type Filters = Record<"topic" | "root" | "key" | "state" | "signal" | "needs_input", string>;
+type Filters = Record<"topic" | "root" | "key" | "state" | "signal" | "needs_input" | "task_name", string>;
 
 export class Listing {
   private constructor(
@@ -40,8 +43,9 @@ export class Listing {
   ) {}
 
   static async of(transport: Transport, topic: string, options: ListOptions): Promise<Listing> {
-    checkNames(options, ["root", "key", "state", "signal", "needsInput", "limit"]);
+    checkNames(options, ["root", "key", "state", "signal", "needsInput", "taskName", "limit"]);
     checkText("signal", options.signal ?? "");
+    if (options.taskName !== undefined) checkTaskName(options.taskName);
     const filters = {
       topic: topic && topicName(topic),
       root: await fullRoot(transport, options.root ?? ""),
@@ -49,6 +53,7 @@ export class Listing {
       state: choice(options.state ?? ""),
       signal: options.signal ?? "",
       needs_input: options.needsInput ? "true" : "",
+      task_name: options.taskName ?? "",
     };
     return new Listing(transport, filters, options.limit ?? LIMIT_DEFAULT);
   }
@@ -66,7 +71,8 @@ export class Listing {
         this.transport.logger.warn(`cannot list more than ${count} tasks: ${error.message}`);
       }
     }
-    if (this.filters.key && found.gaps.length && !count) throw new Refused(this.#describeGaps(found));
+    if ((this.filters.key || this.filters.task_name) && found.gaps.length && !count)
+      throw new Refused(this.#describeGaps(found));
     if (found.is_truncated ?? count >= Math.min(this.limit, PAGE_LEN_MAX)) this.#warnOfCut(count);
     return this.#read(found);
   }
@@ -100,11 +106,12 @@ export class Listing {
     try {
       return await listTasks(transport, { ...filters, cursor, limit: String(Math.min(limit, PAGE_LEN_MAX)) });
     } catch (error) {
-      const needsPaging = cursor || filters.signal || filters.needs_input;
+      const needsPaging = cursor || filters.signal || filters.needs_input || filters.task_name;
       if (!(needsPaging && error instanceof Refused && error.kind === "invalid")) throw error;
       const plain = await listTasks(transport, { topic: filters.topic, limit: "1" });
       if (plain.is_truncated !== undefined) throw error;
-      const message = "the broker runs a version that cannot list tasks in pages or by what they wait for; upgrade it";
+      const message =
+        "the broker runs a version that cannot list tasks in pages, by name or by what they wait for; upgrade it";
       throw new Refused(message, "unsupported");
     }
   }

@@ -60,9 +60,7 @@ export class Publisher {
 
   /** Returns the message's id once it is stored. A caller whose time limit is already running passes its promise. */
   send(topic: string, message: NewMessage, options: BatchOptions, limits?: Limits | Deferred<string>): Promise<string> {
-    if (exceeds(message, MESSAGE_LEN_MAX)) {
-      throw new Refused(`a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`);
-    }
+    checkMessageSize(topic, message);
     const key = JSON.stringify(options) + topic;
     const route = this.#routes.get(key) ?? { topic, options, waiting: [], batch: emptyBatch() };
     const stored = limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits);
@@ -144,6 +142,12 @@ export class Publisher {
       if (isUnsent(error)) return "unstored";
       return isExhausted(error) ? "throttled" : "unknown";
     }
+  }
+}
+
+export function checkMessageSize(topic: string, message: NewMessage): void {
+  if (exceeds(message, MESSAGE_LEN_MAX)) {
+    throw new Refused(`a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`);
   }
 }
 

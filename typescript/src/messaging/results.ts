@@ -7,7 +7,8 @@ import { type Deferred, nextTurn, sleep } from "../transport/async.js";
 import { BATCH_MAX } from "../transport/batch.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { Task } from "../transport/wire.js";
-import { type TaskId, topicPath } from "../values/names.js";
+import { type NamedTask, type TaskId, topicPath } from "../values/names.js";
+import { resolveTask } from "./sessions.js";
 
 const WAIT_MS = 5_000;
 const RETRY_MS = 250;
@@ -39,7 +40,8 @@ export class Results {
   constructor(private readonly transport: Transport) {}
 
   /** Returns the task in whatever state it is. */
-  async check({ id, partition, offset }: TaskId, subscription: string, limits: Limits): Promise<Task> {
+  async check(task: TaskId | NamedTask, subscription: string, limits: Limits): Promise<Task> {
+    const { id, partition, offset } = await resolveTask(this.transport, task.id, limits);
     const { tasks } = await this.transport.call<Found>(
       topicPath(partition, "results"),
       { offsets: [offset], subscription },
@@ -50,7 +52,8 @@ export class Results {
   }
 
   /** Returns the task once it is finished or blocked. */
-  watch(task: TaskId, subscription: string, limits: Limits): Promise<Task> {
+  watch(task: TaskId | NamedTask, subscription: string, limits: Limits): Promise<Task> {
+    if ("text" in task) return this.#watchNamed(task, subscription, limits);
     const key = JSON.stringify([task.partition, subscription]);
     const source = this.#sources.get(key) ?? { key, partition: task.partition, subscription, unpolled: [], polls: 0 };
     this.#sources.set(key, source);
@@ -58,6 +61,13 @@ export class Results {
     waiter.ended.onEnd(() => waiter.leavePoll?.());
     this.#add(source, waiter);
     return waiter.ended.promise;
+  }
+
+  #watchNamed({ id }: NamedTask, subscription: string, limits: Limits): Promise<Task> {
+    return this.transport.within(`task ${id}`, limits, async (signal) => {
+      const rest = { timeoutMs: Infinity, signal };
+      return this.watch(await resolveTask(this.transport, id, rest), subscription, rest);
+    });
   }
 
   #add(source: Source, waiter: Waiter): void {

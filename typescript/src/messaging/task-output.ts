@@ -9,7 +9,8 @@ import { type Duration, millis } from "../values/duration.js";
 import { parseJson } from "../values/json.js";
 import { taskPath } from "../values/names.js";
 import { checkNames, type Optional } from "../values/options.js";
-import { explainOldBroker, queryOf } from "./task-steps.js";
+import { resolveTask } from "./sessions.js";
+import { explained, explainOldBroker, queryOf } from "./task-steps.js";
 
 const KINDS = ["begin", "chunks", "gap", "end"] as const;
 
@@ -66,9 +67,8 @@ export async function* output<Chunk>(
   for (let failures = 0; !isStopped();) {
     try {
       const path = taskPath(task, "output") + queryOf({ after, subscription });
-      const response = await transport
-        .exchange(path, undefined, { signal }, (response) => response)
-        .catch(explainOldBroker);
+      const opened = transport.exchange(path, undefined, { signal }, (response) => response);
+      const response = await explained(transport, task, opened);
       if (response.status === 204) return;
       for await (const { id = "", event = "chunks", data } of fieldsOf(response, [signal, transport.closed])) {
         if (isStopped()) return;
@@ -106,6 +106,8 @@ export async function outputUrl(transport: Transport, task: string, options: Out
   const { ttl = "15 min", mayCancel = false, baseUrl = "" } = options;
   // The broker takes 0 for its default.
   const body = { ttl_ms: Math.max(1, millis(ttl)), may_cancel: mayCancel };
-  const { token } = await transport.call<{ token: string }>(taskPath(task, "token"), body).catch(explainOldBroker);
-  return baseUrl.replace(/\/$/, "") + taskPath(task, "output") + queryOf({ access_token: token });
+  // A token is for a task and its successors, and not for the next task with their name.
+  const { id } = await resolveTask(transport, task);
+  const { token } = await transport.call<{ token: string }>(taskPath(id, "token"), body).catch(explainOldBroker);
+  return baseUrl.replace(/\/$/, "") + taskPath(id, "output") + queryOf({ access_token: token });
 }

@@ -2,12 +2,13 @@
 
 import { Refused, ResultExpired, type TaskError } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { LogEntry, LogPage } from "../transport/wire.js";
+import type { LogEntry, LogPage, NewSignal } from "../transport/wire.js";
 import { bytesOf, decodeEntry } from "../values/codec.js";
 import type { IntegerReader } from "../values/json.js";
-import { parseTaskId, randomHex, taskPath } from "../values/names.js";
+import { parseTask, randomHex, taskPath } from "../values/names.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
 import { encodeSignal } from "../values/sizes.js";
+import { byName, resolveTask } from "./sessions.js";
 
 export const OLD_BROKER = "the broker does not know durable steps and task output; upgrade it";
 
@@ -60,6 +61,12 @@ export function explainOldBroker(error: unknown): never {
   throw isOld ? new Refused(OLD_BROKER, "unsupported") : error;
 }
 
+/** Awaits a request about a task's id or name, and says so if the broker is too old for it. */
+export function explained<T>(transport: Transport, task: string, request: Promise<T>): Promise<T> {
+  const given = parseTask(task);
+  return "text" in given ? byName(transport, given.topic, request) : request.catch(explainOldBroker);
+}
+
 /** Returns the query for the parameters that are not empty. */
 export function queryOf(parameters: Record<string, string | undefined>): string {
   const given = Object.entries(parameters).flatMap(([name, value]) =>
@@ -80,13 +87,12 @@ export function readPage(
 }
 
 export async function readSteps(transport: Transport, task: string, subscription: string): Promise<StepEntry[]> {
+  const { id } = await resolveTask(transport, task);
   const all: StepEntry[] = [];
   for (;;) {
-    const { entries, len, is_expired } = await readPage(transport, task, subscription, all.length);
+    const { entries, len, is_expired } = await readPage(transport, id, subscription, all.length);
     if (is_expired)
-      throw new ResultExpired(
-        `the steps of task ${parseTaskId(task).id} are no longer kept; raise the queue's \`keep_finished\``,
-      );
+      throw new ResultExpired(`the steps of task ${id} are no longer kept; raise the queue's \`keep_finished\``);
     all.push(...entries.map((entry) => stepEntryOf(entry, transport.readInteger)));
     if (all.length >= len || !entries.length) return all;
   }
@@ -99,15 +105,17 @@ export async function sendSignal(
   value: unknown,
   options: SignalOptions,
 ): Promise<void> {
-  checkNames(options, ["id", "subscription", "allowLarge"]);
-  const { subscription } = options;
+  checkNames(options, ["id", "subscription", "allowLarge", "start"]);
+  const body = { ...signalOf(name, value, options), subscription: options.subscription };
+  await explained(transport, task, transport.call(taskPath(task, "signal"), body));
+}
+
+export function signalOf(name: string, value: unknown, options: SignalOptions): NewSignal {
   // With an id, a request that is repeated after an outage is harmless.
   const id = options.id || randomHex(16);
   checkText("the name of a signal", name);
   checkText("id", id);
-  await transport
-    .call(taskPath(task, "signal"), { name, value: encodeSignal(value, options.allowLarge), id, subscription })
-    .catch(explainOldBroker);
+  return { name, value: encodeSignal(value, options.allowLarge), id };
 }
 
 export function stepEntryOf(entry: LogEntry, readInteger: IntegerReader): StepEntry {

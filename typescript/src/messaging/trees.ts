@@ -1,9 +1,11 @@
 // Finds and cancels the tasks of a tree, on whichever topics they are.
 
 import { Refused } from "../errors.js";
+import { TaskName } from "../queue.js";
 import type { Transport } from "../transport/transport.js";
 import type { TaskList } from "../transport/wire.js";
-import { baseName, parseTaskId, topicPath } from "../values/names.js";
+import { baseName, isSpelledName, namedTask, parseTaskId, topicPath } from "../values/names.js";
+import { byName, holderOf } from "./sessions.js";
 
 const SHORT_ID = /^[^/].*@\d{1,15}$/;
 const FULL_ID = /^\/[^/]+\/.+@\d{1,15}$/;
@@ -14,7 +16,13 @@ export function listTasks(transport: Transport, query: Record<string, string>): 
 }
 
 /** Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins. */
-export async function fullRoot(transport: Transport, root: string, topics: string[] = []): Promise<string> {
+export async function fullRoot(transport: Transport, root: string | TaskName, topics: string[] = []): Promise<string> {
+  if (root instanceof TaskName) {
+    const { id, first_task = id } = await holderOf(transport, namedTask(root.topic, root.text));
+    return first_task;
+  }
+  if (isSpelledName(root))
+    transport.logger.warn(`${JSON.stringify(root)} stands for a tree here; for a name, pass named(queue, text)`);
   if (!SHORT_ID.test(root)) return root;
   const { id, partition } = parseTaskId(root);
   try {
@@ -61,9 +69,15 @@ export async function cancelTree(
   throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
 }
 
-async function cancelOn(transport: Transport, topic: string, root: string, reason: string): Promise<number> {
+/** The broker finds the descendants. */
+export function cancelNamed(transport: Transport, name: TaskName, reason: string): Promise<number> {
+  return byName(transport, name.topic, cancelOn(transport, name.topic, name, reason));
+}
+
+async function cancelOn(transport: Transport, topic: string, root: string | TaskName, reason: string): Promise<number> {
   const path = topicPath(topic, "cancel");
-  const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, { root, reason });
+  const body = root instanceof TaskName ? { task_name: root.text, reason } : { root, reason };
+  const answer = await transport.call<{ interrupted: number; is_incomplete?: boolean }>(path, body);
   if (answer.is_incomplete) {
     const cause = "not all could be found, or this client may not cancel them";
     transport.logger.warn(`descendants of ${JSON.stringify(root)} may go on: ${cause}`);

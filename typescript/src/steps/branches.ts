@@ -77,12 +77,15 @@ export class StepRun {
   /** The number of the workers' entries that earlier deliveries have recorded. */
   #loadedLength: number | undefined;
   #readFailure: Error | undefined;
+  /** The usage of the log about which this or an earlier delivery has warned. */
+  #warnedLevel: number | undefined;
 
   constructor(
     readonly host: StepHost,
     readonly owner: RunOwner,
   ) {
     this.writer = new StepWriter(host, this.log, () => !!owner.workflow());
+    this.log.path.renames.running = () => ({ names: owner.workflow()?.names ?? [], attempt: owner.attempt });
   }
 
   /** Runs `work` once the log is read. The task does not park or end meanwhile, unless `work` is in `until`. */
@@ -96,6 +99,7 @@ export class StepRun {
         });
       }
       this.#loadedLength ??= this.log.nextIndex;
+      this.#warnedLevel ??= this.log.usage.warningLevel;
       return await work();
     } finally {
       this.#stop();
@@ -105,6 +109,7 @@ export class StepRun {
   async record(step: NewStep): Promise<void> {
     this.check();
     await this.writer.record(step);
+    this.#warnIfNearlyFull();
     this.isRestarting = !!this.host.simulation?.restarts;
     if (this.isRestarting) await this.until(() => ({ need: { step: step.name } }));
   }
@@ -235,6 +240,13 @@ export class StepRun {
     this.owner.signal.throwIfAborted();
     const failure = this.writer.failure ?? this.#readFailure;
     if (failure) throw failure;
+  }
+
+  #warnIfNearlyFull(): void {
+    const { usage } = this.log;
+    if (usage.warningLevel === this.#warnedLevel) return;
+    this.#warnedLevel = usage.warningLevel;
+    this.host.warn(usage.warning(this.owner.id));
   }
 
   #start(): void {

@@ -1,6 +1,7 @@
 // The durable calls of one delivery. It joins the modules of each kind, and has patches, output and the handler's end.
 
 import { LeaseLost, OutputTooLarge, StepRefused } from "../errors.js";
+import type { Indexed, NewStep } from "../transport/wire.js";
 import { byteLength, decodeEntry, encode, exceeds } from "../values/codec.js";
 import type { IntegerReader } from "../values/json.js";
 import { checkNames, checkText, type Optional } from "../values/options.js";
@@ -8,6 +9,7 @@ import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import type { StepRun } from "./branches.js";
 import { Abandoned, type Call } from "./call.js";
 import { Children } from "./children.js";
+import { Continuation } from "./continuation.js";
 import { sha256 } from "./fingerprint.js";
 import { StepFunctions } from "./function.js";
 import { RECORD_LEN_MAX } from "./output-buffer.js";
@@ -18,6 +20,8 @@ import { CallTracker, checkName } from "./tracker.js";
 import { Waits } from "./waits.js";
 
 const PART_LEN_MAX = 256;
+/** How many names of untaken signals a warning has. */
+const WARNED_NAMES_MAX = 5;
 
 /** @internal */
 export class Steps {
@@ -26,6 +30,7 @@ export class Steps {
   readonly waits: Waits;
   readonly children: Children;
   readonly races: Races;
+  readonly continuation: Continuation;
   /** The answers of `patched` that this delivery records. */
   readonly #patches = new Map<string, Promise<boolean>>();
   #hasFinished = false;
@@ -39,6 +44,7 @@ export class Steps {
     this.waits = new Waits(this.calls);
     this.children = new Children(this.calls);
     this.races = new Races(this.calls);
+    this.continuation = new Continuation(this.calls, this.children);
   }
 
   /** Returns the key of a step. An operator's retry may have given it a salt. */
@@ -61,11 +67,12 @@ export class Steps {
     });
   }
 
-  emit(chunk: unknown, options: Optional<{ part: string }>): Promise<void> {
+  /** `suffix` is appended to the name of a default part. */
+  emit(chunk: unknown, options: Optional<{ part: string }>, suffix: string): Promise<void> {
     checkNames(options, ["part"]);
     if (this.#hasFinished) throw new LeaseLost("the attempt has ended, so it cannot emit");
     const emitter = this.calls.current;
-    const part = (options.part ?? emitter) || "main";
+    const part = options.part || ((options.part ?? emitter) || "main") + suffix;
     checkText("part", part);
     if (byteLength(part) > PART_LEN_MAX)
       throw new StepRefused(part, "Invalid", `the name of a part has at most ${PART_LEN_MAX} bytes`);
@@ -78,6 +85,8 @@ export class Steps {
 
   /** Waits for the running steps and the output. `ending` is absent if the handler was parked or interrupted. */
   async finish(ending: PromiseSettledResult<unknown> | undefined): Promise<void> {
+    // These may still record a signal, which the handler no longer gets.
+    const abandoned = [...this.calls.open].filter(({ kind }) => kind === "wait");
     try {
       if (ending) await this.#checkEnd(ending);
       // A check needs the log also if the handler has parked before its first call.
@@ -85,6 +94,27 @@ export class Steps {
     } finally {
       await this.run.finish().finally(() => (this.#hasFinished = true));
     }
+    for (const { name } of abandoned) this.run.log.giveBackSignals(name);
+  }
+
+  /** Returns the entries that are to be stored with the ack. */
+  entriesWithAck(): Indexed<NewStep>[] {
+    const { log, owner } = this.run;
+    const undone = owner.isOldBroker ? [] : log.waitsToUndo();
+    return undone
+      .map((name): NewStep => ({ tag: "unwait", name, value: encode({}) }))
+      .concat(this.children.entriesWithAck(), this.continuation.entry ?? [])
+      .map((entry, offset) => ({ ...this.calls.flagged(entry), index: log.nextIndex + offset }));
+  }
+
+  /** Call it when the task ends without a successor. */
+  warnOfUntakenSignals(): void {
+    const { log, host, owner } = this.run;
+    const untaken = log.untakenSignals();
+    if (!untaken.length) return;
+    const names = [...new Set(untaken.map(({ name }) => JSON.stringify(name)))];
+    if (names.length > WARNED_NAMES_MAX) names.splice(WARNED_NAMES_MAX, Infinity, "...");
+    host.warn(`task ${owner.id} ends without having taken ${untaken.length} signal(s): ${names.join(", ")}`);
   }
 
   /** Call it when the task waits. */
@@ -112,8 +142,8 @@ export class Steps {
     // Any other call ends with a new entry, which no unused one follows.
     const resuming = [...this.calls.open].filter(({ kind }) => kind === "sleep" || kind === "join");
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
-    const unidentified = awaitsAnswer || this.calls.open.size ? path.unidentified() : undefined;
-    const [unreached = unidentified] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
+    const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
+    const [unreached = obstacle] = marks.flatMap((mark) => path.firstUnused(mark) ?? []);
     return unreached ? skipReason("continue", unreached) : path.confusion()?.reason;
   }
 

@@ -2,7 +2,7 @@
 
 import { ChildFailed, StepRefused } from "../errors.js";
 import { storedError } from "../task.js";
-import { type Indexed, type LogEntry, type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
+import { type LogEntry, type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
 import { byteLength, type DataType } from "../values/codec.js";
 import { checkNames, type Optional, type Options, PREFIX } from "../values/options.js";
 import { reasonOf } from "../workers/outcome.js";
@@ -45,10 +45,17 @@ type ChildEncoder = (from: number) => Promise<NewMessage[]>;
 
 /** @internal */
 export class Children {
+  /** The number of children that the handler has got. */
+  spawned = 0;
+  readonly #joined = new Set<LogEntry>();
   readonly #recordedJoins = new Map<string, Promise<void>>();
   readonly #withAck = new Map<string, NewMessage[]>();
 
   constructor(private readonly calls: CallTracker) {}
+
+  get unjoined(): number {
+    return this.spawned - this.#joined.size;
+  }
 
   /** Records the children that the log does not have yet, in as many entries as they need. */
   spawn(name: string, topic: string, items: readonly unknown[], encodeFrom: ChildEncoder): Promise<Child[]> {
@@ -78,6 +85,7 @@ export class Children {
       if (children.length > items.length) log.path.shorten(call);
       else if (items.length > 1) this.#warnOfOtherItems(call);
       await calls.takeTurn(call, log.endOf("spawn", children.at(-1)?.name ?? call.name));
+      this.spawned += children.length;
       return children;
     });
   }
@@ -95,6 +103,7 @@ export class Children {
       const first = failures.find((failure) => failure);
       if (first) await this.#recordJoin(first);
       await calls.takeTurn(call, log.endOfJoin(outcomes, first?.step));
+      for (const outcome of outcomes) this.#joined.add(outcome);
       for (const failure of failures) {
         if (first && failure) calls.noteFailure(failure, "join", first.step);
       }
@@ -140,13 +149,10 @@ export class Children {
   }
 
   /** Returns the entries that are to be stored with the ack. */
-  entriesWithAck(): Indexed<NewStep>[] {
-    return [...this.#withAck]
-      .flatMap(([topic, all]) => split(all).map((messages) => ({ topic, messages })))
-      .map((spawn, offset) => ({
-        ...this.calls.flagged({ tag: "submit", name: SUBMIT_WITH_ACK, spawn }),
-        index: this.calls.run.log.nextIndex + offset,
-      }));
+  entriesWithAck(): NewStep[] {
+    return [...this.#withAck].flatMap(([topic, all]) =>
+      split(all).map((messages) => ({ tag: "submit", name: SUBMIT_WITH_ACK, spawn: { topic, messages } })),
+    );
   }
 
   #warnOfOtherItems({ name, fingerprint }: Call): void {

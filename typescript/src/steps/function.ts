@@ -11,6 +11,7 @@ import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, targetOf } from "./fingerprint.js";
+import { ENTRY_NAME } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
@@ -54,6 +55,7 @@ export class StepFunctions {
   /** The steps whose functions are running. */
   readonly #running = new Set<Call>();
   #isShuttingDown = false;
+  #namesRecorded: Promise<void> | undefined;
 
   constructor(private readonly calls: CallTracker) {}
 
@@ -86,6 +88,16 @@ export class StepFunctions {
     void Promise.allSettled([...this.#running].map((call) => this.#recordMarker(call)));
   }
 
+  /** Resolves once the log lists the step names of the running code. */
+  async #recordNames(): Promise<void> {
+    const { run } = this.calls;
+    const { renames } = run.log.path;
+    if (!renames.needsEntry()) return;
+    const value = encode({ names: renames.running().names });
+    await run.writer.record(this.calls.flagged({ tag: "again", name: ENTRY_NAME, value }));
+    run.check();
+  }
+
   async #recordMarker(call: Call): Promise<void> {
     const { log, writer } = this.calls.run;
     if (log.path.hasEntries(call)) return;
@@ -112,6 +124,7 @@ export class StepFunctions {
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);
       const number = previous ? 1 + (Number(fieldsOf(previous).try) || 1) : 1;
+      if (run.owner.workflow() && !run.host.simulation) await (this.#namesRecorded ??= this.#recordNames());
       if (this.#isShuttingDown) await this.#recordMarker(call);
       throwIfCancelled(call);
       const began = performance.now();

@@ -3,6 +3,7 @@
 // The rules and the texts of the reasons are those of the Python package.
 
 import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf } from "./fingerprint.js";
+import { Renames } from "./renames.js";
 
 /** How many entries of a name are compared with a call whose arguments have changed. */
 const COMPARED_MAX = 200;
@@ -63,6 +64,8 @@ export class Path {
   replayLength = 0;
   /** The names of the calls that have taken an entry with other arguments. */
   readonly changedArguments: string[] = [];
+  readonly renames = new Renames();
+  #firstFailure = Infinity;
   readonly #recorded = new Map<string, RecordedCall>();
   readonly #asked = new Set<string>();
   /** The recorded calls that the handler has not asked for, in the order of the log. */
@@ -91,9 +94,10 @@ export class Path {
   add(
     tag: string,
     name: string,
-    entry: { index: number; fingerprint?: string; is_inserted?: boolean },
+    entry: { index: number; fingerprint?: string; is_inserted?: boolean; is_failure?: boolean },
     isMarker: boolean,
   ): void {
+    if (entry.is_failure) this.#firstFailure = Math.min(this.#firstFailure, entry.index);
     const kind = KINDS_BY_TAG.get(tag);
     if (!kind) return;
     const { index, fingerprint = "" } = entry;
@@ -196,9 +200,10 @@ export class Path {
     return this.unused().find(({ kind }) => kind === call.kind);
   }
 
-  /** Returns an unused call without a fingerprint, which will hold any new call of its kind. */
-  unidentified(): RecordedCall | undefined {
-    return this.unused().find((old) => hasEffect(old.kind) && !old.fingerprints.length && !old.endsWithMarker);
+  /** Returns an unused call that will hold any new call of its kind: it follows a failure, or has no fingerprint. */
+  lastingObstacle(): RecordedCall | undefined {
+    const effects = this.unused().filter((old) => hasEffect(old.kind) && !old.endsWithMarker);
+    return effects.find((old) => !old.fingerprints.length || this.#followsFailure(old));
   }
 
   unused(): RecordedCall[] {
@@ -210,7 +215,13 @@ export class Path {
     const skip = this.#skip(move);
     const isBegunWait = move.action === "run" && move.call.kind === "wait" && this.hasEntries(move.call);
     if (isBegunWait || (skip && !skip.isAccepted)) return skip;
-    return this.confusion() ?? skip;
+    return this.confusion() ?? (move.action === "run" ? this.#renameOf(move.call) : undefined) ?? skip;
+  }
+
+  /** Returns the reasons that hold any of the code's steps, because a lost attempt may have run it under another name. */
+  possibleRenames(): string[] {
+    const names = this.renames.arePossible ? this.renames.running().names : [];
+    return [...new Set(names)].flatMap((name) => this.#renameTo(name)?.reason ?? []);
   }
 
   /** Finds a call and an entry with equal names and arguments, of which neither was matched with its equal. */
@@ -249,6 +260,19 @@ export class Path {
     return key;
   }
 
+  #renameOf(call: PathCall): Divergence | undefined {
+    const wouldRun = call.kind === "step" && call.cancelledAt === undefined && !this.hasEntries(call);
+    return wouldRun && this.renames.arePossible ? this.#renameTo(unnumbered(call.name)) : undefined;
+  }
+
+  #renameTo(name: string): Divergence | undefined {
+    const isRecorded = (old: string) => this.#recorded.has(keyOf({ kind: "step", name: old }));
+    for (const { reason, listedAt } of this.renames.to(name, isRecorded)) {
+      if (listedAt >= (this.#accepted.get(reason) ?? 0)) return { reason, isAccepted: false };
+    }
+    return undefined;
+  }
+
   #skip(move: Move): Divergence | undefined {
     const call = move.action === "run" ? move.call : undefined;
     const unreached = move.action === "run" ? this.#skippedBy(move.call) : this.firstUnused(move.mark);
@@ -279,7 +303,12 @@ export class Path {
     if (ahead) yield ahead;
     if (!hasEffect(call.kind)) return;
     const signature = signatureOf(call.fingerprint);
-    yield* this.#passedBy(call).filter((old) => mayBeSame(call, signature, old));
+    yield* this.#passedBy(call).filter((old) => this.#followsFailure(old) || mayBeSame(call, signature, old));
+  }
+
+  /** After a failure the mark proves nothing: a branch that the handler had left behind may have moved it. */
+  #followsFailure(old: RecordedCall): boolean {
+    return old.lastIndex > this.#firstFailure && hasEffect(old.kind) && !old.endsWithMarker;
   }
 
   #doubtfulWith(fingerprint: string): RecordedCall[] {
@@ -287,7 +316,9 @@ export class Path {
   }
 
   #passedBy(call: PathCall): RecordedCall[] {
-    return this.unused().filter((old) => old.lastIndex <= call.mark && old.kind === call.kind);
+    return this.unused().filter(
+      (old) => old.lastIndex <= call.mark && (old.kind === call.kind || this.#followsFailure(old)),
+    );
   }
 
   #mayReplace(call: PathCall, recorded: RecordedCall): boolean {
@@ -347,7 +378,11 @@ function setIn<T>(sets: Map<string, Set<T>>, key: string): Set<T> {
 
 /** Leaves out the use number, so that tasks at different rounds of a loop have the same reason. */
 export function quoted({ name }: { name: string }): string {
-  return `\`${name.replace(/#\d+$/, "")}\``;
+  return `\`${unnumbered(name)}\``;
+}
+
+export function unnumbered(name: string): string {
+  return name.replace(/#\d+$/, "");
 }
 
 function keyOf({ kind, name }: { kind: string; name: string }): string {

@@ -23,5 +23,7 @@ export class RecentHolds {
 export interface WorkflowPolicy {
   /** The defaults of its steps. */
   options: TryOptions;
+  /** The step names in its source. */
+  names: readonly string[];
   recentHolds: RecentHolds;
 }

@@ -6,6 +6,8 @@ import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { Path } from "./path.js";
 import { RaceResults } from "./race-results.js";
+import { ENTRY_NAME } from "./renames.js";
+import { ENTRIES_MAX, LogUsage } from "./usage.js";
 
 export type Tag =
   | "step"
@@ -21,10 +23,11 @@ export type Tag =
   | "key"
   | "race"
   | "again"
-  | "begin";
+  | "begin"
+  | "long";
 
 /** A worker's entry. One that this run has written has no time until it is read back. */
-export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted"> & {
+export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted" | "attempt"> & {
   index: number;
   at?: number;
   position?: number;
@@ -52,7 +55,6 @@ export interface ChildPlace {
   number: number;
 }
 
-export const ENTRIES_MAX = 10_000;
 export const SPAWN_CHILDREN_MAX = 1_000;
 
 /** When a call has ended: the number of the workers' entries up to then, and for ties a time and a position. */
@@ -70,6 +72,7 @@ const REASON_LEN = 1_000;
 export class StepLog {
   readonly path = new Path();
   readonly races = new RaceResults();
+  readonly usage = new LogUsage();
   /** The position of the last entry that was read. */
   seen = 0;
   /** The index of the workers' next entry. */
@@ -83,6 +86,8 @@ export class StepLog {
   readonly #signalIds = new Set<string>();
   /** The wait that has taken each signal last. */
   readonly #takers = new Map<string, string>();
+  /** The waits whose entries name each signal. */
+  readonly #recordedTakers = new Map<string, string[]>();
   readonly #cancelledWaits = new Set<string>();
   readonly #outcomes = new Map<string, LogEntry>();
   /** The timers that have ended a wait with a failure. */
@@ -177,6 +182,21 @@ export class StepLog {
     this.#cancelledWaits.add(step);
   }
 
+  /** Returns the cancelled waits whose entries name a signal that no other wait has received. */
+  waitsToUndo(): string[] {
+    return [...this.#cancelledWaits].filter((step) => {
+      const { signal, number } = fieldsOf(this.find("wait", step) ?? {});
+      return typeof signal === "string" && !this.#isReceived(signal, Number(number));
+    });
+  }
+
+  /** Returns the signals that the handler has not received, in the order of the log. */
+  untakenSignals(): LogEntry[] {
+    return [...this.#signals]
+      .flatMap(([name, all]) => all.filter((_, index) => !this.#isReceived(name, index + 1)))
+      .sort((a, b) => a.position - b.position);
+  }
+
   /** Takes the earliest signal that no other wait has taken, if it came in time. */
   decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
     const deadline = this.#deadline("timer", step);
@@ -236,15 +256,24 @@ export class StepLog {
     if (!fields.failure || this.#recorded.has(keyOf(tag, name))) this.races.add(entry.index + 1, fields);
   }
 
+  #addNames(entry: Recorded): void {
+    const { renames } = this.path;
+    const { names } = fieldsOf(entry);
+    const attempt = entry.position ? (entry.attempt ?? 0) : renames.running().attempt;
+    if (Array.isArray(names)) renames.add({ names: names.map(String), index: entry.index, attempt });
+  }
+
   #add(tag: string, name: string, entry: Recorded): void {
     // A read that began before a write may bring an earlier try of the same step.
     const previous = this.#recorded.get(keyOf(tag, name));
     if (entry.index < (previous?.index ?? 0)) return;
     this.#recorded.set(keyOf(tag, name), entry);
     if (entry.index >= this.nextIndex) {
+      if (tag === "again" && name === ENTRY_NAME) this.#addNames(entry);
       if (tag === "race") this.#addRace(entry);
       else this.path.add(tag === "again" ? String(fieldsOf(entry).tag) : tag, name, entry, tag === "again");
       if (tag !== "defer") this.#children += entry.count ?? 0;
+      this.usage.addRecorded(tag === "spawn" ? (entry.count ?? 0) : 0, entry.value);
       this.nextIndex = entry.index + 1;
     }
     if (tag === "timer" && fieldsOf(entry).expired) {
@@ -253,15 +282,19 @@ export class StepLog {
     }
     if (tag !== "wait" || this.#cancelledWaits.has(name)) return;
     const end = fieldsOf(entry);
-    this.#takers.set(keyOf(end.signal, end.number), name);
+    const signal = keyOf(end.signal, end.number);
+    this.#takers.set(signal, name);
+    if (!previous) this.#recordedTakers.set(signal, [...(this.#recordedTakers.get(signal) ?? []), name]);
   }
 
   #addOutcome(entry: LogEntry): void {
+    this.usage.addOutcome(entry.value);
     this.#outcomes.set(keyOf(entry.index, entry.child), entry);
     this.#arrivals.set(entry, [this.#times.length, entry.at, entry.position]);
   }
 
   #addSignal(entry: LogEntry): void {
+    this.usage.addSignal(entry.value);
     if (entry.tag === "accept") this.path.addAcceptance(textOf(entry.value ?? {}), this.#times.length);
     // Only the broker gives a signal a tag.
     if (entry.tag) return;
@@ -283,6 +316,11 @@ export class StepLog {
   #isTaken(name: string, number: number): boolean {
     const taker = this.#takers.get(keyOf(name, number));
     return taker !== undefined && !this.#cancelledWaits.has(taker);
+  }
+
+  /** Unlike `#isTaken`, it is false for a signal that a wait has skipped. */
+  #isReceived(name: string, number: number): boolean {
+    return this.#recordedTakers.get(keyOf(name, number))?.some((step) => !this.#cancelledWaits.has(step)) ?? false;
   }
 
   #firstFree(name: string): { entry: LogEntry; number: number }[] {

@@ -5,10 +5,11 @@ import { Context, type Delivery } from "../context.js";
 import { runAsTask } from "../current.js";
 import { isPermanent, NoResponder, type Parked, PermanentError, StepRefused } from "../errors.js";
 import type { Entries, Indexed, LogEntry, NewMessage, NewStep, Refusal } from "../transport/wire.js";
-import { encodeLabelled } from "../values/codec.js";
+import { CONTENT_TYPE, encodeLabelled, PAYLOAD_TYPE } from "../values/codec.js";
 import { millis, unixMs } from "../values/duration.js";
 import type { IntegerReader } from "../values/json.js";
-import { topicName } from "../values/names.js";
+import { parseTaskId, topicName } from "../values/names.js";
+import { FIRST_TASK } from "../values/naming.js";
 import { type Attributes, attributesOf, type Options, PREFIX } from "../values/options.js";
 import { ALLOW_LARGE_RESULT, resultLenMax } from "../values/sizes.js";
 import { isWorker, type Worker } from "../worker.js";
@@ -27,6 +28,8 @@ export interface TestTask {
   /** The tasks that are submitted if this one ends in one of the ways `on`. */
   deferred: { on: string[]; task: Submitted }[];
   deliveries: number;
+  /** Set by the ack of a task that continues. */
+  successor?: NewMessage | undefined;
   /** The calls that the last delivery has reached. */
   namedCalls: ReadonlySet<string>;
 }
@@ -150,7 +153,7 @@ export class Simulation {
         const record = ctx.entriesWithAck() ?? [];
         const refusal = this.#append(task, { emit: [], record });
         if (refusal) throw new StepRefused(record[0]?.name ?? "", refusal.type, refusal.message);
-        submitDeferred(task, "done");
+        if (!task.successor) submitDeferred(task, "done");
         return { value };
       } catch (error) {
         if (ctx.parked?.isHold) return { parked: ctx.parked };
@@ -235,6 +238,7 @@ export class Simulation {
       const lenMax = resultLenMax(child.message.attributes, worker?.isWorkflow);
       const result = ending.parked || worker?.storeResult === false ? null : ending.value;
       if (ending.parked) child.log.park(ending.parked);
+      else if (child.successor) this.#continue(child, child.successor);
       else this.#end(child, { state: "done", value: storedResult(result, lenMax) });
     } catch (error) {
       const failure = failureOf(error);
@@ -243,11 +247,29 @@ export class Simulation {
     }
   }
 
-  #end(child: TestChild, outcome: Pick<LogEntry, "value" | "error"> & { state: string }): void {
+  /** Puts a child's successor in its place. */
+  #continue(child: TestChild, message: NewMessage): void {
+    this.#remove(child);
+    const { topic, parent, place, deferred } = child;
+    const attributes = successorAttributes(child, message);
+    const task = this.#newChild(topic, { ...message, attributes, key: child.message.key });
+    this.#children.add({ ...task, topic, parent, place, deferred });
+  }
+
+  #newChild(topic: string, message: NewMessage): TestTask {
+    const id = `${topic}@${++this.#childCount}`;
+    return this.newTask({ ...message, id, attempt: 1, publish_time: this.now, idempotency_key: `test:${id}` });
+  }
+
+  #remove(child: TestChild): void {
     this.#children.delete(child);
     // Nothing can join them now, and a task that spawns its successor would never end.
     if (child.log.recorded)
       for (const other of this.#children) if (other.parent === child.log) this.#children.delete(other);
+  }
+
+  #end(child: TestChild, outcome: Pick<LogEntry, "value" | "error"> & { state: string }): void {
+    this.#remove(child);
     const is_failure = outcome.state !== "done";
     child.parent.add({ kind: "outcome", ...child.place, task: child.message.id, is_failure, ...outcome });
   }
@@ -272,31 +294,35 @@ export class Simulation {
   #publish(parent: TestTask, { index, name, spawn, is_workflow }: Indexed<NewStep>): void {
     if (!spawn) return;
     const { on, messages } = spawn;
+    if (spawn.is_successor) {
+      parent.successor = messages[0];
+      return;
+    }
     if (on) {
       for (const task of messages.flatMap((each) => this.#origins.get(each) ?? [])) parent.deferred.push({ on, task });
       return;
     }
     const topic = topicName(spawn.topic);
     const children = messages.map((message, number) => {
-      const id = `${topic}@${++this.#childCount}`;
       const attributes = { ...message.attributes, ...childAttributes(is_workflow) };
-      const task = this.newTask({
-        ...message,
-        attributes,
-        id,
-        attempt: 1,
-        publish_time: this.now,
-        idempotency_key: `test:${id}`,
-      });
+      const task = this.#newChild(topic, { ...message, attributes });
       const origin = this.#origins.get(message);
       if (origin) parent.submitted.push(origin);
       const { delay = 0, at } = origin?.options ?? {};
       task.log.readyAt = this.now + (at === undefined ? millis(delay) : unixMs(at) - Date.now());
       this.#children.add({ ...task, topic, parent: parent.log, place: { index, name, child: number } });
-      return id;
+      return task.message.id;
     });
     parent.log.add({ kind: "spawned", index, name, is_failure: false, children });
   }
+}
+
+export function successorAttributes({ message }: TestTask, successor: NewMessage): Attributes {
+  const inherited = Object.entries(message.attributes).filter(
+    ([name]) => name !== CONTENT_TYPE && name !== PAYLOAD_TYPE,
+  );
+  const chain = { [`${PREFIX}root-msg-id`]: message.id, [FIRST_TASK]: String(parseTaskId(message.id).offset) };
+  return { ...chain, ...Object.fromEntries(inherited), ...successor.attributes };
 }
 
 function childAttributes(isOfWorkflow = false): Attributes {

@@ -4,18 +4,18 @@ import type { Client } from "../client.js";
 import type { Delivery } from "../context.js";
 import { logFields } from "../current.js";
 import type { Parked } from "../errors.js";
-import { draftOf } from "../messaging/encoder.js";
+import { draftOfTask } from "../messaging/encoder.js";
 import { sending } from "../messaging/sending.js";
 import { readPage } from "../messaging/task-steps.js";
 import type { Entries, LogPage, NewMessage, Refusal } from "../transport/wire.js";
 import { topicName } from "../values/names.js";
-import { attributesOf, type Options, PREFIX } from "../values/options.js";
+import type { Options, SubmitOptions } from "../values/options.js";
 
 /** A task that the handler submitted, requested or spawned. */
 export interface Submitted {
   topic: string;
   data: unknown;
-  options: Options;
+  options: SubmitOptions;
 }
 
 export interface StepHost {
@@ -53,9 +53,7 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
       const name = topicName(topic);
       let encoded!: NewMessage;
       await sending("submit", name, data, options, async (final) => {
-        const attributes = attributesOf(final);
-        const draft = draftOf(data, attributes, attributes[`${PREFIX}fairness-key`], true);
-        encoded = await encoder.encode(name, draft, final.schema);
+        encoded = await encoder.encode(name, draftOfTask(data, final), final.schema);
       });
       return encoded;
     },

@@ -3,10 +3,10 @@
 import type { Parked } from "../errors.js";
 import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "../transport/wire.js";
 import { bytesOf, exceeds } from "../values/codec.js";
-import { ENTRIES_MAX } from "./replay.js";
+import { StepLog } from "./replay.js";
+import { ENTRIES_MAX, LOG_LEN_MAX } from "./usage.js";
 
 const ENTRY_LEN_MAX = 1 << 20;
-const LOG_LEN_MAX = 64 << 20;
 
 export class SimulatedTask {
   readonly entries: LogEntry[] = [];
@@ -55,7 +55,7 @@ export class SimulatedTask {
     }
     for (const { spawn, is_failure = false, ...step } of record) {
       const children = spawn && { topic: spawn.topic, count: spawn.messages.length, ...(spawn.on && { on: spawn.on }) };
-      const isSpawn = spawn && !spawn.on;
+      const isSpawn = spawn && !spawn.on && !spawn.is_successor;
       this.add({ ...step, kind: isSpawn ? "spawn" : "step", is_failure, attempt, ...children });
       this.#reserved += isSpawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
@@ -70,6 +70,14 @@ export class SimulatedTask {
     this.#valuesLen += bytesOf(entry.value ?? {}).length;
     if (entry.kind === "spawned" || entry.kind === "outcome") this.#reserved--;
     this.#wakeFor(entry);
+  }
+
+  /** Returns the signals that a successor gets. `withAck` are the entries that are not stored yet. */
+  untakenSignals(withAck: readonly NewStep[]): LogEntry[] {
+    const log = new StepLog();
+    log.addPage(this.read(0));
+    for (const { tag, name } of [...this.entries, ...withAck]) if (tag === "unwait") log.giveBackSignals(name);
+    return log.untakenSignals();
   }
 
   /** Parks the task. Without `wait`, only an answer could continue it. */

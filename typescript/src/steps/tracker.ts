@@ -14,9 +14,10 @@ import { Gate } from "./gate.js";
 import type { End } from "./path.js";
 import { type ChildPlace, type Moment, StepNames, type Tag } from "./replay.js";
 import { blockLoser, followRivals, isSurplus, wasCancelled } from "./rivals.js";
+import { lengthOf } from "./usage.js";
 
 /** Leaves room for the numbers that are appended to a name. */
-const NAME_LEN_MAX = 200;
+export const NAME_LEN_MAX = 200;
 
 type Work<T> = (call: Call) => Promise<T>;
 
@@ -33,6 +34,9 @@ export class CallTracker {
   /** The call that has begun last. */
   latest: Call | undefined;
   hasRaced = false;
+  highestMark = -1;
+  /** The bytes of the recorded values that the handler has got. */
+  receivedLength = 0;
   readonly #joins = new StepNames();
   readonly #gate: Gate;
   readonly #doubts: Doubts;
@@ -170,6 +174,7 @@ export class CallTracker {
   /** Moves the mark to the place at which the branch of this call continues. */
   noteReturn(call: Call): void {
     this.run.log.path.mark = this.run.log.path.markAfter(call);
+    this.highestMark = Math.max(this.highestMark, this.run.log.path.mark);
     for (const { branch } of placesOf(call)) branch.mark = this.run.log.path.mark;
     if (!this.run.log.path.replayLength) return;
     this.#isContinuation = true;
@@ -208,6 +213,7 @@ export class CallTracker {
 
   /** Decodes a recorded value. */
   typed<R>(tag: Tag, step: string, value: Content | undefined, type: DataType<R> | undefined): R {
+    this.receivedLength += lengthOf(value);
     try {
       return convert(decodeEntry(value, this.readInteger), type);
     } catch (error) {

@@ -33,7 +33,9 @@ const FORMS: Record<string, (answer: Fields) => boolean> = {
   schedules: ({ schedules }) => isListOf(schedules),
   schema: (answer) => "schema_id" in answer && "subject" in answer,
   settle: ({ stale }) => Array.isArray(stale),
+  start: ({ task, is_new }) => typeof task === "string" && typeof is_new === "boolean",
   steps: ({ entries, len }) => isListOf(entries) && typeof len === "number",
+  task: ({ id, state }) => typeof id === "string" && typeof state === "string",
   tasks: ({ tasks, gaps }) => isListOf(tasks) && Array.isArray(gaps),
   token: ({ token }) => typeof token === "string",
   unfinished: ({ tasks, next }) => isListOf(tasks) && typeof next === "string",
@@ -59,7 +61,8 @@ export class Foreign extends Unavailable {
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: Response): Promise<unknown> {
-  const route = /(\w+)(\?|$)/.exec(path)?.[1] ?? "";
+  // The last word of a task's name says nothing about the route.
+  const route = /@name:[^:]*$/.test(path) ? "task" : (/(\w+)(\?|$)/.exec(path)?.[1] ?? "");
   if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
   if (route === "events" || route === "output") {
     if (response.headers.get("content-type")?.includes("text/event-stream") || isHandMade(response)) return undefined;

@@ -77,10 +77,16 @@ export interface NewStep {
   is_failure?: boolean;
   ran_ms?: number;
   /** With `on`, the message is published only when the task ends in one of those ways. */
-  spawn?: { topic: string; messages: NewMessage[]; on?: string[] };
+  spawn?: { topic: string; messages: NewMessage[]; on?: string[]; is_successor?: boolean };
   fingerprint?: string;
   is_workflow?: boolean;
   is_inserted?: boolean;
+}
+
+export interface NewSignal {
+  name: string;
+  value: Content;
+  id: string;
 }
 
 export interface NewOutput {
@@ -182,6 +188,10 @@ export interface Task {
   signals?: string[];
   has_unnamed_signals?: boolean;
   duplicate_of?: string;
+  task_name?: string;
+  continued_as?: string;
+  first_task?: string;
+  untaken_signals?: Record<string, number>;
   is_expired: boolean;
 }
 

@@ -1,6 +1,11 @@
 // Expands the short forms of topic names and task ids, and builds their URL paths.
 
 import { Refused } from "../errors.js";
+import { byteLength } from "./codec.js";
+
+const TASK_NAME_LEN_MAX = 256;
+/** A topic has no `@`, and the text may have anything. */
+const NAMED_TASK = /^([^@]+)@name:(.*)$/s;
 
 /** Expands `jobs` to `/default/jobs`, as the command line does. */
 export function topicName(topic: unknown): string {
@@ -42,11 +47,47 @@ export function parseTaskId(task: unknown): TaskId {
   return { id: `${partition}@${offset}`, partition, offset };
 }
 
+export interface NamedTask {
+  /** Its spelling, such as `/default/chat@name:order-42`. */
+  id: string;
+  topic: string;
+  text: string;
+}
+
+export function checkTaskName(text: unknown): void {
+  if (typeof text !== "string") throw new TypeError("the name of a task is text");
+  if (!text || byteLength(text) > TASK_NAME_LEN_MAX || /[\p{Cc}\p{Surrogate}]/u.test(text))
+    throw new Refused(`the name of a task has 1 to ${TASK_NAME_LEN_MAX} bytes of text, without control characters`);
+}
+
+export function namedTask(queue: string, text: string): NamedTask {
+  checkTaskName(text);
+  const topic = topicName(queue);
+  if (/[@*]/.test(topic)) throw new Refused(`${JSON.stringify(queue)} is not the name of one queue`);
+  return { id: `${topic}@name:${text}`, topic, text };
+}
+
+export function isSpelledName(text: string): boolean {
+  return NAMED_TASK.test(text);
+}
+
+/** Parses an id, a `TaskName` or its spelling. */
+export function parseTask(task: unknown): TaskId | NamedTask {
+  const [, queue, text = ""] = NAMED_TASK.exec(String(task)) ?? [];
+  return queue ? namedTask(queue.trimStart(), text) : parseTaskId(task);
+}
+
+/** Returns the partition of an id, or the queue of a name. */
+export function topicOf(task: TaskId | NamedTask): string {
+  return "offset" in task ? task.partition : task.topic;
+}
+
 export function topicPath(topic: string, action: string): string {
   return `/v1/topics${topicName(topic).split("/").map(encodeURIComponent).join("/")}:${action}`;
 }
 
-export function taskPath(task: string, action: string): string {
-  const { partition, offset } = parseTaskId(task);
-  return `/v1/tasks${partition.split("/").map(encodeURIComponent).join("/")}@${offset}:${action}`;
+export function taskPath(task: string, action = ""): string {
+  const parsed = parseTask(task);
+  const selector = "offset" in parsed ? parsed.offset : `name:${encodeURIComponent(parsed.text)}`;
+  return `/v1/tasks${topicOf(parsed).split("/").map(encodeURIComponent).join("/")}@${selector}${action && `:${action}`}`;
 }

@@ -33,6 +33,14 @@ export type Options = Optional<{
   schema: string;
 }>;
 
+export type SubmitOptions = Options &
+  Optional<{
+    /** While a task with this name is unfinished or kept, a submit starts nothing, and returns that task's id. */
+    taskName: string;
+    /** Replaces a finished task that still has the name. */
+    restart: boolean;
+  }>;
+
 /** The key of the attributes that a task inherits from a workflow. Its own win, and only its own key routes it. */
 export const INHERITED = Symbol("inherited attributes");
 export type ChildOptions = Options & { [INHERITED]?: Attributes };
@@ -77,8 +85,14 @@ export function checkText(name: string, value: unknown): void {
     throw new TypeError(`${name} must be well-formed text`);
 }
 
-export function attributesOf(options: Options): Attributes {
+/** Checks the option names of a task that cannot have a name. */
+export function checkUnnamed(options: Options): void {
+  if ("taskName" in Object(options)) throw new TypeError("only `submit` takes a `taskName`");
   checkNames(options, OPTION_NAMES);
+}
+
+export function attributesOf(options: Options): Attributes {
+  checkUnnamed(options);
   const attributes = { ...options.attributes };
   for (const [option, value] of Object.entries<unknown>(options)) {
     const [name, convert] = CONVERSIONS[option] ?? [];

@@ -115,7 +115,7 @@ export class Lease {
         this.#finished = undefined;
         if (!(error instanceof EntriesRefused)) throw error;
         const { record, reason = action } = fields as Partial<Entries & { reason: string }>;
-        throw new StepRefused(record?.[0]?.name ?? reason, error.refusal.type, error.message);
+        throw new StepRefused(record?.at(-1)?.name ?? reason, error.refusal.type, error.message);
       },
     ));
   }

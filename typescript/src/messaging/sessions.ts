@@ -1,0 +1,80 @@
+// Starts tasks under a name, alone or with a signal, and finds the task that has a name.
+
+import { Refused } from "../errors.js";
+import type { Limits, Transport } from "../transport/transport.js";
+import type { NewMessage, NewSignal, Task, TaskList } from "../transport/wire.js";
+import {
+  type NamedTask,
+  parseTask,
+  parseTaskId,
+  randomHex,
+  type TaskId,
+  taskPath,
+  topicPath,
+} from "../values/names.js";
+import { checkMessageSize } from "./publisher.js";
+
+/** Each request under way needs a connection. */
+const REQUESTS_MAX = 64;
+
+export interface Start {
+  taskName: string;
+  restart?: boolean | undefined;
+  signal?: NewSignal | undefined;
+}
+
+export class Starter {
+  readonly #queued: (() => void)[] = [];
+  #requests = 0;
+
+  constructor(private readonly transport: Transport) {}
+
+  /** Returns the id of the task that has the name afterwards. */
+  start(topic: string, message: NewMessage, { taskName, restart, signal }: Start): Promise<string> {
+    checkMessageSize(topic, message);
+    const { transport } = this;
+    // With an id, a request that is repeated after an outage does not restart its own task.
+    const body = { task_name: taskName, message, restart, signal, request_id: randomHex(16) };
+    return transport.within(`the start of task ${JSON.stringify(taskName)} on ${topic}`, {}, async (ended) => {
+      if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
+      try {
+        const limits = { timeoutMs: Infinity, signal: ended };
+        const started = transport.call<{ task: string }>(topicPath(topic, "start"), body, limits);
+        return (await byName(transport, topic, started)).task;
+      } finally {
+        this.#requests--;
+        this.#queued.shift()?.();
+      }
+    });
+  }
+}
+
+/** Returns the id of a task. A call with several requests needs it, because a name may pass to another task meanwhile. */
+export async function resolveTask(transport: Transport, task: unknown, limits?: Limits): Promise<TaskId> {
+  const given = parseTask(task);
+  return "offset" in given ? given : parseTaskId((await holderOf(transport, given, limits)).id);
+}
+
+export function holderOf(transport: Transport, { id, topic }: NamedTask, limits?: Limits): Promise<Task> {
+  return byName(transport, topic, transport.call<Task>(taskPath(id), undefined, limits));
+}
+
+/** Awaits a request that has a task's name, and says so if the broker has refused it because it is too old. */
+export async function byName<T>(transport: Transport, topic: string, request: Promise<T>): Promise<T> {
+  try {
+    return await request;
+  } catch (error) {
+    const mayBeOld = error instanceof Refused && ["invalid", "not_found"].includes(error.kind);
+    if (!mayBeOld || !(await isOldBroker(transport, topic))) throw error;
+    throw new Refused("the broker runs a version that does not know task names; upgrade it", "unsupported");
+  }
+}
+
+async function isOldBroker(transport: Transport, topic: string): Promise<boolean> {
+  try {
+    const path = `/v1/tasks?limit=1&topic=${encodeURIComponent(topic)}`;
+    return (await transport.once<TaskList>(path, undefined)).is_truncated === undefined;
+  } catch {
+    return false;
+  }
+}

@@ -1,0 +1,126 @@
+// Ends a task with a successor, and decides when its log is long enough for that.
+
+import { asError, StepRefused } from "../errors.js";
+import { type NewMessage, type NewStep, NO_WORKFLOWS } from "../transport/wire.js";
+import { encode } from "../values/codec.js";
+import { never } from "./call.js";
+import type { Children } from "./children.js";
+import { fieldsOf } from "./replay.js";
+import type { CallTracker } from "./tracker.js";
+
+const NAME = "continue";
+const LONG_NAME = "log";
+/** A log is long from this many entries, or this many bytes of values. */
+const LONG_ENTRIES = 50;
+const LONG_LEN = 1 << 20;
+/** From either of these, a call that a deploy has removed no longer keeps the task from continuing. */
+const OVERDUE_ENTRIES = 1_000;
+const OVERDUE_LEN = 8 << 20;
+
+/** @internal */
+export class Continuation {
+  /** The entry for the ack. */
+  entry: NewStep | undefined;
+  #isContinuing = false;
+  #hasHandlerEnded = false;
+  /** Why the last `continueWith` has failed. The handler may not have awaited it. */
+  #failure: Promise<Error | undefined> | undefined;
+  /** The refusal of the first call after `continueWith`. */
+  #misuse: StepRefused | undefined;
+  /** The number of calls of `shouldContinue`. */
+  #questions = 0;
+
+  constructor(
+    private readonly calls: CallTracker,
+    private readonly children: Children,
+  ) {}
+
+  get isRequested(): boolean {
+    return !!this.#failure;
+  }
+
+  continueWith(topic: string, encodeSuccessor: () => Promise<NewMessage>): Promise<void> {
+    if (this.calls.currentBranch?.hasLost) return never();
+    const prepared = this.#prepare(topic, encodeSuccessor);
+    this.#failure = prepared.then(() => undefined, asError);
+    return prepared;
+  }
+
+  /** Records only the first true answer. Without that entry, changed code could get it in the middle of a replay. */
+  shouldContinue(): Promise<boolean> {
+    const { calls } = this;
+    const { run } = calls;
+    calls.checkOutsideStep("shouldContinue");
+    if ([...calls.open].some(({ kind }) => kind === "long"))
+      throw new StepRefused("shouldContinue", "Invalid", "two branches call it at the same time");
+    return calls.unnumbered("long", LONG_NAME, async (call) => {
+      const question = ++this.#questions;
+      const found = run.log.find("long", LONG_NAME);
+      if (found) return question >= Number(fieldsOf(found).call);
+      if (!this.#isLong() || this.#isReplaying()) return false;
+      const entry = calls.flagged({ tag: "long", name: LONG_NAME, value: encode({ call: question }) });
+      // A replay gets the answer at once, so no other call may overtake it now.
+      await run.holdTurns(() => run.writer.record(entry));
+      calls.noteReturn(call);
+      return true;
+    });
+  }
+
+  /** Refuses a durable call or a park of a handler that goes on after `continueWith`. */
+  checkCall(): void {
+    if (!this.#isContinuing || this.#hasHandlerEnded) return;
+    throw (this.#misuse ??= invalid("the handler goes on after `continueWith`; `return` it"));
+  }
+
+  /** Lets middleware make further calls. */
+  endHandler(): void {
+    this.#hasHandlerEnded = true;
+  }
+
+  /** Throws if a handler that has returned `value` has asked for a successor, and cannot have one. */
+  async checkReturn(value: unknown): Promise<void> {
+    const failure = (await this.#failure) ?? this.#misuse;
+    if (failure) throw failure;
+    if (!this.entry) return;
+    if (value != null) throw invalid("the handler returns a value after `continueWith`; `return` it");
+    const { host, owner } = this.calls.run;
+    const { unjoined } = this.children;
+    if (unjoined)
+      host.warn(
+        `task ${owner.id} continues without having joined ${unjoined} child(ren); its successor cannot join them`,
+      );
+  }
+
+  async #prepare(topic: string, encodeSuccessor: () => Promise<NewMessage>): Promise<void> {
+    const { calls } = this;
+    calls.checkOutsideStep(NAME);
+    if (calls.run.owner.isOldBroker) throw new StepRefused(NAME, "Unsupported", NO_WORKFLOWS);
+    if (calls.currentBranch) throw invalid("it is inside a race; call it once the race has ended");
+    const other = [...calls.open].find(({ kind }) => kind !== "submit");
+    if (other)
+      throw invalid(`another branch is in ${other.kind} ${JSON.stringify(other.name)}; await it, or use ctx.race`);
+    this.#isContinuing = true;
+    try {
+      const messages = [await calls.run.call(NAME, encodeSuccessor)];
+      this.entry = { tag: "continue", name: NAME, spawn: { topic, messages, is_successor: true } };
+    } catch (error) {
+      this.#isContinuing = false;
+      throw error;
+    }
+  }
+
+  #isLong(): boolean {
+    const { highestMark, receivedLength } = this.calls;
+    return highestMark + 1 + this.children.spawned >= LONG_ENTRIES || receivedLength >= LONG_LEN;
+  }
+
+  #isReplaying(): boolean {
+    const { path, nextIndex } = this.calls.run.log;
+    const isOverdue = nextIndex >= OVERDUE_ENTRIES || this.calls.receivedLength >= OVERDUE_LEN;
+    return !!path.firstUnused(isOverdue ? this.calls.highestMark : -1);
+  }
+}
+
+function invalid(message: string): StepRefused {
+  return new StepRefused(NAME, "Invalid", message);
+}
