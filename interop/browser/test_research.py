@@ -108,7 +108,7 @@ class Research(unittest.TestCase):
         self.broker.start()
         self.let_model_finish("plan")
         self.page.get_by_role("button", name="Approve").wait_for()
-        plan = self.client.steps(task)[0].value
+        plan = next(entry.value for entry in self.client.steps(task) if entry.tag == "step")
         self.assertEqual(self.part("plan").text_content(), plan)
 
         self.page.reload()

@@ -138,6 +138,16 @@ class RepeatedNodes(AgentCase):
                 self.park(self.retried(work))
             self.assertIn("`quote#2`", logs.output[0])
 
+    def test_a_new_task_or_subgraph_with_other_arguments_warns(self):
+        async def pay(state):
+            return {"paid": [await current_task().step("quote", self.quote, self.price)]}
+
+        for work in (graph_task(pay), graph_of(pay).compile().ainvoke):
+            self.setUp()
+            with self.assertLogs("danube_tasks", "WARNING") as logs:
+                self.park(self.retried(work))
+            self.assertIn("`quote#2` with other arguments", logs.output[0])
+
     def test_a_call_that_cannot_be_linked_to_its_node_warns(self):
         graph = graph_of(self.pay).compile()
         own_config = {"configurable": {"thread_id": "inner"}}

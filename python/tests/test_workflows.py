@@ -190,7 +190,8 @@ class WithBroker(Case):
         task = await self.client.submit("jobs")
         with self.assertRaisesRegex(TaskFailed, "ZeroDivisionError"):
             await soon(self.client.result(task))
-        self.assertEqual([(entry.tag, entry.attempt) for entry in await self.client.steps(task)], [("step", 1), ("failed", 2)])
+        entries = [(entry.tag, entry.attempt) for entry in await self.client.steps(task)]
+        self.assertEqual(entries, [("again", 1), ("step", 1), ("failed", 2)])
 
     async def test_a_step_may_have_a_longer_limit_than_its_workflow(self):
         @workflow("jobs", timeout=0.5, retries=20, backoff=0.001)

@@ -59,7 +59,7 @@ const flows = {
       throw new Retry({ delay: "1d" });
     };
     const afterTheTry = async () => {
-      while (!(await ctx.client.steps(ctx.id)).length) await sleep(50);
+      while (!(await ctx.client.steps(ctx.id)).some(({ tag }) => tag === "try")) await sleep(50);
     };
     await Promise.all([ctx.step("ship", busy), IS_NEW || ctx.step("notify", afterTheTry)]);
   },

@@ -65,7 +65,7 @@ async def removed_beside_backoff(ctx):
         raise Retry(delay="1d")
 
     async def after_the_try():
-        while not await ctx.client.steps(ctx.id):
+        while not any(entry.tag == "try" for entry in await ctx.client.steps(ctx.id)):
             await asyncio.sleep(0.05)
 
     others = [] if IS_NEW else [ctx.step("notify", after_the_try)]

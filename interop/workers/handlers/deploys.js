@@ -1,6 +1,6 @@
 // Two versions of some workflows. `VERSION` selects one, and a task's `do` names its handler.
 
-import { worker, workflow } from "danube-tasks";
+import { PermanentError, worker, workflow } from "danube-tasks";
 import { QUEUE, record } from "./observed.js";
 
 const IS_NEW = process.env.VERSION === "2";
@@ -36,6 +36,22 @@ const handlers = {
     if (IS_NEW) return;
     await run(ctx, "reserve");
     await ctx.wait("go");
+  },
+
+  /** The failure leaves `pack` behind, which is then recorded after the refund. */
+  async drop_failure(ctx) {
+    let onRefund;
+    const refunded = new Promise((resolve) => (onRefund = resolve));
+    const decline = () => Promise.reject(new PermanentError("declined"));
+    const packing = ctx.step("pack", () => refunded).then(() => ctx.wait("go"));
+    try {
+      await Promise.all([packing, IS_NEW || ctx.step("verify", decline)]);
+      await run(ctx, "ship");
+    } catch {
+      await ctx.step("refund", Number);
+      onRefund();
+    }
+    await packing;
   },
 
   async chat(ctx) {

@@ -4,7 +4,7 @@ import asyncio
 import os
 from typing import Any
 
-from danube_tasks import Context, worker, workflow
+from danube_tasks import Context, PermanentError, StepFailed, worker, workflow
 from observed import QUEUE, record
 
 IS_NEW = os.environ["VERSION"] == "2"
@@ -33,6 +33,27 @@ async def return_early(ctx: Context[Any]) -> None:
     if not IS_NEW:
         await run(ctx, "reserve")
         await ctx.wait("go")
+
+
+async def drop_failure(ctx: Context[Any]) -> None:
+    """The failure leaves `pack` behind, which is then recorded after the refund."""
+    refunded = asyncio.Event()
+
+    def decline() -> None:
+        raise PermanentError("declined")
+
+    async def pack() -> None:
+        await ctx.step("pack", refunded.wait)
+        await ctx.wait("go")
+
+    packing = asyncio.create_task(pack())
+    try:
+        await asyncio.gather(packing, *([] if IS_NEW else [ctx.step("verify", decline)]))
+        await run(ctx, "ship")
+    except StepFailed:
+        await ctx.step("refund", int)
+        refunded.set()
+    await packing
 
 
 async def chat(ctx: Context[Any]) -> None:

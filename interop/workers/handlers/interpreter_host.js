@@ -10,7 +10,7 @@ const DECORATORS = { worker, workflow };
 const deliveries = new Map();
 let requests = 0;
 
-async function deliver({ delivery, decorator, code, has_entries, retries, duration }) {
+async function deliver({ delivery, decorator, code, steps, has_entries, attempt, retries, duration }) {
   const unanswered = new Map();
   deliveries.set(delivery, unanswered);
   const send = (fields) => process.stdout.write(`${JSON.stringify({ delivery, ...fields })}\n`);
@@ -30,11 +30,11 @@ async function deliver({ delivery, decorator, code, has_entries, retries, durati
     encodeChild: async ({ data }) => ({ text: JSON.stringify(data), attributes: {} }),
     warn: () => undefined,
   };
-  const message = { id: "/default/test@0", attempt: 1, attributes: {}, idempotency_key: "key", steps: Number(has_entries) };
+  const message = { id: "/default/test@0", attempt, attributes: {}, idempotency_key: "key", steps: Number(has_entries) };
   const ctx = new Context(undefined, { message, host, report: () => sleep(5) }, Number);
-  const handler = DECORATORS[decorator]("test", { retries, backoff: duration }, (ctx) =>
-    new Interpreter(ctx, world, duration).run(code),
-  );
+  const interpret = (ctx) => new Interpreter(ctx, world, duration).run(code);
+  const withSource = new Function("interpret", `return (ctx) => interpret(ctx, () => ${steps})`)(interpret);
+  const handler = DECORATORS[decorator]("test", { retries, backoff: duration }, withSource);
   try {
     await ctx.drive("", () => handler(ctx));
     send(ctx.parked ? endOfPark(ctx.parked) : { end: "done" });

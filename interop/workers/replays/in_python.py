@@ -1,6 +1,8 @@
 """Runs deliveries on the Python package, with a `Delivery` in place of the broker."""
 
+import linecache
 import traceback
+from types import FunctionType
 from typing import Any
 
 import danube_tasks
@@ -12,12 +14,14 @@ from danube_tasks.testing import Held, Parked, TestContext
 from handlers.interpreter import FAILURES, BlockingInterpreter, Interpreter, Outage, finish
 
 from .oracle import RETRIES
-from .programs import Json
+from .programs import Json, spell_steps
 from .world import DURATION, Crash, Delivery
 
 
 class Store(MemoryStore):
     """Translates between the native protocol and the JSON of the HTTP API."""
+
+    is_durable = True
 
     def __init__(self, delivery: Delivery) -> None:
         super().__init__()
@@ -60,12 +64,21 @@ class PythonLibrary:
 
         decorate = getattr(danube_tasks, decorator)("test", retries=RETRIES, backoff=DURATION)
         ctx = SlowContext()
+        ctx.attempt = delivery.attempt
         ctx._store = Store(delivery)
         try:
-            await ctx._call(decorate(blocking_handler if self._is_blocking else handler))
+            await ctx._call(decorate(_with_source(blocking_handler if self._is_blocking else handler, spell_steps(code))))
         except (Exception, BaseExceptionGroup, Parked) as error:
             return {"end": "crashed"} if delivery.has_crashed else _end_of(error, decorator)
         return {"end": "crashed" if delivery.has_crashed else "done"}
+
+
+def _with_source(handler: Any, source: str) -> Any:
+    """Moves a handler to a module that has this source until the next call."""
+    file = "generated_workflow.py"
+    linecache.cache[file] = (len(source), None, [source], file)
+    used = {name: value for name, value in globals().items() if name in handler.__code__.co_names}
+    return FunctionType(handler.__code__, {**used, "__file__": file}, closure=handler.__closure__)
 
 
 def _end_of(error: BaseException, decorator: str) -> Json:

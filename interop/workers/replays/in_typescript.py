@@ -12,7 +12,7 @@ from subprocess import PIPE
 from lab import Package
 
 from .oracle import RETRIES
-from .programs import Json
+from .programs import Json, spell_steps
 from .world import DURATION, Crash, Delivery
 
 
@@ -27,8 +27,8 @@ class TypeScriptLibrary:
     async def deliver(self, decorator: str, code: list[Json], delivery: Delivery) -> Json:
         number = next(self._numbers)
         calls = self._calls[number] = asyncio.Queue()
-        handler = {"decorator": decorator, "code": code, "retries": RETRIES, "duration": DURATION}
-        self._send({"delivery": number, **handler, "has_entries": delivery.has_entries})
+        handler = {"decorator": decorator, "code": code, "steps": spell_steps(code), "retries": RETRIES, "duration": DURATION}
+        self._send({"delivery": number, **handler, "has_entries": delivery.has_entries, "attempt": delivery.attempt})
         try:
             while "end" not in (call := await calls.get()):
                 result = getattr(delivery, call["method"])(*call["args"])

@@ -54,9 +54,6 @@ def allowed(case: Case) -> set[str]:
     if case.family == "repeated names":
         return {HELD, REPEATED, SKIPPED, WRONG_VALUE, ACTED_ON, IN_THE_PAST, CHANGED_KEY}
     found = {HELD}
-    if case.edits & {"rename", "rename_and_move"}:
-        # A run that has left no record is unknown to the next worker.
-        found.add(CHANGED_KEY)
     if case.accepts or case.edits & {"reorder", "rename_and_move"}:
         found.add(IN_THE_PAST)
     return found
@@ -107,6 +104,8 @@ class Player:
         # Losing the ack lets every deploy meet its task.
         if ending["end"] in ("done", "failed") and (self._undeployed or self._dice.random() < CRASH_CHANCE):
             ending = {"end": "crashed", "reason": f"before reporting {ending['end']}"}
+        if ending["end"] in ("crashed", "retry"):
+            task.attempt += 1
         self._story.append(f"  v{self._version}: {', '.join(task.trace)} -> {ending['end']} {ending.get('reason', '')}")
         task.trace.clear()
         return ending

@@ -174,6 +174,19 @@ def _scopes(node: Node, scope: Scope) -> Iterator[tuple[Block, Scope]]:
             yield block, replace(scope, names_items=scope.names_items or node.kind == "try")
 
 
+def spell_steps(code: list[Json]) -> str:
+    """Returns the step calls as a list in either language. A library reads a handler's source, where an interpreter has none."""
+    return "[" + ", ".join(f'ctx.step("{name}", effect)' for name in sorted(set(_step_names(code)))) + "]"
+
+
+def _step_names(code: list[Json]) -> Iterator[str]:
+    for node in code:
+        if node["kind"] in ("step", "recorded_set"):
+            yield node["name"]
+        for block in node["blocks"]:
+            yield from _step_names(block)
+
+
 def walk(block: Block) -> Iterator[Node]:
     for node in block:
         yield node

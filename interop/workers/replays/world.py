@@ -29,6 +29,7 @@ class Task:
         self.trace: list[str] = []
         self.entries: list[Json] = []
         self.recorded = 0
+        self.attempt = 1
         self.now = 1_800_000_000_000
         self._signalled: set[str] = set()
         self._upcoming: list[tuple[int, int, Json]] = []
@@ -53,6 +54,7 @@ class Task:
     def record(self, step: Json) -> None:
         assert step["index"] == self.recorded, f"{step} has the wrong index"
         self.recorded += 1
+        step["attempt"] = self.attempt
         self.trace.append(f"stored {step['tag']} {step['name']}" + (" inserted" if step.get("is_inserted") else ""))
         spawn = step.pop("spawn", None)
         if not spawn:
@@ -112,6 +114,7 @@ class Delivery:
 
     def __init__(self, task: Task, crash_point: int | None) -> None:
         self.has_entries = bool(task.entries)
+        self.attempt = task.attempt
         self.has_crashed = False
         self._task = task
         self._crash_point = crash_point

@@ -13,6 +13,7 @@ async def a_deploy_never_repeats_a_step_of_a_workflow(lab):
     checks = [
         _a_renamed_step_is_held_until_the_rollback(lab),
         _a_return_before_recorded_steps_is_held(lab),
+        _a_skipped_reaction_to_a_failure_is_held(lab),
         _each_change_needs_its_own_acceptance(lab),
         _a_reason_is_accepted_for_all_its_tasks(lab),
         _a_new_step_in_past_turns_is_held(lab),
@@ -80,6 +81,19 @@ async def _a_return_before_recorded_steps_is_held(lab):
     await _is_held(lab, task, "would return, but has not reached its recorded `reserve`")
     yield
     await _result(lab, task)
+
+
+async def _a_skipped_reaction_to_a_failure_is_held(lab):
+    rolled_back, accepted = [await _waiting(lab, "drop_failure") for _ in range(2)]
+    yield
+    for task in (rolled_back, accepted):
+        await lab.client.signal(task, "go")
+        await _parks(lab, task, _reason("ship", "refund"))
+    await lab.broker.ctl("tasks", "accept", accepted)
+    await _result(lab, accepted)
+    yield
+    await _result(lab, rolled_back)
+    lab.test.assertEqual([_ran(lab, rolled_back), _ran(lab, accepted)], [[], ["ship"]])
 
 
 async def _each_change_needs_its_own_acceptance(lab):

@@ -112,7 +112,7 @@ def _ran(lab, task):
 
 
 async def _recorded(lab, task):
-    return [(entry.tag, entry.name) for entry in await lab.client.steps(task) if entry.tag]
+    return [(entry.tag, entry.name) for entry in await lab.client.steps(task) if entry.tag and entry.name != "step names"]
 
 
 async def _entry(lab, task, kind):

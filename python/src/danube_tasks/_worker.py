@@ -3,7 +3,7 @@
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from typing import (
     TYPE_CHECKING,
@@ -20,10 +20,12 @@ from typing import (
 
 from ._context import Context, SyncContext
 from ._message import topic_name, whole
-from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue, T_co
+from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue
 from ._step_types import Returned
 from ._steps.policy import StepPolicy, policy_of
+from ._steps.source_names import step_names_of
 from ._task_id import Expected, R_co
+from ._task_name import T_co
 from ._values.duration import Duration
 from ._values.hints import resolve
 from ._workers.outcome import Review
@@ -51,6 +53,7 @@ class Worker(Declaration[T_co, R_co]):
     _queue: Queue[Any, Any] | None = field(default=None, repr=False, compare=False)
     _review: Review | None = field(default=None, repr=False, compare=False)
     is_workflow: bool = False
+    _step_names: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -58,6 +61,8 @@ class Worker(Declaration[T_co, R_co]):
         object.__setattr__(self, "_declares_concurrency", self._declares_concurrency or self.concurrency != 1)
         object.__setattr__(self, "retries", whole(self.retries))
         _check_options(self.concurrency, self.retries, self.backoff, self.timeout)
+        if self.is_workflow and not self._step_names:
+            object.__setattr__(self, "_step_names", step_names_of(self.function))
 
     @property
     def name(self) -> str:
@@ -66,7 +71,7 @@ class Worker(Declaration[T_co, R_co]):
     @cached_property
     def _policy(self) -> StepPolicy | None:
         """The defaults for the steps of a workflow."""
-        return policy_of(self.retries, self.backoff, self.timeout) if self.is_workflow else None
+        return replace(policy_of(self.retries, self.backoff, self.timeout), names=self._step_names) if self.is_workflow else None
 
     def __call__(self, ctx: Context[Any] | SyncContext[Any]) -> Any:
         if isinstance(ctx, SyncContext):
@@ -74,6 +79,7 @@ class Worker(Declaration[T_co, R_co]):
         if self.is_workflow and isinstance(ctx, Context):
             ctx._follow(self._policy)
         if (kind := self.data_type()) is not Any:
+            ctx._data_type = kind
             ctx.data = ctx._decode(kind)
             if self.is_workflow:
                 ctx.data = ctx._own_steps().ordered(ctx.data)

@@ -18,7 +18,7 @@ from .report import Finding, Kind
 from .unfinished import Unfinished
 
 _NEEDS_BROKER = "the handler needs a response from the broker outside a step"
-_UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; renamed, that would get another key"
+_UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step"
 _HOLDS_LATER = "it is held at any new call that may be this one under another name"
 _SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
 # The errors by which a handler learns of a failure that is in the log. The old code gets them too.
@@ -126,6 +126,10 @@ class _DryRun:
         for name in log.path.changed_arguments:
             reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
+        # The replay has stopped before such a step, and the task may never get there.
+        if log.path.renames.are_possible:
+            for reason in filter(None, map(log.path.rename_to, dict.fromkeys(log.path.renames.names))):
+                warnings.append(Finding(Kind.WARNING, f"may be held later: {reason}"))
         return warnings
 
 
@@ -138,8 +142,8 @@ def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
         elif need.wake_in_ms and not (need.signals or need.is_backoff):
             sleep = log.find("sleep", need.step)
             marks.append(log.path.mark if sleep.is_inserted else sleep.index)
-    unidentified = log.path.unidentified() if marks or log.needs else None
-    for unused in (*map(log.path.next_unused, marks), unidentified):
+    obstacle = log.path.lasting_obstacle() if marks or log.needs else None
+    for unused in (*map(log.path.next_unused, marks), obstacle):
         if unused:
             return f"would continue, but has not reached its recorded `{_unnumbered(log.path.describe(unused.name))}`"
     return None

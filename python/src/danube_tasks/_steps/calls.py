@@ -13,6 +13,7 @@ from .._messaging.registry import TopicSchema
 from .._step_errors import ChildFailed, StepFailed, StepRefused
 from .._step_types import Child, Signal, Winner, decode_value
 from .._task_id import Expected
+from .._task_name import NO_SESSIONS
 from .._transport.io import is_blocking, log, on_io
 from .._values.sorted_sets import with_sorted_sets
 from .._wire import Settle, Step
@@ -20,6 +21,7 @@ from .._workers.outcome import Failure, Held, Parked, of_exception
 from .._workers.support import NO_WORKFLOWS
 from .branches import Branches, OpenCall
 from .children import failure_of, result_of, shared_dedup_key, spawn_steps
+from .continuing import CONTINUE, Continuing
 from .entries import check_name, failure_step, json_step
 from .fingerprint import fingerprint_of, fingerprint_of_items, hash_in
 from .function import warn_of_opaque_arguments
@@ -29,7 +31,7 @@ from .late import LateBranches
 from .log import StepLog, check_size
 from .origins import Origin, Origins
 from .output_buffer import encode_chunk
-from .path import Call
+from .path import Call, has_written_name
 from .policy import StepPolicy
 from .race import Races
 from .replay import Need, SignalKey
@@ -60,6 +62,8 @@ class Steps:
         self.is_workflow = policy is not None
         self.log = StepLog(task, store, on_record, self.is_workflow)
         self.path = self.log.replay.path
+        self.path.renames.names = policy.names if policy else ()
+        self.path.renames.attempt = attempt
         self.nodes = GraphNodes(task, self.log.replay, self.is_workflow, is_quiet=bool(store.dry_run))
         self.returns_signals = self.is_workflow
         """Whether a cancelled wait leaves its signal to the next one."""
@@ -70,6 +74,8 @@ class Steps:
         self._gate = Gate(task, self.log, self._branches, self.is_workflow, store, attempt)
         self._tries = Tries(task, self.log, store)
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
+        self.continuing = Continuing(self._replay)
+        self._unwaits: list[Any] = []
         self._origins = Origins()
         self._races = Races(self.log, self._branches, self._gate, self._origins, store)
         self._patches: dict[str, bool] = {}
@@ -297,6 +303,8 @@ class Steps:
             if unrecorded:
                 await self._branches.restart_if_testing(first.name)
             await self._races.take_turn(piece, self._replay.end_of("spawn", piece.name))
+        with self._lock:
+            self.continuing.spawned(children)
         return children
 
     async def defer(self, name: str, topic: str, data: Any, endings: Sequence[str], build: Build) -> None:
@@ -327,6 +335,8 @@ class Steps:
             await self._races.take_turn(None, self._replay.end_of_join(outcomes, first.step if first else None))
             if first and not return_errors:
                 await self._branches.await_siblings()
+        with self._lock:
+            self.continuing.joined(children)
         for failure in filter(None, failures):
             self._raised_by("join", failure.step, failure)
         if first and not return_errors:
@@ -349,13 +359,45 @@ class Steps:
                 self._with_ack_len = total
                 self._with_ack.setdefault(topic, []).append(message)
 
+    async def should_continue(self) -> bool:
+        async with self._open("long", "should_continue"):
+            await self._load()
+            with self._lock:
+                answer, step = self.continuing.ask()
+            if step is not None:
+                # A replay answers at once, so no other branch may get ahead in this run either.
+                with self._branches.holding_turns():
+                    await self.log.record(step)
+            return answer
+
+    async def continue_with(self, topic: str, build: Callable[[], Awaitable[Any]]) -> None:
+        async with self._open(CONTINUE, CONTINUE):
+            # Another branch must not get a signal that the successor's data can no longer reflect.
+            with self._branches.holding_turns():
+                await self._load()
+                # An old broker would publish an ordinary child, and drop the signals.
+                if not await on_io(self._store.knows_workflows()):
+                    raise StepRefused(CONTINUE, "Unsupported", NO_SESSIONS)
+                message = await build()
+            step = Step(tag=CONTINUE, name=CONTINUE, spawn={"topic": topic, "messages": [message], "is_successor": True})
+            check_size(step)
+            self.continuing.successor = step
+
+    async def check_return(self, result: Any) -> None:
+        """Call it before `end`, and treat its error as the handler's."""
+        if self.continuing.successor is not None:
+            self.continuing.check_end(result, await self._branches.has_unfinished())
+
     async def schema(self, topic: str, subject: str | None) -> TopicSchema | None:
         return await on_io(self._store.schema(topic, subject))
 
-    async def emit(self, chunk: Any, part: str | None) -> None:
+    async def emit(self, chunk: Any, part: str | None, is_successor: bool) -> None:
         emitter = self.current
         if part is None:
             part = emitter or "main"
+            if is_successor:
+                # Readers see a chain as one output, in which this part would replace that of an earlier task.
+                part += "@" + self._task.rpartition("@")[2]
         else:
             check_name(part)
         self._check_supported(part)
@@ -398,9 +440,26 @@ class Steps:
                 cause = error if isinstance(error, Exception) else None
                 log.warning("task %s is held: it %s", self._task, held.reason, exc_info=cause)
             raise
-        except Parked:
+        except Parked as parked:
+            self.continuing.check_park(parked)
             self._warn_of_caught_error()
             raise
+        await self._hand_over(None if error is None else of_exception(error), is_final)
+
+    async def _hand_over(self, failure: Failure | Parked | None, is_final: Callable[[Failure], bool]) -> None:
+        """Prepares to give back the signals of cancelled waits, and warns of what the task leaves behind."""
+        if isinstance(failure, Parked):
+            return self.continuing.check_park(failure)
+        if self._store.dry_run or (failure and not is_final(failure)):
+            return
+        with self._lock:
+            complaint = self.continuing.complaint(has_succeeded=failure is None)
+            unwaits = [] if failure else self.continuing.unwaits()
+        if complaint:
+            log.warning("task %s %s", self._task, complaint)
+        if unwaits:
+            is_supported = await on_io(self._store.knows_workflows())
+            self._unwaits = unwaits if is_supported else []
 
     def explain(self, failure: Failure) -> Failure:
         """Names the call that has failed. Call it after `end`."""
@@ -410,12 +469,18 @@ class Steps:
 
     def entries_for_ack(self) -> bytes:
         """Returns the part of a `Settle` that goes with the ack. Call it after `end`."""
-        settle = Settle()
+        steps = list(self._unwaits)
         for topic, messages in self._with_ack.items():
             for step in spawn_steps("submit", topic, messages):
-                step.name, step.index = self._replay.number("submit", _WITH_ACK), self._replay.next_index + len(settle.records)
-                step.is_workflow = self.is_workflow
-                settle.records.add(range=self._store.range, step=step)
+                step.name = self._replay.number("submit", _WITH_ACK)
+                steps.append(step)
+        if self.continuing.successor is not None:
+            steps.append(self.continuing.successor)
+        settle = Settle()
+        for index, step in enumerate(steps, self._replay.next_index):
+            step.index = index
+            step.is_workflow = self.is_workflow
+            settle.records.add(range=self._store.range, step=step)
         return bytes(settle.SerializeToString())
 
     def _open(self, tag: str, name: str, is_exclusive: bool = True) -> AbstractAsyncContextManager[None]:
@@ -423,6 +488,7 @@ class Steps:
             check_name(name)
         self._check_supported(name)
         self.check_outside_step(name)
+        self.continuing.check_not_continued(name)
         opened = OpenCall(self._branches, tag, name, is_exclusive)
         return self._races.track(opened) if self._races.contestants() else opened
 
@@ -488,6 +554,8 @@ class Steps:
         await self._gate.admit(call, may_insert)
         if self._store.dry_run:
             await self._branches.until(lambda: Need(call.name))
+        if self.path.renames.needs_entry() and self._store.is_durable and has_written_name(call):
+            await self.log.record_names()
         try:
             cause = await self._tries.run(call, function, policy)
         except Exception as error:
@@ -510,8 +578,11 @@ class Steps:
         return error
 
     def _decoded(self, call: Call, entry: Any, kind: Any, complaint: str) -> Any:
+        payload = entry.value
+        with self._lock:
+            self.continuing.received(call.kind, call.name, len(payload))
         try:
-            return decode_value(entry.value, entry.content_type, kind)
+            return decode_value(payload, entry.content_type, kind)
         except InvalidPayload as error:
             raise self._misfit(call.kind, call.name, f"{complaint}: {error}") from None
 

@@ -17,6 +17,7 @@ from .._transport.io import log
 from .replay import Replay
 
 _ADVICE = "move the call to a node of its own"
+_ADVICE_IF_ANEW = "make it directly in the node that runs again, or give each intended call its own name"
 
 
 class Named(NamedTuple):
@@ -68,8 +69,8 @@ class GraphNodes:
         self._runs: dict[int, _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
         self._hidden_runs = itertools.count()
-        # The first node of each family to make a call, by its place and its fingerprint.
-        self._callers: dict[tuple[_Place, str], str] = {}
+        # The first node of each family to make a call, by its place and its fingerprint. None stands for any.
+        self._callers: dict[tuple[_Place, str | None], str] = {}
 
     def name(self, kind: str, name: str, fingerprint: str, number: Callable[[str, str], str]) -> Named:
         """Returns the numbered name that this call had in an earlier run of its node, or else a new one from `number`."""
@@ -83,13 +84,16 @@ class GraphNodes:
             return Named(first.name, is_repeat=True)
         numbered = number(kind, name)
         self._calls[place] = _FirstCall(numbered, fingerprint)
+        in_family = place._replace(node=run.family)
+        may_be_repeat = self._callers.setdefault((in_family, None), run.node) != run.node
         if first:
             self._warn(f"runs again and repeats a call as `{numbered}`; {_ADVICE}, or begin the task in a @workflow")
-        elif self._callers.setdefault((place._replace(node=run.family), fingerprint), run.node) != run.node:
-            advice = "make it directly in the node that runs again, or give each intended call its own name"
-            self._warn(f"repeats a call as `{numbered}`, in a graph, task or runnable that was started anew; {advice}")
+        elif self._callers.setdefault((in_family, fingerprint), run.node) != run.node:
+            self._warn(f"repeats a call as `{numbered}`, in a graph, task or runnable that was started anew; {_ADVICE_IF_ANEW}")
         elif numbered != name and place.use == 1 and run.has_answer:
             self._warn(f"was started anew, so its `interrupt` may get an answer that was given before `{numbered}`; {_ADVICE}")
+        elif may_be_repeat:
+            self._warn(f"may repeat a call as `{numbered}` with other arguments, if it was started anew; {_ADVICE_IF_ANEW}")
         return Named(numbered)
 
     def is_repeat(self, kind: str, name: str) -> bool:

@@ -19,8 +19,10 @@ from .._step_errors import OutputTooLarge, StepRefused
 from .._transport.io import Promise, io_thread, log, on_io, spawn
 from .._values.sizes import LARGE_VALUE_LEN_MAX
 from .._wire import Settle, StepEntry
+from .entries import json_step
 from .output_buffer import BUFFER_LEN_MAX, INTERVAL_S, OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX, Emitter, OutputBuffer, OutputRecord
 from .path import Call
+from .renames import ENTRY_NAME
 from .replay import Replay
 from .store import StepStore
 
@@ -72,6 +74,7 @@ class StepLog:
         self._reading = asyncio.Lock()
         self._pending: deque[_Pending] = deque()
         self._is_sending = False
+        self._has_sent_names = False
         # Once set, nothing more is sent. After an error with an unknown effect, the next index would be a guess.
         self._error: Exception | None = None
         self._output = OutputBuffer()
@@ -105,6 +108,18 @@ class StepLog:
             if _may_be_large(step) or size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
                 step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
+
+    async def record_names(self) -> None:
+        """Returns once the log lists the step names of the running code. Concurrent steps share one entry."""
+        with self.lock:
+            if self._has_sent_names:
+                stored = self._enqueue(None, 0)
+            else:
+                step = json_step("again", ENTRY_NAME, {"names": self.replay.path.renames.names})
+                step.is_workflow = True
+                stored = self._enqueue(step, step.ByteSize())
+                self._has_sent_names = True
+        await stored.wait()
 
     def restart_output(self, step: str) -> None:
         with self.lock:
@@ -153,12 +168,15 @@ class StepLog:
         return self._refused_output
 
     async def _queue(self, step: Any, size: int) -> None:
+        await self._enqueue(step, size).wait()
+
+    def _enqueue(self, step: Any, size: int) -> Promise:
         if os.getpid() != self._process:
             raise DanubeError("a process that a handler has forked cannot report on its task; do that in the handler")
         stored = Promise()
         self._pending.append(_Pending(step, size, stored))
         self._io.post(self._wake)
-        await stored.wait()
+        return stored
 
     async def _read(self, is_first: bool) -> None:
         async with self._reading:
@@ -278,9 +296,14 @@ class StepLog:
         self._output_index += records
         if entries:
             self._on_record()
+        usage = self.replay.usage
+        earlier_percent = usage.percent
         with self.lock:
             for pending in entries:
                 self.replay.add(entry_for(pending.step))
+        if usage.needs_warning(earlier_percent):
+            text = "the step log of task %s is nearly full (%d %%); a long-lived task must start a new one with `continue_with`"
+            log.warning(text, self._task, usage.percent)
 
 
 def _may_be_large(step: Any) -> bool:

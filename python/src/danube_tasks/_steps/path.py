@@ -3,9 +3,11 @@
 A recorded call is *unused* until the handler asks for it. The *mark* is the index of the entry that was returned last. A call
 is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed.
 An unused call before the mark may be the new one, renamed and moved, unless their fingerprints show otherwise.
+After a failure the mark proves nothing: a branch that the handler had left behind may have moved it, and may now be awaited.
 """
 
 import json
+import math
 import re
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
@@ -16,6 +18,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from .fingerprint import Signature, hash_in, is_alike, is_of_agent, is_reordered, signature_of
+from .renames import Renames
 
 START = -1
 """The mark before any call has returned."""
@@ -61,6 +64,11 @@ class Call:
     """`fingerprint` is only the hash by which the log knows its arguments."""
 
 
+def has_written_name(call: Call) -> bool:
+    """Returns whether it is a step that the application names, and not the adapter of an agent."""
+    return call.kind == "step" and not is_of_agent(call.stored_fingerprint)
+
+
 @dataclass(eq=False)
 class Recorded:
     """The entries of one call, from the index `first` to `last`."""
@@ -99,6 +107,7 @@ def _arguments_of(call: Call | Recorded, fingerprint: str) -> _Arguments:
 class Path:
     def __init__(self) -> None:
         self.mark = START
+        self.highest_mark = START
         self.replayed = 0
         """The number of recorded calls that this run has asked for."""
         self.describe: Callable[[str], str] = str
@@ -107,6 +116,8 @@ class Path:
         """The names of the calls that have taken an entry with other arguments."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Gives the recorded steps for which an agent must not go on, each with its reason."""
+        self.renames = Renames()
+        self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
         self._unused: OrderedDict[tuple[str, str], Recorded] = OrderedDict()
@@ -131,6 +142,8 @@ class Path:
 
     def add(self, entry: Any) -> None:
         """Takes each entry of a worker once, in order."""
+        if entry.is_failure:
+            self._first_failure = min(self._first_failure, entry.index)
         if (kind := _kind_of(entry)) is None:
             return
         key = (kind, entry.name)
@@ -196,6 +209,7 @@ class Path:
         """Notes that the handler gets the call's value or failure. After an inserted call, its branch is where it was before."""
         recorded = self._recorded.get((call.kind, call.name))
         self.mark = call.mark if recorded is None or call.is_repeat or recorded.is_inserted else recorded.last
+        self.highest_mark = max(self.highest_mark, self.mark)
 
     def abandon(self, call: Call, entries: int) -> None:
         """Notes that a new call has lost a race to one that ended after that many entries. Under its old name it may have won."""
@@ -204,14 +218,14 @@ class Path:
 
     def is_clear(self, call: Call) -> bool:
         """Returns whether the call may go on, however far the other branches have replayed."""
-        return self._skipped_by(call) is None and self.later_hold() is None
+        return self._skipped_by(call) is None and self.later_hold() is None and self._rename_of(call) is None
 
     def reason_for(self, call: Call) -> str | None:
         """Returns why the call must not go on, if the other branches replay no further."""
         skipped = self._skipped_by(call)
         if skipped and not self._is_accepted(call, skipped):
             return self._reason(call, skipped)
-        return self.later_hold()
+        return self.later_hold() or self._rename_of(call)
 
     def judge(self, call: Call) -> str | None:
         """Does the same once they have replayed as far as they can, and makes an accepted call an inserted one."""
@@ -242,6 +256,16 @@ class Path:
                 return reason
         return None
 
+    def rename_to(self, name: str) -> str | None:
+        """Returns the reason that holds a new step with this name, if a lost attempt may have run it under another."""
+        renames = self.renames.to(name, lambda old: ("step", old) in self._recorded)
+        return next((reason for reason, listed_at in renames if listed_at >= self._accepted.get(reason, 0)), None)
+
+    def _rename_of(self, call: Call) -> str | None:
+        if self.renames.are_possible and call.is_new and has_written_name(call):
+            return self.rename_to(unnumbered(call.name))
+        return None
+
     def is_unused(self, kind: str, name: str) -> bool:
         return (kind, name) in self._unused
 
@@ -261,10 +285,10 @@ class Path:
             return None
         return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
 
-    def unidentified(self) -> Recorded | None:
-        """Returns an unused call without a fingerprint, which will hold any new call of its kind."""
-        unknown = (old for old in self._unused.values() if not (old.all_stored or old.ends_with_marker))
-        return next((old for old in unknown if old.kind in KINDS_WITH_EFFECTS), None)
+    def lasting_obstacle(self) -> Recorded | None:
+        """Returns an unused call that will hold any new call of its kind: it follows a failure, or has no fingerprint."""
+        effects = (old for old in self._unused.values() if old.kind in KINDS_WITH_EFFECTS and not old.ends_with_marker)
+        return next((old for old in effects if not old.all_stored or self._follows_failure(old)), None)
 
     def has_entries(self, call: Call) -> bool:
         return (call.kind, call.name) in self._recorded
@@ -318,7 +342,14 @@ class Path:
             yield ahead
         if call.kind in KINDS_WITH_EFFECTS:
             signature = signature_of(call.stored_fingerprint)
-            yield from (old for old in self._passed_by(call) if self._may_be_same(call, signature, old))
+            yield from (
+                old for old in self._passed_by(call) if self._follows_failure(old) or self._may_be_same(call, signature, old)
+            )
+
+    def _follows_failure(self, old: Recorded) -> bool:
+        """Returns whether the call may be an effect with which the handler has reacted to a failure."""
+        is_exempt = old.ends_with_marker or old.stored_fingerprint in self._known_runs
+        return old.last > self._first_failure and old.kind in KINDS_WITH_EFFECTS and not is_exempt
 
     def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
         if old.stored_fingerprint in self._known_runs:
@@ -329,7 +360,8 @@ class Path:
         return not all(map(signature.differs_from, old.signatures))
 
     def _passed_by(self, call: Call) -> list[Recorded]:
-        return [old for old in self._unused.values() if old.last <= call.mark and old.kind == call.kind]
+        passed = (old for old in self._unused.values() if old.last <= call.mark)
+        return [old for old in passed if old.kind == call.kind or self._follows_failure(old)]
 
     def _unused_after(self, mark: int) -> Iterator[Recorded]:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)

@@ -1,6 +1,6 @@
 """Decides whether and when a step is tried again."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .._message import whole
 from .._values.duration import Duration, millis
@@ -20,6 +20,8 @@ class StepPolicy:
     retries: int | None = None
     backoff_ms: int | None = None
     timeout_ms: int | None = None
+    names: tuple[str, ...] = field(default=(), compare=False)
+    """In the defaults of a workflow: the step names in its source."""
 
     def over(self, defaults: "StepPolicy | None") -> "StepPolicy":
         if defaults is None:

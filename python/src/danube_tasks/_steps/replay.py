@@ -13,9 +13,9 @@ from .._step_types import Child
 from .._workers.outcome import Parked, StepWait
 from .path import Path
 from .race_results import RaceResults
+from .usage import LOG_ENTRIES, Usage
 
 CHILDREN_PER_ENTRY_MAX = 1_000
-LOG_ENTRIES = 10_000
 _REASON_LEN = 1_000
 
 
@@ -55,6 +55,9 @@ class Replay:
         self.needs: Sequence[Need] = ()
         self.path = Path()
         self.races = RaceResults()
+        self.usage = Usage()
+        # The signal that the entry of each wait names.
+        self.recorded_waits: dict[str, SignalKey] = {}
         # Whether a workflow has recorded the first entry, or None without one.
         self.began_as_workflow: bool | None = None
         # The tags and numbered names that this run has used.
@@ -86,9 +89,11 @@ class Replay:
             if entry.tag == "accept":
                 self.path.accept(entry.value.decode(errors="replace"), len(self._times))
         elif entry.kind == "signal":
+            self.usage.add(entry)
             self._add_signal(entry)
             self._arrivals[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind == "outcome":
+            self.usage.add(entry)
             self._outcomes[entry.index, entry.child] = entry
             self._arrivals[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind in ("step", "spawn"):
@@ -98,9 +103,11 @@ class Replay:
                 self._count(entry)
             if entry.position:
                 self._times.append(max(entry.at, self._times[-1] if self._times else 0))
+            if self.path.renames.add(entry):
+                return
             if entry.position or is_new or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
-            if entry.tag == "timer":
+            if entry.tag == "timer" and b"expired" in entry.value:
                 with suppress(ValueError, KeyError, TypeError):
                     if json.loads(entry.value)["expired"]:
                         del self._recorded["timer", entry.name]
@@ -109,10 +116,13 @@ class Replay:
             elif entry.tag == "wait":
                 with suppress(ValueError, KeyError, TypeError):
                     value = json.loads(entry.value)
-                    self._take(entry.name, SignalKey(value["signal"], value["number"]))
+                    key = SignalKey(value["signal"], value["number"])
+                    self._take(entry.name, key)
+                    self.recorded_waits[entry.name] = key
 
     def _count(self, entry: Any) -> None:
         self.next_index = entry.index + 1
+        self.usage.add(entry)
         self.path.add(entry)
         if entry.position and entry.tag in ("step", "try"):
             self._last_step_attempt = entry.attempt
@@ -250,6 +260,13 @@ class Replay:
 
     def signal(self, key: SignalKey) -> Any:
         return self._signals[key.name][key.number - 1]
+
+    def signals_except(self, keys: set[SignalKey]) -> list[Any]:
+        """Returns the other signals in the order of their arrival, without repeats."""
+        others = []
+        for name, signals in self._signals.items():
+            others += [signal for number, signal in enumerate(signals, 1) if SignalKey(name, number) not in keys]
+        return sorted(others, key=lambda signal: signal.position)
 
     def need_of_join(self, children: Sequence[Child[Any]]) -> Need | None:
         missing = [child for child in dict.fromkeys(children) if self.outcome(child) is None]

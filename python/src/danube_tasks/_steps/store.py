@@ -33,6 +33,8 @@ class StepStore(Protocol):
     unsupported: str
     # Whether the handler is to run from the top after each entry.
     restarts: bool
+    # Whether the log outlasts the process, so that other code may continue it.
+    is_durable: bool
 
     @property
     def has_entries(self) -> bool: ...
@@ -50,6 +52,7 @@ class StepStore(Protocol):
 
 class BrokerStore:
     restarts = False
+    is_durable = True
     dry_run = None
 
     def __init__(self, client: "Client", lease: Lease, subscription: str) -> None:

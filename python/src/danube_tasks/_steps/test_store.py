@@ -1,5 +1,6 @@
 """Keeps the step log, the output and the clock of a `TestContext` in memory, by the broker's rules."""
 
+import copy
 import heapq
 import itertools
 import threading
@@ -12,11 +13,11 @@ from .._values.json import loads
 from .._wire import ReadStepsResponse, StepEntry
 from .._workers.outcome import Parked, StepWait
 from .log import entry_for
-from .replay import LOG_ENTRIES
 from .store import DryRun
+from .usage import LOG_ENTRIES, LOG_LEN
 
-# The broker's limits.
-_LOG_LEN = 64 << 20
+# How many ids of signals a successor inherits.
+_TAKEN_IDS = 1_000
 
 
 class Spawned(NamedTuple):
@@ -31,6 +32,7 @@ class Spawned(NamedTuple):
 
 class MemoryStore:
     unsupported = ""
+    is_durable = False
     dry_run: DryRun | None = None
 
     def __init__(self) -> None:
@@ -52,6 +54,8 @@ class MemoryStore:
         self._order = itertools.count()
         self._child_offsets = itertools.count()
         self._reserved = self._size = 0
+        # The names and ids of the latest signals that earlier tasks of the chain have taken.
+        self._taken_ids: list[tuple[str, str]] = []
 
     @property
     def has_entries(self) -> bool:
@@ -68,13 +72,27 @@ class MemoryStore:
                 if (spawn.index, number) not in ended:
                     self.unstarted.append(Spawned(spawn, number, child, None))
 
+    def succeed(self, earlier: "MemoryStore", signals: list[Any]) -> None:
+        """Takes over the clock and the deferred tasks of a task that continues, and the `signals` that it has not taken."""
+        self.began = earlier.began
+        self.now = earlier.now
+        self.deferred = list(earlier.deferred)
+        for signal in signals:
+            self._add(copy.copy(signal))
+        received = [(entry.name, entry.id) for entry in earlier.entries if entry.kind == "signal" and entry.id]
+        waiting = {(signal.name, signal.id) for signal in signals}
+        self._taken_ids = [*earlier._taken_ids, *(key for key in received if key not in waiting)][-_TAKEN_IDS:]
+        for at, _, entry in sorted(earlier._upcoming):
+            if entry.kind == "signal":
+                self.arrive(copy.copy(entry), at)
+
     async def append(self, settle: Any) -> Refusal | None:
         steps = [record.step for record in settle.records]
         # A spawn reserves room for its confirmation and for the outcomes.
         reserved = self._reserved + sum(2 + len(step.spawn.messages) if step.HasField("spawn") else 1 for step in steps)
         size = self._size + sum(step.ByteSize() for step in steps)
-        if reserved > LOG_ENTRIES or size > _LOG_LEN:
-            return Refusal("StepLogFull", f"a step log holds {LOG_ENTRIES} entries and {_LOG_LEN} bytes")
+        if reserved > LOG_ENTRIES or size > LOG_LEN:
+            return Refusal("StepLogFull", f"a step log holds {LOG_ENTRIES} entries and {LOG_LEN} bytes")
         self._reserved, self._size = reserved, size
         for output in (emitted.output for emitted in settle.emits):
             if output.begin:
@@ -128,12 +146,14 @@ class MemoryStore:
             self.on_spawn(step.spawn)
         if step.spawn.on:
             self.deferred.append(step.spawn)
-        elif messages := step.spawn.messages:
+        elif (messages := step.spawn.messages) and not step.spawn.is_successor:
             ids = [f"{entry.topic}@{next(self._child_offsets)}" for _ in messages]
             self._add(StepEntry(kind="spawned", index=entry.index, name=entry.name, children=ids))
             self.unstarted += [Spawned(entry, number, ids[number], message) for number, message in enumerate(messages)]
 
     def _add(self, entry: Any) -> None:
+        if entry.id and (entry.name, entry.id) in self._taken_ids:
+            return
         with self._lock:
             entry.position, entry.at = len(self.entries) + 1, self.now
             self.entries.append(entry)

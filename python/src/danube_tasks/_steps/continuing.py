@@ -1,0 +1,124 @@
+"""Decides when a task should continue in a successor, and what its ack hands over. It does no I/O.
+
+Invariant: a signal counts as taken only if a wait has given it to the handler.
+"""
+
+import json
+from collections.abc import Iterable
+from typing import Any
+
+from .._step_errors import StepRefused
+from .._step_types import Child
+from .._workers.outcome import Held, Parked
+from .entries import json_step
+from .path import START
+from .replay import Replay, SignalKey
+
+CONTINUE = "continue"
+# Each message of a session replays the log, so these bound its cost. Both packages use the same.
+LONG_ENTRIES = 30
+LONG_LEN = 1 << 20
+# From here on, an unused call before the mark counts as removed by a deploy.
+_OVERDUE_ENTRIES = 1_000
+_OVERDUE_LEN = 8 << 20
+_NAMES_SHOWN = 5
+_ADVICE = "make `continue_with` the handler's last call, and `return` it"
+
+
+class Continuing:
+    """The state of one run of a handler. The lock of the log guards it."""
+
+    def __init__(self, replay: Replay) -> None:
+        self.successor: Any = None
+        """The `Step` that starts it, once the handler has asked for one."""
+        self._replay = replay
+        self._questions = 0
+        self._children = 0
+        self._received_len = 0
+        self._unjoined: set[Child[Any]] = set()
+        self._returned_waits: set[str] = set()
+        self._late_call = ""
+
+    def received(self, kind: str, name: str, size: int) -> None:
+        """Notes that a step or a wait gives the handler a value."""
+        self._received_len += size
+        if kind == "wait":
+            self._returned_waits.add(name)
+            if self.successor is not None:
+                # The successor's data cannot reflect this signal.
+                self._late_call = self._late_call or name
+
+    def spawned(self, children: list[Child[Any]]) -> None:
+        self._children += len(children)
+        self._unjoined.update(children)
+
+    def joined(self, children: Iterable[Child[Any]]) -> None:
+        for child in self._unjoined.intersection(children):
+            self._unjoined.remove(child)
+            self._received_len += len(self._replay.outcome(child).value)
+
+    def ask(self) -> tuple[bool, Any]:
+        """Returns the answer of `should_continue`, and a `Step` to record before it, or None.
+
+        Only the first True is recorded. It never comes while recorded calls are ahead, which the successor's data would lack.
+        """
+        self._questions += 1
+        if entry := self._replay.find("long", "log"):
+            return self._questions >= json.loads(entry.value)["call"], None
+        mark = self._replay.path.highest_mark
+        is_long = mark + 1 + self._children >= LONG_ENTRIES or self._received_len >= LONG_LEN
+        is_overdue = self._replay.next_index >= _OVERDUE_ENTRIES or self._received_len >= _OVERDUE_LEN
+        if not is_long or self._replay.path.next_unused(mark if is_overdue else START):
+            return False, None
+        return True, json_step("long", "log", {"call": self._questions})
+
+    def check_not_continued(self, name: str) -> None:
+        if self.successor is not None:
+            self._late_call = self._late_call or name
+            raise _refusal(f'the handler goes on with "{name}"; {_ADVICE}')
+
+    def check_end(self, result: Any, has_running_branch: bool) -> None:
+        """Raises if a handler that has asked for a successor would lose work by returning."""
+        if self._late_call:
+            self.check_not_continued(self._late_call)
+        if result is not None:
+            raise _refusal(f"the handler also returns a {type(result).__name__}; {_ADVICE}")
+        if has_running_branch:
+            raise _refusal("another branch of the handler has not ended; await it or cancel it first")
+
+    def check_park(self, parked: Parked) -> None:
+        if self.successor is not None and not isinstance(parked, Held):
+            raise _refusal(f"the handler has not ended, but parks ({parked.reason}); {_ADVICE}") from None
+
+    def unwaits(self) -> list[Any]:
+        """Returns the entries that undo the recorded waits whose signals have not reached the handler."""
+        taken = self._taken()
+        return [json_step("unwait", name, {}) for name, key in self._replay.recorded_waits.items() if key not in taken]
+
+    def untaken_signals(self) -> list[Any]:
+        return self._replay.signals_except(self._taken())
+
+    def complaint(self, has_succeeded: bool) -> str | None:
+        """Returns what a task that ends now leaves behind."""
+        if has_succeeded and self.successor is not None:
+            if not self._unjoined:
+                return None
+            spawns = _listed(sorted(child.name for child in self._unjoined))
+            return f"continues without having joined {len(self._unjoined)} child(ren) of {spawns}; its successor cannot join them"
+        if signals := self.untaken_signals():
+            return f"ends without having taken {len(signals)} signal(s): {_listed(signal.name for signal in signals)}"
+        return None
+
+    def _taken(self) -> set[SignalKey]:
+        # A wait that this run has skipped, after a checkpoint or a deploy, has returned in an earlier one.
+        waits = self._replay.recorded_waits.items()
+        return {key for name, key in waits if name in self._returned_waits or ("wait", name) not in self._replay.used}
+
+
+def _refusal(reason: str) -> StepRefused:
+    return StepRefused(CONTINUE, "Invalid", reason)
+
+
+def _listed(names: Iterable[str]) -> str:
+    distinct = [json.dumps(name, ensure_ascii=False) for name in dict.fromkeys(names)]
+    return ", ".join(distinct[:_NAMES_SHOWN]) + (", ..." if distinct[_NAMES_SHOWN:] else "")

@@ -1,0 +1,36 @@
+"""Estimates how much of the broker's limits a step log has used."""
+
+from typing import Any
+
+LOG_ENTRIES = 10_000
+LOG_LEN = 64 << 20
+# A task gets a warning at this percentage, and again after each interval.
+_WARNING_FROM = 80
+_WARNING_INTERVAL = 5
+
+
+class Usage:
+    """It lacks the bytes of the children's messages, which a worker cannot read back."""
+
+    def __init__(self) -> None:
+        self.percent = 0
+        """As of the last entry of a worker, so that the delivery which records the next one sees the whole increase."""
+        self._entries = 0
+        self._len = 0
+        self._signals_len = 0
+
+    def add(self, entry: Any) -> None:
+        """Takes each step, spawn, signal and outcome once."""
+        size = len(entry.value)
+        self._len += size
+        kind = entry.kind
+        if kind == "signal":
+            self._entries += 1
+            self._signals_len += size
+        elif kind != "outcome":
+            # A spawn reserves entries for its confirmation and its outcomes, and signals get half of the bytes.
+            self._entries += 2 + entry.count if kind == "spawn" else 1
+            self.percent = max(100 * self._entries // LOG_ENTRIES, 100 * max(self._len, 2 * self._signals_len) // LOG_LEN)
+
+    def needs_warning(self, earlier_percent: int) -> bool:
+        return self.percent >= _WARNING_FROM and self.percent // _WARNING_INTERVAL > earlier_percent // _WARNING_INTERVAL
