@@ -11,7 +11,7 @@ from unittest import mock
 
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
-from danube_tasks import Client, SyncClient, outbox, worker
+from danube_tasks import Client, ResultExpired, SyncClient, named, outbox, worker
 from danube_tasks.outbox import _loop, _plan, _store_thread
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._progress import Failure, Progress
@@ -38,6 +38,34 @@ class Case(RelayCase):
         self.relay(store, **options)
         self.addCleanup(resume.set)
         self.assertTrue(reached.wait(TIMEOUT_S))
+
+
+class Names(Case):
+    def test_a_name_starts_one_task_and_outlives_its_ticket(self) -> None:
+        with self.connect(autocommit=True) as connection, SyncClient(self.broker.url) as client:
+            tickets = [outbox.submit(connection, self.topic, value, task_name="order-42", track=True) for value in (1, 2)]
+            self.assertIsNone(outbox.task_id(connection, tickets[0], strict=True))
+            for member in ("order-42", {"name": 42}, {"name": ""}, {"name": "a", "restart": "no"}):
+                self.insert([3], attributes=json.dumps({"x-danube-named-task": member}))
+            self.relay()
+            self.drained()
+            self.assertEqual((self.values(), len(self.errors())), ([1], 4))
+            (task,) = {outbox.task_id(connection, ticket) for ticket in tickets}
+            self.sql("DELETE FROM danube_outbox")
+            self.assertRaises(ResultExpired, outbox.task_id, connection, tickets[0], strict=True)
+            self.assertIsNone(outbox.task_id(connection, tickets[0]))
+            self.logged("it has expired")
+            self.assertEqual(client.get(named(self.topic, "order-42")).id, task)
+
+    def test_a_takeover_stores_no_row_twice_among_many_named_ones(self) -> None:
+        with self.connect() as connection:
+            for value in range(150):
+                outbox.submit(connection, self.topic, value, task_name=str(value) if value % 2 else None)
+        self.stalled_relay("finish")
+        self.expire_claims()
+        self.relay()
+        self.drained()
+        self.assertEqual(self.values(), list(range(150)))
 
 
 class Rows(Case):

@@ -16,6 +16,7 @@ from danube_tasks import (
     SyncContext,
     TaskId,
     Worker,
+    named,
     outbox,
     run,
     step,
@@ -201,3 +202,22 @@ async def through_the_outbox(connection: object) -> None:
     assert_type(outbox.task_id(connection, outbox.submit(connection, "emails", 1)), str | None)
     outbox.submit(connection, send, 1)  # type: ignore[arg-type]
     await outbox.asubmit(connection, emails, 1)  # type: ignore[arg-type]
+
+
+async def sessions(client: Client, blocking: SyncClient, ctx: Context[Email], sync_ctx: SyncContext[Email]) -> Receipt:
+    assert_type(await client.submit(send, Email("a"), task_name="a", restart=True), TaskId[Receipt])
+    assert_type(await client.result(send.named("a")), Receipt)
+    assert_type(blocking.result(named(emails, "a")), Receipt)
+    assert_type(await client.signal(send.named("a"), "go", start=Email("a"), key="k", id="1"), TaskId[Receipt])
+    blocking.signal(named("emails", "a"), "go", start=1)
+    blocking.cancel(emails.named("a"))
+    await client.signal(send.named("a"), "go", start=1)  # type: ignore[arg-type]
+    await client.signal("emails@1", "go", start=1)  # type: ignore[call-overload]
+    await ctx.spawn("a", "emails", task_name="a")  # type: ignore[call-overload]
+    if sync_ctx.should_continue():
+        return sync_ctx.continue_with(1)  # type: ignore[arg-type]
+    return await ctx.continue_with(Email("b"))
+
+
+async def session_without_result(ctx: Context[int]) -> None:
+    return await ctx.continue_with(1)

@@ -20,7 +20,7 @@ import django
 from brokers import Process, free_address, wait_until
 from danube_tasks import Refused, SyncClient, TaskFailed, outbox
 from danube_tasks import worker as declare_worker
-from danube_tasks.django import UnknownTask, WorkerLost, enqueue_options
+from danube_tasks.django import UnknownTask, WorkerLost, enqueue_options, named
 from danube_tasks.outbox._store import Ending, Stored, Want
 from danube_tasks.outbox._table import SCHEMA
 from danube_tasks.testing import TestContext
@@ -341,6 +341,18 @@ class WithThreads(unittest.TestCase):
 
     def test_a_receiver_cannot_fail_a_task(self) -> None:
         self.assertEqual(self.worker.until(tasks.echo.enqueue("break the receiver")).status, "SUCCESSFUL")
+
+    def test_a_task_has_a_name_and_continues(self) -> None:
+        with enqueue_options(key="acme"), enqueue_options(task_name="order-42"):
+            result = tasks.gather.enqueue([])
+            self.assertRaisesRegex(ValueError, "a second task", tasks.echo.enqueue)
+        self.worker.wait_until(lambda: outbox.task_id(connection, result.id))
+        name = named(tasks.gather, "order-42")
+        self.assertEqual(client.get(name).key, "acme")
+        for parcel in (77, 78):
+            client.signal(name, "shipped", parcel)
+        self.assertEqual(self.worker.until(result).return_value, [77, 78])
+        self.assertEqual([event[0] for event in signals_of(result)].count("finished"), 1)
 
     def test_a_task_has_steps(self) -> None:
         check_steps(self, self.worker, tasks.fulfil)

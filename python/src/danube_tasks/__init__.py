@@ -22,7 +22,7 @@ from ._errors import (
 from ._message import Options
 from ._messaging.admin import Retried, ScheduleInfo
 from ._middleware import Middleware, Submission, around_handler, around_submit
-from ._queue import Queue
+from ._queue import Queue, named
 from ._retry import Retry
 from ._run import run
 from ._sentry import report_to_sentry
@@ -33,6 +33,7 @@ from ._subscription import Message, SubscribeOptions, Subscription
 from ._sync import SyncClient, SyncMessage, SyncSubscription
 from ._task import Attempt, TaskError, TaskEvent, TaskInfo, TaskPage
 from ._task_id import TaskId
+from ._task_name import SubmitOptions, TaskName
 from ._worker import Worker, worker, workflow
 
 __all__ = [
@@ -65,6 +66,7 @@ __all__ = [
     "StepFailed",
     "StepRefused",
     "Submission",
+    "SubmitOptions",
     "SubscribeOptions",
     "Subscription",
     "SyncClient",
@@ -76,6 +78,7 @@ __all__ = [
     "TaskFailed",
     "TaskId",
     "TaskInfo",
+    "TaskName",
     "TaskPage",
     "WaitTimeout",
     "Winner",
@@ -83,6 +86,7 @@ __all__ = [
     "around_handler",
     "around_submit",
     "current_task",
+    "named",
     "report_to_sentry",
     "run",
     "step",

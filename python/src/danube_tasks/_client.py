@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast, overload
 from urllib.parse import quote
 
 from ._messaging.admin import Retried, ScheduleInfo, retry_task, schedule_of, set_paused
@@ -35,16 +35,18 @@ from ._message import (
     whole,
 )
 from ._producer import Entry, Purpose
-from ._messaging.publisher import new_entry
-from ._queue import Data, Target, name_of, resolve
+from ._messaging.publisher import new_entry, new_message
+from ._messaging.names import Start
+from ._queue import Data, NamedTarget, Target, expected_from, name_of, resolve
 from ._messaging.results import Source
 from ._messaging.sending import sending
-from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions
+from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions, StartOptions, TaskRef
 from ._messaging.trees import Trees
 from ._step_types import OutputEvent, StepEntry, entry_of, event_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, TaskPage, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
+from ._task_name import NO_SESSIONS, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
 from ._workers.waiting import waiting_for_task
 from ._values.sizes import VALUE_LEN_MAX, check_signal
 from ._worker import Worker
@@ -56,6 +58,9 @@ T = TypeVar("T")
 
 # How long one request waits for output.
 _OUTPUT_WAIT_MS = 10_000
+_NO_START: Any = type("NoStart", (), {"__repr__": lambda self: "<no start>"})()
+# The gRPC status INVALID_ARGUMENT.
+_INVALID = 3
 
 
 class Client:
@@ -91,41 +96,49 @@ class Client:
             await on_io(backend.close())
 
     @overload
-    async def submit(self, topic: str, data: Any = None, **options: Unpack[Options]) -> str: ...
+    async def submit(self, topic: str, data: Any = None, **options: Unpack[SubmitOptions]) -> str: ...
     @overload
-    async def submit(self, topic: Target[D, R], data: Data[D], **options: Unpack[Options]) -> TaskId[R]: ...
+    async def submit(self, topic: Target[D, R], data: Data[D], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
     @overload
-    async def submit(self, topic: Target[None, R], **options: Unpack[Options]) -> TaskId[R]: ...
-    async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> str:
+    async def submit(self, topic: Target[None, R], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
+    async def submit(self, topic: Any, data: Any = None, **options: Unpack[SubmitOptions]) -> str:
         """Hands in a task, and returns its id once it is stored. A topic that is not there is made a task_queue.
 
         If `topic` is a `Worker` or a `Queue`, data of another type raises `InvalidPayload`, and `result` knows the result's type.
+        While a task has the `task_name`, this starts nothing, and returns that task's id.
         """
         name, expected = resolve(topic, data, options)
         name = topic_name(name)
         task: str = expecting(await sending("submit", name, data, options, partial(self._submit, name, data)), expected)
         return task
 
-    async def _submit(self, topic: str, data: Any, options: Options) -> str:
-        attributes = attributes_of(options)
-        entry = new_entry(Purpose.TASK, data, encode_labelled(data, attributes), attributes)
+    async def _submit(self, topic: str, data: Any, options: Options, signal: dict[str, Any] | None = None) -> str:
+        naming, attributes = split_options(options)
+        payload = encode_labelled(data, attributes)
+        if naming:
+            start = Start(topic, naming, new_message(payload, attributes), data, options.get("schema"), signal)
+            return await self._within("StartTask", on_io(self._backend().names.start(start), self._timeout_s))
+        if signal:
+            raise TypeError("a middleware has removed the `task_name` of a signal with `start`")
+        entry = new_entry(Purpose.TASK, data, payload, attributes)
         if options.get("expires") is not None and not (backend := self._backend()).skips_expires_probe:
             await self._within("ProbeTask", on_io(backend.require_expires(topic), self._timeout_s))
             backend.skips_expires_probe = True
         return await self._publish(topic, options.get("schema"), entry)
 
     @overload
-    async def result(self, task: TaskId[R], *, timeout: Duration | None = None, subscription: str = "") -> R: ...
+    async def result(self, task: TaskId[R] | TaskName[Any, R], *, timeout: Duration | None = None, subscription: str = "") -> R: ...
     @overload
     async def result(
-        self, task: str, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = ""
+        self, task: TaskRef, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = ""
     ) -> Any: ...
-    async def result(self, task: str, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = "") -> Any:
+    async def result(self, task: TaskRef, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = "") -> Any:
         """Waits until a task has ended, and returns what its worker returned, as a `result_type` or as its `TaskId` says.
 
         Raises `TaskFailed`, `ResultExpired` or `TimeoutError`. With `timeout=0` it checks once, and with None it has no limit.
-        A task that was retried has the result of its last retry.
+        A task that was retried or continued has the result of its last retry or successor.
         """
+        task = await self._id_of(task, None if timeout is None else seconds(timeout) or self._timeout_s)
         return await waiting_for_task(split_task_id(task)[0], partial(self._result, task, timeout, result_type, subscription))
 
     async def _result(self, task: str, timeout: Duration | None, result_type: Any, subscription: str) -> Any:
@@ -212,30 +225,72 @@ class Client:
         reply = await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
         return decode(reply.payload, content_type_of(reply.attributes), result_type)
 
-    async def cancel(self, root: str, *topics: str, reason: str = "") -> int:
-        """Cancels the task with this id and its descendants, or a tree: on `topics`, or wherever it has tasks.
+    async def cancel(self, root: TaskRef, *topics: str, reason: str = "") -> int:
+        """Cancels the task with this id or `TaskName` and its descendants, or a tree: on `topics`, or wherever it has tasks.
 
         From the return on nothing of it starts there. Tells how many tasks were taken from their workers.
         """
+        if isinstance(root, TaskName):
+            if not topics:
+                return await self._by_name(root, Trees(self._call).cancel_named(root, reason))
+            root = await self._root(root)
         return await Trees(self._call).cancel(root, topics, reason)
 
-    async def resume(self, task: str, answer: Any = None) -> None:
+    async def resume(self, task: TaskRef, answer: Any = None) -> None:
         """Has a parked task go on. The first answer counts; a second one is refused. A yes-or-no question takes a `bool`."""
-        await self._call("ResumeTask", task=task_id(task), answer=encode(answer)[0])
+        await self._by_name(task, self._call("ResumeTask", task=address_of(task), answer=encode(answer)[0]))
 
-    async def signal(self, task: str, name: str, value: Any = None, *, id: str | None = None, subscription: str = "", allow_large: bool = False) -> None:
+    @overload
+    async def signal(
+        self, task: TaskRef, name: str, value: Any = None, *, id: str | None = None, subscription: str = "", allow_large: bool = False
+    ) -> None: ...
+    @overload
+    async def signal(
+        self, task: NamedTarget[D, R], name: str, value: Any = None, *, start: Data[D], **options: Unpack[StartOptions]
+    ) -> TaskId[R]: ...
+    async def signal(
+        self,
+        task: Any,
+        name: str,
+        value: Any = None,
+        *,
+        id: str | None = None,
+        subscription: str = "",
+        allow_large: bool = False,
+        start: Any = _NO_START,
+        **options: Unpack[Options],
+    ) -> Any:
         """Sends a value to a task's `ctx.wait(name)`, whether or not it waits yet. It ignores a repeat with the same `id`.
 
         With `allow_large`, the value may be as large as a message, and not only 1 MiB.
+
+        With `start`, a name that has no unfinished task gets one, with that data and the `options` of a submit. The call then
+        returns the id of the task that has the signal.
         """
         payload, content_type = encode(value)
         check_signal(payload, allow_large)
         is_large = len(payload) > VALUE_LEN_MAX
         signal = {"name": name, "value": payload, "content_type": content_type, "id": id or secrets.token_hex(16)}
-        await _needing_steps(self._call("SignalTask", task=task_id(task), subscription=subscription, allow_large=is_large, **signal))
+        request = {**signal, "subscription": subscription, "allow_large": is_large}
+        if start is not _NO_START:
+            return await self._signal_with_start(task, request, start, options)
+        if options:
+            raise TypeError(f"`signal` takes no `{next(iter(options))}`; the options of a submit need `start`")
+        await self._by_name(task, _needing_steps(self._call("SignalTask", task=address_of(task), **request)))
 
-    async def steps(self, task: str, *, subscription: str = "") -> list[StepEntry]:
+    async def _signal_with_start(self, task: TaskRef, signal: dict[str, Any], data: Any, options: Options) -> Any:
+        if (name := as_name(task)) is None:
+            raise TypeError(f"`start` needs a name, and {task!r} is none; pass `named(queue, text)`")
+        if "task_name" in options or "restart" in options or signal["subscription"]:
+            raise TypeError("a signal with `start` takes no `task_name`, `restart` or `subscription`")
+        _, expected = resolve(name._queue, data, options)
+        with_name: Any = {**options, "task_name": name.text}
+        send = partial(self._submit, name.topic, data, signal=signal)
+        return expecting(await sending("submit", name.topic, data, with_name, send), expected)
+
+    async def steps(self, task: TaskRef, *, subscription: str = "") -> list[StepEntry]:
         """Returns the step log of a task. Raises `ResultExpired` if it is no longer kept."""
+        task = await self._id_of(task, self._timeout_s)
         entries: list[StepEntry] = []
         while True:
             page = await _needing_steps(self._call("ReadSteps", task=task_id(task), subscription=subscription, after=len(entries)))
@@ -245,11 +300,13 @@ class Client:
             if len(entries) >= page.len or not page.entries:
                 return entries
 
-    async def output(self, task: str, *, after: str | None = None, subscription: str = "") -> AsyncIterator[OutputEvent]:
+    async def output(self, task: TaskRef, *, after: str | None = None, subscription: str = "") -> AsyncIterator[OutputEvent]:
         """Yields what a task emits, from its start or after the event with this id, up to the event `end`. It has no time limit."""
-        request = {"task": task_id(task), "subscription": subscription, "wait_ms": _OUTPUT_WAIT_MS}
+        request = {"task": address_of(task), "subscription": subscription, "wait_ms": _OUTPUT_WAIT_MS}
         while True:
-            page = await _needing_steps(on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, **request)))
+            reading = on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, **request))
+            page = await self._by_name(task, _needing_steps(reading))
+            after = page.next_after or after
             for event in page.events:
                 after = event.id
                 yield event_of(event)
@@ -258,12 +315,12 @@ class Client:
             if page.has_ended:
                 return
 
-    async def output_url(self, task: str, *, ttl: Duration = "15 min", may_cancel: bool = False, base_url: str | None = None) -> str:
-        """Returns the URL at which a browser follows a task's output, with a token for this task only.
+    async def output_url(self, task: TaskRef, *, ttl: Duration = "15 min", may_cancel: bool = False, base_url: str | None = None) -> str:
+        """Returns the URL at which a browser follows a task's output, with a token for only it and its successors.
 
         `base_url` is the broker's HTTP address as the browser reaches it: by default DANUBE_HTTP_ADDR, or else port 8080.
         """
-        task = task_id(task)
+        task = task_id(await self._id_of(task, self._timeout_s))
         issued = await _needing_steps(self._call("IssueTaskToken", task=task, ttl_ms=max(1, millis(ttl)), may_cancel=may_cancel))
         base = self._backend().cluster.http_url(base_url or os.environ.get("DANUBE_HTTP_ADDR"))
         return f"{base}/v1/tasks{quote(task, safe='/@')}:output" + (issued.token and f"?access_token={quote(issued.token)}")
@@ -272,7 +329,8 @@ class Client:
         self,
         topic: str = "",
         *,
-        root: str = "",
+        root: TaskRef = "",
+        task_name: str = "",
         key: str = "",
         state: str = "",
         signal: str = "",
@@ -282,16 +340,19 @@ class Client:
         """Unfinished tasks, all of a tree, or the latest with a fairness, routing or deduplication `key`.
 
         `state` may also be a finished state, or "failed". `signal` selects the tasks that wait for it, and `needs_input` those
-        that wait for any signal or answer. Logs a warning if more tasks may match than it returns.
+        that wait for any signal or answer. `task_name` selects the task of each queue that has this name, even if it is
+        finished. Logs a warning if more tasks may match than it returns.
         """
-        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input)
+        task_name = task_name and check_task_name(task_name)
+        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input, task_name)
         return await Listing(self._call, filters).first(whole(limit))
 
     async def task_page(
         self,
         topic: str = "",
         *,
-        root: str = "",
+        root: TaskRef = "",
+        task_name: str = "",
         key: str = "",
         state: str = "",
         signal: str = "",
@@ -300,12 +361,13 @@ class Client:
         cursor: str | None = None,
     ) -> TaskPage:
         """Returns up to 1,000 of the same tasks, in a stable order. For more, repeat the call with the page's `next_cursor`."""
-        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input)
+        task_name = task_name and check_task_name(task_name)
+        filters = Filters(topic and topic_name(topic), await self._root(root), key, choice(state or ""), signal, needs_input, task_name)
         return await Listing(self._call, filters).page(whole(limit), cursor)
 
-    async def get(self, task: str) -> TaskInfo:
+    async def get(self, task: TaskRef) -> TaskInfo:
         """How a task stands; of several subscriptions, with the one that runs it."""
-        found = await self._call("ListTasks", task=task_id(task))
+        found = await self._by_name(task, self._call("ListTasks", task=address_of(task)))
         if not found.tasks:
             raise Refused("; ".join(found.gaps) or f"there is no task {task}")
         for gap in found.gaps:
@@ -355,7 +417,7 @@ class Client:
 
     async def retry(
         self,
-        task: str,
+        task: TaskRef,
         *,
         from_step: str | None = None,
         from_start: bool = False,
@@ -369,6 +431,7 @@ class Client:
         """
         if isinstance(new_keys, str):
             raise TypeError("`new_keys` takes a list of names")
+        task = await self._id_of(task, self._timeout_s)
         options = {"from_step": from_step, "from_start": from_start, "new_keys": new_keys, "again": again}
         request = {"task": task_id(task), "subscription": subscription or None, **options}
         return await self._within("RetryTask", on_io(retry_task(self._backend().cluster, self._timeout_s, request), self._timeout_s))
@@ -396,7 +459,27 @@ class Client:
         async with running(self, workers, seconds(grace)) as group:
             await on_io(group.serve())
 
-    async def _root(self, root: str) -> str:
+    async def _id_of(self, task: TaskRef, limit_s: float | None) -> str:
+        """Resolves a name, for a call whose requests must all concern the same task."""
+        if (name := as_name(task)) is None:
+            return cast(str, task)
+        found = await self._within("ResolveTask", on_io(self._backend().names.resolve(str(name)), limit_s), limit_s)
+        typed: str = expecting(found, expected_from(name._queue))
+        return typed
+
+    async def _by_name(self, task: TaskRef, call: Awaitable[T]) -> T:
+        """Explains the refusal of a broker that is too old, and takes a name for a malformed id."""
+        try:
+            return await call
+        except Refused as refusal:
+            if refusal._code == _INVALID and as_name(task) is not None and await on_io(self._backend().names.are_unknown(str(task))):
+                raise Refused(NO_SESSIONS) from None
+            raise
+
+    async def _root(self, root: TaskRef) -> str:
+        if isinstance(root, TaskName):
+            info = await self.get(root)
+            return info.first_task or info.id
         return await Trees(self._call).full_root(root)
 
     def _backend(self) -> Backend:

@@ -8,12 +8,12 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, cast, overload
 
 from ._current import CurrentTask
 from ._errors import LeaseLost, Refused
 from ._lease import Lease
-from ._message import PREFIX, Options, decode, topic_name
+from ._message import PARTITION, PREFIX, Options, decode, topic_name
 from ._messaging.blocking import blocking, blocking_overloaded
 from ._messaging.signatures import (
     D,
@@ -32,16 +32,18 @@ from ._messaging.signatures import (
     Wait,
     WaitAny,
 )
-from ._queue import Data, Declaration, Target, name_of, resolve
-from ._step_errors import ChildFailed
+from ._queue import Data, Target, check_arrival, expected_from, name_of, resolve
+from ._step_errors import ChildFailed, StepRefused
 from ._step_types import Child, ParentEnd, Returned, Signal, Winner
 from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
+from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in
 from ._steps.function import call_step_function, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
-from ._task_id import UNTYPED, TaskId
+from ._task_id import TaskId
+from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions
 from ._transport.io import block, on_io
 from ._values import codec
 from ._values.attributes import InheritedKey
@@ -109,6 +111,7 @@ class Context(Generic[T]):
     """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
 
     _schema: Schema | None = None
+    _data_type: Any = Any
     _has_timed_out = False
     _is_request = False
     _is_shutting_down = False
@@ -184,6 +187,11 @@ class Context(Generic[T]):
         """Its tree, which is named after itself unless it was submitted into one."""
         return self.attributes.get(PREFIX + "root-msg-id", self.id)
 
+    @cached_property
+    def task_name(self) -> str | None:
+        """The name under which it was started, if any."""
+        return self.attributes.get(NAME_ATTRIBUTE)
+
     @property
     def parent_end(self) -> ParentEnd | None:
         """For a deferred task, which task has deferred it and how that has ended."""
@@ -230,16 +238,15 @@ class Context(Generic[T]):
         raise Parked(encodable(str(reason))[:1024], timeout_ms, _bounded(default), bool(yes_or_no))
 
     @overload
-    async def submit(self, topic: str, data: Any = None, **options: Unpack[Options]) -> str: ...
+    async def submit(self, topic: str, data: Any = None, **options: Unpack[SubmitOptions]) -> str: ...
     @overload
-    async def submit(self, topic: Target[D, R], data: Data[D], **options: Unpack[Options]) -> TaskId[R]: ...
+    async def submit(self, topic: Target[D, R], data: Data[D], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
     @overload
-    async def submit(self, topic: Target[None, R], **options: Unpack[Options]) -> TaskId[R]: ...
-    async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> str:
+    async def submit(self, topic: Target[None, R], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
+    async def submit(self, topic: Any, data: Any = None, **options: Unpack[SubmitOptions]) -> str:
         """Submits a task below this one, in its tree."""
-        if self._policy:
-            options = self._with_tenant(options)
-        task: str = await self._send_below(data, options, lambda below: self.client.submit(topic, data, **below))
+        inherited = self._with_tenant(options) if self._policy else options
+        task: str = await self._send_below(data, inherited, lambda below: self.client.submit(topic, data, **below))
         return task
 
     @overload
@@ -376,7 +383,7 @@ class Context(Generic[T]):
         """Starts a child for each item, like `spawn`."""
         if isinstance(items, str | bytes | Mapping):
             raise TypeError(f"`spawn_many` takes a list with the data of each child, not a {type(items).__name__}")
-        expected = topic._expected() if isinstance(topic, Declaration) else UNTYPED
+        expected = expected_from(topic)
         build = partial(self._child_messages, topic, options)
         return await self._durable().spawn(name, topic_name(name_of(topic)), list(items), expected, build)
 
@@ -410,11 +417,34 @@ class Context(Generic[T]):
         """Submits a task below this one, atomically with this task's success. If the handler fails, nothing is submitted."""
         await self._durable().submit_with_ack(topic_name(name_of(topic)), data, partial(self._child_messages, topic, options))
 
+    async def should_continue(self) -> bool:
+        """Returns whether the step log has become long enough for `continue_with`. A replay gets the same answer."""
+        return await self._durable().should_continue()
+
+    # It returns None. Unlike None, `Any` and `NoReturn`, this annotation lets a handler of any type return it under strict mypy.
+    async def continue_with(self, data: T) -> R:
+        """Has a successor with this data and an empty log take over, with the ack. Write `return await ctx.continue_with(data)`.
+
+        The successor gets the name, the key, the priority, the deferred tasks and the signals that were not taken."""
+        if self._is_request:
+            raise StepRefused(CONTINUE, "Invalid", "a request cannot continue; use `submit` and `result`")
+        check_arrival(data, self._data_type, {})
+        topic = PARTITION.sub("", topic_name(self.id.partition("@")[0]))
+
+        async def build() -> Any:
+            setting = await self._durable().schema(topic, None)
+            with CurrentTask(self):
+                return await child_message(topic, data, {}, setting)
+
+        await self._durable().continue_with(topic, build)
+        return cast(R, None)
+
     async def emit(self, chunk: Any, *, part: str | None = None) -> None:
         """Adds a JSON value to the task's output, and returns once it is buffered.
 
-        `part` is the name of the running step, or else `main`. A run of the handler replaces each part that it emits to."""
-        await self._durable().emit(chunk, part)
+        `part` is the name of the running step, or else `main`, and in a successor ends with `@OFFSET`.
+        A run of the handler replaces each part that it emits to."""
+        await self._durable().emit(chunk, part, is_successor=FIRST_TASK_ATTRIBUTE in self.attributes)
 
     def _durable(self) -> Steps:
         if self.cancelled:
@@ -554,6 +584,11 @@ class SyncContext(Generic[T]):
     emit = blocking(Context.emit)
     patched = blocking(Context.patched)
     defer: Defer = blocking_overloaded(Context.defer)
+    should_continue = blocking(Context.should_continue)
+
+    def continue_with(self, data: T) -> R:  # type: ignore[type-var]
+        """Like `Context.continue_with`. Write `return ctx.continue_with(data)`."""
+        return block(self._inner.continue_with(data))
 
     def race(self, *calls: Callable[[Context[T]], Awaitable[Any]]) -> Winner[Any]:
         """Like `Context.race`. Each function gets an asynchronous context: `lambda c: c.wait("approval")`."""

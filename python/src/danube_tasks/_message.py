@@ -104,6 +104,8 @@ def attributes_of(options: Options) -> dict[str, str]:
     attributes = checked(options.get("attributes"))
     for option, value in options.items():
         if option not in Options.__optional_keys__:
+            if option in ("task_name", "restart"):
+                raise TypeError(f"only `submit` takes `{option}`; other calls cannot give their task a name")
             raise TypeError(f"`{option}` is no option of a task; there are {', '.join(Options.__annotations__)}")
         if option in _ATTRIBUTES and value is not None:
             name, convert = _ATTRIBUTES[option]

@@ -3,21 +3,15 @@
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
 from ._errors import InvalidPayload, Refused
 from ._message import Options, topic_name
 from ._task_id import UNTYPED, Expected, R_co
+from ._task_name import T_co, TaskName
 from ._values.codec import content_type_of, decode, encode_labelled
 from ._values.floats import non_finite
 from ._values.intact import check_intact
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=Any)
-else:
-    T_co = TypeVar("T_co", covariant=True)
 
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -37,6 +31,13 @@ class Target(Protocol[T_contra, Result_co]):
     def _result(self) -> Result_co: ...
 
 
+class NamedTarget(Target[T_contra, Result_co], Protocol):
+    """A `TaskName` in such a queue."""
+
+    @property
+    def text(self) -> str: ...
+
+
 class Declaration(Generic[T_co, R_co]):
     """What a `Queue` and a `Worker` have in common.
 
@@ -52,6 +53,10 @@ class Declaration(Generic[T_co, R_co]):
         def _accept(self, data: T_co) -> None: ...  # type: ignore[misc]
 
         def _result(self) -> R_co: ...
+
+    def named(self, text: str) -> TaskName[T_co, R_co]:
+        """Returns the address of this queue's task with that name, which need not exist yet."""
+        return named(self, text)
 
     def _data_type(self) -> Any:
         raise NotImplementedError
@@ -104,6 +109,21 @@ def name_of(target: object) -> str:
     if "*" in target.topic:
         raise Refused(f"{target.topic} is a pattern; name one of its queues, by text or as Queue[Data, Result](name)")
     return target.topic
+
+
+@overload
+def named(topic: str, text: str) -> TaskName[Any, Any]: ...
+@overload
+def named(topic: Declaration[T_co, R_co], text: str) -> TaskName[T_co, R_co]: ...
+def named(topic: object, text: str) -> TaskName[Any, Any]:
+    """Returns the address of a queue's task with that name, which need not exist yet."""
+    name: TaskName[Any, Any] = TaskName(name_of(topic), text)
+    vars(name)["_queue"] = topic
+    return name
+
+
+def expected_from(target: object) -> Expected:
+    return target._expected() if isinstance(target, Declaration) else UNTYPED
 
 
 def resolve(target: object, data: Any, options: Options) -> tuple[str, Expected]:

@@ -8,7 +8,7 @@ from typing import Any, Self, Unpack
 
 from ._client import Client
 from ._messaging.blocking import blocking, blocking_overloaded, in_background
-from ._messaging.signatures import Request, Result, Schedule, Submit
+from ._messaging.signatures import Request, Result, Schedule, SendSignal, Submit, TaskRef
 from ._step_types import OutputEvent
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._transport.io import block
@@ -90,7 +90,7 @@ class SyncClient:
     publish = blocking(Client.publish)
     cancel = blocking(Client.cancel)
     resume = blocking(Client.resume)
-    signal = blocking(Client.signal)
+    signal: SendSignal = blocking_overloaded(Client.signal)
     steps = blocking(Client.steps)
     output_url = blocking(Client.output_url)
     tasks = blocking(Client.tasks)
@@ -103,7 +103,7 @@ class SyncClient:
     pause_queue = blocking(Client.pause_queue)
     resume_queue = blocking(Client.resume_queue)
 
-    def output(self, task: str, *, after: str | None = None, subscription: str = "") -> Iterator[OutputEvent]:
+    def output(self, task: TaskRef, *, after: str | None = None, subscription: str = "") -> Iterator[OutputEvent]:
         """Yields what a task emits, like `Client.output`."""
         events = self._inner.output(task, after=after, subscription=subscription)
 

@@ -127,6 +127,26 @@ class TaskInfo:
         """Whether it waits for more signals than `signals` names."""
         return False
 
+    @cached_property
+    def task_name(self) -> str:
+        """The name under which it was started."""
+        return ""
+
+    @cached_property
+    def continued_as(self) -> str:
+        """The id of its successor, after `ctx.continue_with`."""
+        return ""
+
+    @cached_property
+    def first_task(self) -> str:
+        """For a successor, the id of the first task of its chain."""
+        return ""
+
+    @cached_property
+    def untaken_signals(self) -> dict[str, int]:
+        """For a finished task, how many signals of each name it has neither taken nor passed on."""
+        return {}
+
 
 @dataclass(frozen=True)
 class TaskPage:
@@ -149,6 +169,8 @@ def info_of(task: Any) -> TaskInfo:
     vars(info).update(retried_as=task.retried_as, retry_of=task.retry_of, duplicate_of=task.duplicate_of or None)
     has_unnamed_signals = task.has_unnamed_signals or (task.awaits == "signal" and not task.signals)
     vars(info).update(key=task.key, signals=tuple(task.signals), has_unnamed_signals=has_unnamed_signals)
+    vars(info).update(task_name=task.task_name, continued_as=task.continued_as, first_task=task.first_task)
+    vars(info).update(untaken_signals=dict(task.untaken_signals))
     return info
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import copy
+import hashlib
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from ._steps.branches import current_branch
 from ._steps.store import StepStore
 from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
+from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions, check_task_name, split_options
 from ._transport.io import block, is_blocking, unblocked
 from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled
 from ._values.duration import Duration, millis
@@ -36,6 +38,7 @@ _NOT_RESUMED: Any = object()
 _DEFAULT_ID = "/default/test@0"
 # Carries the delay of a child in virtual milliseconds, since its time of delivery is by the real clock.
 _DELAY = PREFIX + "test-delay-ms"
+_NOT_INHERITED = (CONTENT_TYPE, PAYLOAD_TYPE, PREFIX + "checkpoint-b64", PREFIX + "answer-b64")
 
 
 @dataclass(frozen=True)
@@ -81,8 +84,11 @@ class TestContext(Context[Any]):
         signals: Mapping[str, Any] | None = None,
         workers: Iterable[Worker] = (),
         log: str | os.PathLike[str] | None = None,
+        task_name: str | None = None,
     ) -> None:
         labelled = dict(attributes or {})
+        if task_name is not None:
+            labelled[NAME_ATTRIBUTE] = check_task_name(task_name)
         if checkpoint is not None:
             labelled[PREFIX + "checkpoint-b64"] = base64.b64encode(encode(checkpoint, merges_keys=True)[0]).decode()
         if answer is not _NOT_RESUMED:
@@ -97,6 +103,8 @@ class TestContext(Context[Any]):
         self._replies = {topic_name(name_of(topic)): reply for topic, reply in (replies or {}).items()}
         self.deliveries = 0
         """How often `run` has called the handler."""
+        self.successor: TestContext | None = None
+        """After `continue_with`, the context of the next task, with the signals that are left. It has not run yet."""
         self._workers = {worker.topic: worker for worker in workers}
         self._store = MemoryStore()
         self._store.on_spawn = self._list_tasks
@@ -162,7 +170,9 @@ class TestContext(Context[Any]):
                 result: R = await self._deliver(worker, delivery)
                 if replay:
                     delivery._check_replay(used)
-                self._publish_deferred("done")
+                self.successor = delivery._next_task()
+                if self.successor is None:
+                    self._publish_deferred("done")
                 return result
             except Held as held:
                 if used:
@@ -194,10 +204,11 @@ class TestContext(Context[Any]):
         self.submitted.append(submitted)
         self._with_ack.append(submitted)
 
-    async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> Any:
+    async def submit(self, topic: Any, data: Any = None, **options: Unpack[SubmitOptions]) -> Any:
         self._check_may_act()
         name, expected = resolve(topic, data, options)
-        encode_labelled(data, attributes_of(options))
+        _, attributes = split_options(options)
+        encode_labelled(data, attributes)
         self.submitted.append(Submitted(name, data, options))
         return expecting(f"{topic_name(name)}@{len(self.submitted) - 1}", expected)
 
@@ -211,12 +222,45 @@ class TestContext(Context[Any]):
         result_type: Any = Any,
         **options: Unpack[Options],
     ) -> Any:
+        # Refuses a name, which `submit` would take.
+        attributes_of(options)
         task = await self.submit(topic, data, **options)
         topic = name_of(topic)
         reply = self._replies.get(topic_name(topic), NoResponder(f"the test context has no entry for {topic!r} in `replies`"))
         if isinstance(reply, BaseException):
             raise reply
         return decode(*encode(reply), expected_of(task).result_type() if result_type is Any else result_type)
+
+    async def continue_with(self, data: Any) -> Any:
+        await super().continue_with(data)
+        # A test may call the handler directly, without `run`.
+        self.successor = self._next_task()
+
+    def _next_task(self) -> "TestContext | None":
+        if self._steps is None or (step := self._steps.continuing.successor) is None:
+            return None
+        message = step.spawn.messages[0]
+        offset = self.id.rpartition("@")[2]
+        successor = TestContext(
+            id=f"{step.spawn.topic}@{int(offset) + 1 if offset.isdecimal() else 1}",
+            idempotency_key=f"test:{hashlib.sha256(self.idempotency_key.encode()).hexdigest()[:32]}",
+            replies=self._replies,
+            client=self.client,
+            workers=self._workers.values(),
+        )
+        inherited = {name: value for name, value in self.attributes.items() if name not in _NOT_INHERITED}
+        successor.attributes = {
+            PREFIX + "root-msg-id": self.root,
+            FIRST_TASK_ATTRIBUTE: offset,
+            **inherited,
+            **message.attributes,
+        }
+        successor.payload = message.payload
+        successor.data = successor._decode(self._data_type)
+        successor._built = self._built
+        unread = [entry for entry in self._store.entries[self._steps.log.replay.seen :] if entry.kind == "signal"]
+        successor._store.succeed(self._store, [*self._steps.continuing.untaken_signals(), *unread])
+        return successor
 
     async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
         if status is not None:
@@ -271,8 +315,9 @@ class TestContext(Context[Any]):
     async def _deliver(self, worker: Worker, delivery: "TestContext") -> Any:
         try:
             result = await delivery._call(worker)
-            if delivery._steps and (refusal := await self._store.append(Settle.FromString(delivery._steps.entries_for_ack()))):
-                raise StepRefused("submit_with_ack", *refusal)
+            settle = Settle.FromString(delivery._steps.entries_for_ack() if delivery._steps else b"")
+            if settle.records and (refusal := await self._store.append(settle)):
+                raise StepRefused(settle.records[-1].step.name, *refusal)
             return result
         except BaseException:
             dropped = set(map(id, delivery._with_ack))
@@ -329,6 +374,9 @@ class TestContext(Context[Any]):
             outcome = of_exception(reply) if isinstance(reply, BaseException) else of_return(reply, False, True, len_max=len_max)
         elif topic in workers:
             outcome = await child._run_attempts(workers[topic], self._store.restarts)
+            while child.successor:
+                child = child.successor
+                outcome = await child._run_attempts(workers[topic], self._store.restarts)
         else:
             raise LookupError(f"the test context has nothing for a child on {topic}; add it to `workers` or `replies`")
         entry = EntryMessage(kind="outcome", index=spawned.entry.index, name=spawned.entry.name, child=spawned.number)

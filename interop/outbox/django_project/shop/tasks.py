@@ -104,6 +104,14 @@ def fulfil(order: str) -> list[Any]:
 
 
 @api.task
+def gather(parcels: list[int]) -> list[int]:
+    ctx = current_context()
+    if len(parcels) == 2:
+        return parcels
+    return ctx.continue_with({**ctx.data, "args": [[*parcels, ctx.wait("shipped")]]})
+
+
+@api.task
 async def fulfil_async(order: str) -> list[Any]:
     ctx = current_task()
     return [await ctx.step("charge", sync_to_async(charge), order), await ctx.wait("shipped")]

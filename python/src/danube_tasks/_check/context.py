@@ -13,6 +13,7 @@ from .._step_types import Child
 from .._steps.children import failure_of
 from .._steps.store import DryRun, StepStore
 from .._steps.test_store import MemoryStore
+from .._task_name import as_name
 from .unfinished import Unfinished
 
 
@@ -31,6 +32,10 @@ class DryClient(Client):
     async def submit(self, topic: Any, *arguments: Any, **options: Any) -> Any:
         return f"{topic_name(name_of(topic))}@0"
 
+    async def signal(self, task: Any, *arguments: Any, **options: Any) -> Any:
+        name = as_name(task) if "start" in options else None
+        return f"{name.topic}@0" if name else None
+
     async def cancel(self, *arguments: Any, **options: Any) -> int:
         return 0
 
@@ -38,7 +43,7 @@ class DryClient(Client):
         pass
 
     publish = submit
-    resume = signal = schedule = unschedule = _drop
+    resume = schedule = unschedule = _drop
 
     def _backend(self) -> NoReturn:
         self.has_needed_broker = True

@@ -10,10 +10,9 @@ from .._cluster import Cluster
 from .._errors import Away, DanubeError, Refused
 from .._transport.io import log
 from .backend import TASKS
+from .names import UNIMPLEMENTED
 
 _TASK_ADMIN = "/danube.task.v1.TaskAdmin/"
-# The gRPC status of a call that the broker does not have.
-_UNIMPLEMENTED = 12
 
 
 @dataclass(frozen=True)
@@ -81,6 +80,6 @@ def _needing_upgrade() -> Iterator[None]:
     try:
         yield
     except Refused as refusal:
-        if refusal._code == _UNIMPLEMENTED:
+        if refusal._code == UNIMPLEMENTED:
             raise Refused("the broker runs a version that lacks this call; upgrade it, or use `danube ctl`") from None
         raise

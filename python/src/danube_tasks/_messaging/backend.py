@@ -12,6 +12,7 @@ from .._message import PREFIX
 from .._producer import Purpose
 from .._replies import Replies
 from .._transport.io import io_thread, spawn
+from .names import Names
 from .publisher import Publisher, new_entry
 from .registry import Registry
 from .results import Results
@@ -27,6 +28,7 @@ class Backend:
         self.cluster = Cluster(url, token, ca, timeout_s)
         self.registry = Registry(self.cluster)
         self.publisher = Publisher(self.cluster, self.registry)
+        self.names = Names(self.cluster, self.registry)
         self.results = Results(self.cluster)
         # Set by the callers, so that a later submit does not overtake those that wait for the probe.
         self.skips_expires_probe = False

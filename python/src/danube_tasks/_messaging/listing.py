@@ -6,6 +6,7 @@ from typing import Any
 
 from .._errors import Refused
 from .._task import TaskInfo, TaskPage, info_of
+from .._task_name import NO_SESSIONS
 from .._transport.io import log
 
 _LIMIT_DEFAULT = 100
@@ -20,6 +21,7 @@ class Filters:
     state: str
     signal: str
     needs_input: bool
+    task_name: str
 
 
 class Listing:
@@ -73,6 +75,8 @@ class Listing:
         found = await self._call("ListTasks", **asdict(filters), limit=min(limit, _PAGE_LEN_MAX), cursor=cursor)
         if filters.key and not found.is_by_key:
             raise Refused("the broker runs a version that cannot search tasks by key; upgrade it")
+        if filters.task_name and not found.knows_paging:
+            raise Refused(NO_SESSIONS)
         if (cursor or filters.signal or filters.needs_input) and not found.knows_paging:
             raise Refused("the broker runs a version that cannot list tasks in pages or by what they wait for; upgrade it")
         return found

@@ -43,6 +43,15 @@ def set_encoded(message: Any, payload: bytes, schema: Schema) -> None:
     message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
 
 
+def enforce_schema(topic: str, message: Any, value: Any, setting: TopicSchema | None) -> None:
+    """Encodes a task that does not go through a `Route`, if its queue enforces a schema."""
+    if setting and setting.is_enforced:
+        try:
+            set_encoded(message, setting.schema.encode(value), setting.schema)
+        except (ValueError, DanubeError) as error:
+            raise Refused(f"{topic}: {error}") from None
+
+
 class Route:
     """The producers and the schema of one topic."""
 

@@ -1,18 +1,22 @@
 """The types of the calls that have overloads. `blocking` cannot derive those of their blocking forms."""
 
 from collections.abc import Iterable
-from typing import Any, Literal, Protocol, TypeVar, Unpack, overload
+from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
 
 from .._message import Options
-from .._queue import Data, Target
+from .._queue import Data, NamedTarget, Target
 from .._step_errors import ChildFailed
 from .._step_types import Child, Signal
 from .._task_id import TaskId
+from .._task_name import SubmitOptions, TaskName
 from .._values.duration import Duration
 
 D = TypeVar("D")
 R = TypeVar("R")
 V = TypeVar("V")
+
+TaskRef: TypeAlias = str | TaskName[Any, Any]
+"""An id, a name, or the text of one."""
 
 
 class RequestOptions(Options, total=False):
@@ -33,13 +37,36 @@ class ScheduleOptions(Options, total=False):
     every: Duration | None
 
 
+class StartOptions(Options, total=False):
+    id: str | None
+    allow_large: bool
+
+
+class SendSignal(Protocol):
+    @overload
+    def __call__(
+        self,
+        task: TaskRef,
+        name: str,
+        value: Any = None,
+        *,
+        id: str | None = None,
+        subscription: str = "",
+        allow_large: bool = False,
+    ) -> None: ...
+    @overload
+    def __call__(
+        self, task: NamedTarget[D, R], name: str, value: Any = None, *, start: Data[D], **options: Unpack[StartOptions]
+    ) -> TaskId[R]: ...
+
+
 class Submit(Protocol):
     @overload
-    def __call__(self, topic: str, data: Any = None, **options: Unpack[Options]) -> str: ...
+    def __call__(self, topic: str, data: Any = None, **options: Unpack[SubmitOptions]) -> str: ...
     @overload
-    def __call__(self, topic: Target[D, R], data: Data[D], **options: Unpack[Options]) -> TaskId[R]: ...
+    def __call__(self, topic: Target[D, R], data: Data[D], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
     @overload
-    def __call__(self, topic: Target[None, R], **options: Unpack[Options]) -> TaskId[R]: ...
+    def __call__(self, topic: Target[None, R], **options: Unpack[SubmitOptions]) -> TaskId[R]: ...
 
 
 class Request(Protocol):
@@ -53,9 +80,11 @@ class Request(Protocol):
 
 class Result(Protocol):
     @overload
-    def __call__(self, task: TaskId[R], *, timeout: Duration | None = None, subscription: str = "") -> R: ...
+    def __call__(self, task: TaskId[R] | TaskName[Any, R], *, timeout: Duration | None = None, subscription: str = "") -> R: ...
     @overload
-    def __call__(self, task: str, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = "") -> Any: ...
+    def __call__(
+        self, task: TaskRef, *, timeout: Duration | None = None, result_type: Any = Any, subscription: str = ""
+    ) -> Any: ...
 
 
 class Schedule(Protocol):

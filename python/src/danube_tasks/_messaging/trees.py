@@ -7,6 +7,7 @@ from typing import Any
 
 from .._errors import Refused
 from .._message import PARTITION, task_id, topic_name
+from .._task_name import TaskName, spells_name
 from .._transport.io import log
 
 _SHORT_ID = re.compile(r"[^/].*@[0-9]+")
@@ -22,6 +23,8 @@ class Trees:
 
     async def full_root(self, root: str, topics: Sequence[str] = ()) -> str:
         """Expands a short task id. A tree may have any name, so an existing tree that is called `jobs@7` wins."""
+        if spells_name(root):
+            log.warning("the text %r stands for a tree here; for the task with that name, pass `named(queue, text)`", root)
         if not _SHORT_ID.fullmatch(root):
             return root
         with suppress(Refused):
@@ -52,8 +55,13 @@ class Trees:
             raise Refused(f"no task of {root!r} was found where this client may read; name its topics")
         return sum(interrupted.values())
 
+    async def cancel_named(self, name: TaskName[Any, Any], reason: str) -> int:
+        return self._report(await self._call("CancelTasks", topic=name.topic, task_name=name.text, reason=reason), str(name))
+
     async def _cancel_on(self, topic: str, root: str, reason: str) -> int:
-        cancelled = await self._call("CancelTasks", topic=topic, root=root, reason=reason)
+        return self._report(await self._call("CancelTasks", topic=topic, root=root, reason=reason), root)
+
+    def _report(self, cancelled: Any, root: str) -> int:
         if cancelled.is_incomplete:
             log.warning("descendants of %r may go on: not all could be found, or this client may not cancel them", root)
         return int(cancelled.interrupted)

@@ -150,6 +150,15 @@ class Branches:
     def is_main(self) -> bool:
         return current_branch() == self._main
 
+    async def has_unfinished(self) -> bool:
+        """Returns whether another branch has made a call, and has neither ended nor been cancelled."""
+        if self.has_others and not is_blocking():
+            # A cancellation reaches the tasks that a branch has started.
+            await let_branches_run()
+        with self._lock:
+            has_thread_in_call = self.running + len(self._waiters) > len(self._tasks_in_calls)
+            return has_thread_in_call or any(not (task.done() or task.cancelling()) for task in self._began)
+
     def park(self, parked: Parked) -> None:
         """Decides the park. The caller has the lock."""
         self._park = parked

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from .._errors import DanubeError, InvalidPayload, Refused
+from .._errors import InvalidPayload
 from .._message import PREFIX, Options, attributes_of
-from .._messaging.publisher import new_message, set_encoded
+from .._messaging.publisher import enforce_schema, new_message
 from .._messaging.registry import TopicSchema
 from .._messaging.sending import sending
 from .._step_errors import ChildFailed
@@ -29,11 +29,7 @@ async def child_message(topic: str, data: Any, options: Options, setting: TopicS
     async def build(final: Options) -> None:
         attributes = attributes_of(final)
         message = new_message(encode_labelled(data, attributes), attributes)
-        if setting and setting.is_enforced:
-            try:
-                set_encoded(message, setting.schema.encode(data), setting.schema)
-            except (ValueError, DanubeError) as error:
-                raise Refused(f"{topic}: {error}") from None
+        enforce_schema(topic, message, data, setting)
         built.append(message)
 
     await sending("submit", topic, data, options, build)

@@ -129,6 +129,8 @@ def _hashed(texts: list[str]) -> str:
 
 
 def _encoded(argument: Any) -> str | None:
+    if type(argument) is str:
+        return _write(argument)
     # Another thread may be changing it.
     with suppress(Exception):
         try:
@@ -175,7 +177,7 @@ class _Copier:
         depth += 1
         if issubclass(kind, dict):
             return {self._key(key, depth): self.copy(item, depth) for key, item in value.items()}
-        items = [self.copy(item, depth) for item in value]
+        items = [item if type(item) is str else self.copy(item, depth) for item in value]
         return sorted(map(_write, items)) if issubclass(kind, (set, frozenset)) else items
 
     def _key(self, key: Any, depth: int) -> str:

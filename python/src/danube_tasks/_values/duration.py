@@ -5,6 +5,7 @@ import re
 from contextlib import suppress
 from datetime import date, timedelta
 from fractions import Fraction
+from functools import lru_cache
 
 Duration = float | timedelta | str
 
@@ -52,6 +53,8 @@ def stored_rate(given: object) -> str:
     return text
 
 
+# A replay parses the timeout of each earlier wait again.
+@lru_cache(maxsize=256)
 def _parse(given: str) -> int:
     text = given.strip().lower()
     if re.fullmatch(rf"{_NUMBER}\s*M", given.strip()):

@@ -44,6 +44,11 @@ async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
         await ctx._own_steps().begin()
     try:
         result = await worker(ctx)
+        # As a result, it would end the session without a successor.
+        if inspect.iscoroutine(result) and result.__name__ == "continue_with":
+            result = await result
+        if ctx._steps:
+            await ctx._steps.check_return(result)
     except BaseException as error:
         if ctx._steps:
             await ctx._steps.end(error, ctx._is_final)
@@ -63,6 +68,8 @@ def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
         if inspect.iscoroutine(result):
             result.close()
             raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
+        if ctx._steps:
+            block(ctx._steps.check_return(result))
     except BaseException as error:
         if ctx._steps:
             block(ctx._steps.end(error, ctx._is_final))

@@ -288,7 +288,7 @@ class Runner:
         if isinstance(outcome, Success) and outcome.entries:
             settle = Settle.FromString(outcome.entries)
             _add_ack(settle, job.ctx._lease, stored)
-            spawn(self._end_with(job, settle, settle.records[0].step.name))
+            spawn(self._end_with(job, settle, settle.records[-1].step.name))
         else:
             _ack(job.ctx._lease, stored)
 

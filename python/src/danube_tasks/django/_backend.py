@@ -11,7 +11,7 @@ from django.db import connections
 
 from .. import outbox
 from .._errors import InvalidPayload, Refused
-from .._message import Options as SubmitOptions
+from .._task_name import TaskName
 from .._transport.io import block
 from .._values.json import loads
 from ..outbox._checks import check_topic
@@ -19,7 +19,7 @@ from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoes
 from ._call import TASK_ATTRIBUTE, Call, priority_class
 from ._checks import check_backend
 from ._declared import find_task, import_tasks, remember
-from ._extensions import enqueue_key
+from ._extensions import block_options
 from ._options import Options, parse_options, results_client
 from ._results import Progress, fetch_task, progress_of, refused, task_result
 
@@ -59,14 +59,13 @@ class Backend(BaseTaskBackend):
         except Refused as refusal:
             raise InvalidTask(f"Queue {task.queue_name!r} is not valid for backend: {refusal}") from None
         call = Call.of(task, args, kwargs, self.alias)
-        options: SubmitOptions = {"attributes": {TASK_ATTRIBUTE: call.task}}
-        if (key := enqueue_key.get()) is not None:
-            options["key"] = key
-        if call.priority:
-            options["priority"] = priority_class(call.priority)
-        if call.run_after and call.enqueued_at and call.run_after > call.enqueued_at:
-            options["at"] = call.run_after
-        ticket = outbox.submit(connections[self._options.database_alias()], topic, call, track=True, **options)
+        with block_options() as options:
+            options["attributes"] = {TASK_ATTRIBUTE: call.task}
+            if call.priority:
+                options["priority"] = priority_class(call.priority)
+            if call.run_after and call.enqueued_at and call.run_after > call.enqueued_at:
+                options["at"] = call.run_after
+            ticket = outbox.submit(connections[self._options.database_alias()], topic, call, track=True, **options)
         result = task_result(ticket, task, call, Progress())
         signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -116,3 +115,11 @@ class Backend(BaseTaskBackend):
         else:
             raise TaskResultDoesNotExist(f"{enqueued.id} is no longer kept by the broker")
         return task_result(enqueued.id, enqueued.task, enqueued.call, progress)
+
+
+def named(task: Task, text: str) -> TaskName[Any, Any]:
+    """Returns the address that `enqueue_options(task_name=text)` gives a call of `task`. Its queue's tasks share the names."""
+    backend = task.get_backend()
+    if not isinstance(backend, Backend):
+        raise TypeError(f"the backend {task.backend!r} is not Danube's, so its tasks have no names")
+    return TaskName(backend._options.topic(task.queue_name), text)

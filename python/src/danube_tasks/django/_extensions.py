@@ -1,26 +1,60 @@
-"""What Django's tasks API has no argument for: the key of a task, and its steps."""
+"""What Django's tasks API has no argument for: the key and the name of a task, and its steps."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any
 
 from .._context import SyncContext
 from .._current import current_task
+from .._task_name import Naming, SubmitOptions, split_options
 
-enqueue_key: ContextVar[str | None] = ContextVar("danube_enqueue_key", default=None)
+_INHERITED: Any = object()
+
+
+@dataclass
+class _Name:
+    naming: Naming
+    is_used: bool = False
+
+
+_key: ContextVar[str | None] = ContextVar("danube_enqueue_key", default=None)
+_name: ContextVar[_Name | None] = ContextVar("danube_enqueue_name", default=None)
 
 
 @contextmanager
-def enqueue_options(*, key: str | None) -> Iterator[None]:
-    """Gives a fairness key, such as a tenant's name, to the tasks that the block enqueues. Other backends ignore it."""
+def enqueue_options(*, key: str | None = _INHERITED, task_name: str | None = None, restart: bool = False) -> Iterator[None]:
+    """Gives a fairness key to the tasks that the block enqueues, and a name to its only one. Other backends ignore it.
+
+    What it does not set, an outer block does.
+    """
+    key = _key.get() if key is _INHERITED else key
     if not isinstance(key, str | None):
         raise TypeError(f"`key` must be text or None, not {type(key).__name__}")
-    token = enqueue_key.set(key)
+    naming, _ = split_options(SubmitOptions(task_name=task_name, restart=restart))
+    key_token = _key.set(key)
+    name_token = _name.set(_Name(naming) if naming else _name.get())
     try:
         yield
     finally:
-        enqueue_key.reset(token)
+        _name.reset(name_token)
+        _key.reset(key_token)
+
+
+@contextmanager
+def block_options() -> Iterator[SubmitOptions]:
+    """Surrounds an insert, and yields what `enqueue_options` has set for it."""
+    options: SubmitOptions = {}
+    if (key := _key.get()) is not None:
+        options["key"] = key
+    if name := _name.get():
+        if name.is_used:
+            raise ValueError(f"a second task with the name {name.naming.name!r} would not run; enqueue it outside the block")
+        options["task_name"], options["restart"] = name.naming
+    yield options
+    if name:
+        name.is_used = True
 
 
 def current_context() -> SyncContext[Any]:

@@ -76,7 +76,7 @@ class _Handler:
             value = _Attempt(self._backend, ctx, call.applied_to(declared), call).run()
         finally:
             close_old_connections()
-        return _Json.NULL if value is None else value
+        return _Json.NULL if value is None and not _continues(ctx) else value
 
 
 class _Attempt:
@@ -100,7 +100,8 @@ class _Attempt:
             self._failed(error)
             raise
         self._progress.return_value = value
-        self._finish(TaskResultStatus.SUCCESSFUL)
+        if not _continues(self._ctx):
+            self._finish(TaskResultStatus.SUCCESSFUL)
         return value
 
     def _failed(self, error: BaseException) -> None:
@@ -127,6 +128,10 @@ class _Attempt:
         result = task_result(result_id, self._task, self._call, self._progress)
         signal.send_robust(type(self._backend), task_result=result)
         return result
+
+
+def _continues(ctx: SyncContext[Any]) -> bool:
+    return ctx._steps is not None and ctx._steps.continuing.successor is not None
 
 
 def _earlier_attempts(ctx: SyncContext[Any]) -> Progress:

@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from .._errors import DanubeError
 from ..outbox._connections import is_missing_table
+from ..outbox._naming import NAMED_ROW_COST, NAMED_TASK
 from ..outbox._store import KEPT_S, Batch, Ending, Refusal, Row, Stamp, Status, Want
 from ..outbox._table import WAITING
 from ._call import TASK_ATTRIBUTE
@@ -23,6 +24,7 @@ from ._call import TASK_ATTRIBUTE
 _BATCH = "producer = ? AND topic = ? AND sequence BETWEEN ? AND ?"
 _ROW = "producer = ? AND topic = ? AND sequence = ?"
 _SIZE = "length(CAST(payload AS blob)) + length(CAST(attributes AS blob)) + coalesce(length(CAST(key AS blob)), 0)"
+_CLAIMED_SIZE = f"{_SIZE} + {NAMED_ROW_COST} * (instr(attributes, '{NAMED_TASK}') > 0)"
 _UNSTAMPED = (
     "producer = NULL, sequence = NULL, principal = NULL, claimed_until = NULL, taken_over = NULL, "
     "schema_id = NULL, schema_version = NULL"
@@ -68,7 +70,7 @@ class SqliteStore:
         with self._writing() as database:
             until = _time(claim_s)
             for want in wants:
-                query = f"SELECT id, {_SIZE} FROM danube_outbox WHERE {WAITING} AND topic = ? ORDER BY id LIMIT ?"
+                query = f"SELECT id, {_CLAIMED_SIZE} FROM danube_outbox WHERE {WAITING} AND topic = ? ORDER BY id LIMIT ?"
                 ids: list[int] = []
                 claimed_size = 0
                 for row_id, row_size in self._query(query, want.topic, want.rows):

@@ -2,16 +2,18 @@
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._errors import Refused
 from .._message import PREFIX, topic_name
 from .._messaging.publisher import MESSAGE_LEN_MAX, set_encoded
+from .._task_name import Naming
 from .._values.codec import JSON, content_type_of
 from .._values.json import loads
 from .._values.schema import Schema
 from .._wire import Message
 from ._checks import NAME_RULE, check_topic
+from ._naming import NAMED_TASK, parse_naming
 from ._store import Row
 from ._table import TICKET_ATTRIBUTE
 
@@ -19,19 +21,24 @@ from ._table import TICKET_ATTRIBUTE
 _LAST_DUE_S = 221_845_392_000
 
 
-def message_of(topic: str, row: Row, schema: Schema | None) -> Any:
+class Outgoing(NamedTuple):
+    message: Any
+    naming: Naming | None
+
+
+def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:
     """Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
     if not topic.startswith("/"):
         # Two spellings of a topic would share its sequence numbers.
         raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {_full_name_for(topic)}")
     if row.size > MESSAGE_LEN_MAX:
         raise ValueError(f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead")
-    attributes = _attributes_of(row)
+    attributes, naming = _attributes_of(row)
     message = Message(payload=row.payload, attributes=attributes, routing_key=row.key or attributes.get(PREFIX + "fairness-key"))
     if schema:
         is_json = content_type_of(attributes).partition(";")[0].strip().lower() == JSON
         set_encoded(message, schema.encode(_value_of(row)) if is_json else row.payload, schema)
-    return message
+    return Outgoing(message, naming)
 
 
 def _full_name_for(topic: str) -> str:
@@ -43,18 +50,19 @@ def _full_name_for(topic: str) -> str:
     return repr(topic_name(topic))
 
 
-def _attributes_of(row: Row) -> dict[str, str]:
+def _attributes_of(row: Row) -> tuple[dict[str, str], Naming | None]:
     try:
         attributes = json.loads(row.attributes)
     except (ValueError, RecursionError):
         attributes = None
     if not isinstance(attributes, dict):
         raise ValueError("`attributes` is not a JSON object of strings")
+    naming = parse_naming(attributes.pop(NAMED_TASK)) if NAMED_TASK in attributes else None
     for name, value in attributes.items():
         if not isinstance(value, str):
             raise ValueError(f"the attribute {name[:100]!r} is not a string; put its value in quotes")
     attributes[TICKET_ATTRIBUTE] = row.ticket
-    return attributes
+    return attributes, naming
 
 
 def _value_of(row: Row) -> Any:

@@ -14,6 +14,7 @@ from typing import Any
 
 from .._errors import DanubeError
 from .._transport.fork import private_files
+from ._naming import NAMED_ROW_COST, NAMED_TASK
 from ._store import KEPT_S, Batch, Connection, Ending, Refusal, Row, Stamp, Status, Want
 from ._table import WAITING
 
@@ -44,7 +45,8 @@ WITH RECURSIVE found (topic) AS (
 # With `topic = want.topic`, the primary key would have the right order too, and the planner might scan it.
 _LOCK_WAITING = f"""
 SELECT want.n, found.* FROM jsonb_to_recordset(%s::jsonb) AS want (n int, topic text, rows int), LATERAL (
-    SELECT id, {_SIZE} FROM danube_outbox WHERE {WAITING} AND topic >= want.topic AND topic <= want.topic
+    SELECT id, {_SIZE} + {NAMED_ROW_COST} * (attributes ? '{NAMED_TASK}')::int
+    FROM danube_outbox WHERE {WAITING} AND topic >= want.topic AND topic <= want.topic
     ORDER BY topic, id LIMIT want.rows FOR UPDATE SKIP LOCKED
 ) AS found"""
 

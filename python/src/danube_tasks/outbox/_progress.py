@@ -3,7 +3,7 @@
 Invariant: a row that a try may have stored keeps its number until the broker returns its id or says that it cannot tell.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
 from ._store import Ending, Stamp, Stored
@@ -28,11 +28,11 @@ class Failure:
 Answer = Stored | Failure
 
 
-def requests_of(sequences: Iterable[int]) -> list[list[int]]:
-    """Splits ascending numbers at their gaps, because the broker numbers a request's messages consecutively."""
+def requests_of(sequences: Iterable[int], alone: Container[int] = ()) -> list[list[int]]:
+    """Splits ascending numbers at their gaps and around `alone`. The broker numbers a request's messages consecutively."""
     requests: list[list[int]] = []
     for sequence in sequences:
-        if requests and requests[-1][-1] == sequence - 1:
+        if requests and requests[-1][-1] == sequence - 1 and sequence not in alone and sequence - 1 not in alone:
             requests[-1].append(sequence)
         else:
             requests.append([sequence])

@@ -7,9 +7,11 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from .._errors import Refused
-from .._message import Options, attributes_of
+from .._message import Options
+from .._task_name import split_options
 from .._values.codec import CONTENT_TYPE, JSON, encode_labelled
 from ._checks import check_task, check_topic, stored_len
+from ._naming import NAMED_TASK
 
 # The attributes of most tasks.
 _PLAIN = {CONTENT_TYPE: JSON}
@@ -34,7 +36,7 @@ class Statement(NamedTuple):
 def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
     """Encodes a task as `Client.submit` does. Raises whatever can be known without the database and the broker."""
     check_topic(topic)
-    attributes = attributes_of(options)
+    naming, attributes = split_options(options)
     payload = encode_labelled(data, attributes)
     if options.get("attributes"):
         attributes = {_text(name): _text(value) for name, value in attributes.items()}
@@ -44,7 +46,8 @@ def new_row(topic: str, data: Any, options: Options, track: bool) -> NewRow:
         if not isinstance(subject, str):
             raise TypeError(f"`schema` is the name of a subject, not a {type(subject).__name__}")
         stored_len("`schema`", subject)
-    return NewRow(_new_ticket(), topic, _to_json(attributes), payload, subject, bool(track))
+    members = {**attributes, NAMED_TASK: naming._asdict()} if naming else attributes
+    return NewRow(_new_ticket(), topic, _to_json(members), payload, subject, bool(track))
 
 
 def _new_ticket() -> str:
@@ -53,7 +56,7 @@ def _new_ticket() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{'89ab'[int(digits[16], 16) & 3]}{digits[17:20]}-{digits[20:]}"
 
 
-def _to_json(attributes: dict[str, str]) -> str:
+def _to_json(attributes: dict[str, Any]) -> str:
     # A database with the encoding SQL_ASCII refuses the escapes of other characters.
     return _PLAIN_JSON if attributes == _PLAIN else json.dumps(attributes, ensure_ascii=False)
 

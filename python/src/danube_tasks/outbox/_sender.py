@@ -9,15 +9,18 @@ from typing import Any
 from .._errors import Away, DanubeError, Refused
 from .._message import PREFIX
 from .._messaging.backend import TASKS, Backend
+from .._messaging.names import START_TASK, UNIMPLEMENTED
 from .._messaging.publisher import MESSAGE_LEN_MAX
+from .._task_name import NO_SESSIONS, Naming
 from .._transport.io import in_thread
 from .._values.schema import Schema
 from .._wire import Message
-from ._messages import due_s, message_of
+from ._messages import Outgoing, due_s, message_of
 from ._principal import principal_of
 from ._progress import REFUSING, Answer, Failure, Progress, requests_of
 from ._store import Row, Stored
 from ._store_thread import StoreThread
+from ._table import TICKET_ATTRIBUTE
 
 _PUBLISH = "/danube.queue.v1.Queues/Publish"
 _CALL_S = 20.0
@@ -57,15 +60,19 @@ class Sender:
             # The rows wait for a valid token, as they do if the publish is refused for it.
             progress.obstacle = str(error)
             return
-        for request in requests_of(messages):
+        for request in requests_of(messages, alone={sequence for sequence, each in messages.items() if each.naming}):
             if progress.needs(request):
-                await self._publish(progress, request, [messages[sequence] for sequence in request])
+                message, naming = messages[request[0]]
+                if naming:
+                    await self._start(progress, request[0], message, naming)
+                else:
+                    await self._publish(progress, request, [messages[sequence].message for sequence in request])
                 if progress.needs(request):
                     break
         if progress.refused:
             await self._recheck_schemas(progress, choices)
 
-    async def _prepare(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Any]:
+    async def _prepare(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
         """Chooses and pins the schemas, and returns what `_messages` does."""
         topic = progress.stamp.topic
         subjects = {row.schema_subject for row in rows if row.schema_id is None} - choices.keys()
@@ -80,7 +87,7 @@ class Sender:
         progress.keep_only(row.sequence for row in rows)
         return await self._messages(progress, rows, choices)
 
-    async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Any]:
+    async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
         """Returns the messages by sequence number, and refuses the rows that have none."""
         topic = progress.stamp.topic
         pinned: dict[tuple[int | None, int | None], Schema] = {}
@@ -88,7 +95,7 @@ class Sender:
             async with asyncio.timeout(_CALL_S):
                 named = Message(schema_id=schema_id, schema_version=version)
                 pinned[schema_id, version] = await self._backend.registry.of_message(named)
-        messages: dict[int, Any] = {}
+        messages: dict[int, Outgoing] = {}
         errors: dict[int, str] = {}
 
         def encode() -> None:
@@ -105,7 +112,9 @@ class Sender:
             await in_thread(encode)
         else:
             encode()
-        expiring = [] if self._enforces_expires else [key for key, message in messages.items() if _EXPIRES in message.attributes]
+        expiring = (
+            [] if self._enforces_expires else [key for key, each in messages.items() if _EXPIRES in each.message.attributes]
+        )
         if expiring and await self._ignores_expires(topic):
             for sequence in expiring:
                 del messages[sequence]
@@ -126,6 +135,21 @@ class Sender:
         finally:
             # A cancelled request may be stored too.
             progress.record(request, answers)
+
+    async def _start(self, progress: Progress, sequence: int, message: Any, naming: Naming) -> None:
+        """The name and the ticket make a repeat harmless, so the row's number is not sent."""
+        fields = {"topic": progress.stamp.topic, "task_name": naming.name, "restart": naming.restart, "message": message}
+        fields["request_id"] = message.attributes[TICKET_ATTRIBUTE]
+        answer: Answer = Failure(0, "the broker has not answered")
+        try:
+            started = await self._backend.cluster.call_once(START_TASK, _CALL_S, fields)
+            answer = Stored(started.task, due_s(message.attributes))
+        except DanubeError as error:
+            answer = Failure(error._code, str(error))
+            if error._code == UNIMPLEMENTED:
+                progress.refuse(sequence, NO_SESSIONS)
+        finally:
+            progress.record([sequence], [answer])
 
     async def _choose(self, topic: str, subject: str | None) -> Choice:
         if not topic.startswith("/"):

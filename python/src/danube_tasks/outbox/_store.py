@@ -26,7 +26,7 @@ class Stamp:
 class Batch:
     stamp: Stamp
     principal: str
-    # The bytes of its payloads, attributes and keys.
+    # The bytes of its payloads, attributes and keys. A claim adds `NAMED_ROW_COST` for each named row.
     size: int
 
 

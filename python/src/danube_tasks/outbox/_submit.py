@@ -1,31 +1,39 @@
 """Submits a task as a row in the application's transaction, and finds the id that the broker has given it."""
 
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import lru_cache
 from typing import Any, NoReturn, Unpack, cast, overload
 from uuid import UUID
 
-from .._errors import DanubeError, Refused
+from .._errors import DanubeError, Refused, ResultExpired
 from .._message import Options, topic_name
 from .._messaging.sending import sending
 from .._messaging.signatures import D
 from .._queue import Data, Target, resolve
+from .._task_name import SubmitOptions
+from .._transport.io import log
 from ._connections import Found, adapter_of, async_adapter_of, is_missing_table
 from ._row import NewRow, checked_ticket, new_row
 
+_NO_ROW = (
+    "the outbox has no tracked row for ticket %s: it has expired, is not committed, or lacks `track`; "
+    "to address a task for as long as it lives, give it a `task_name`"
+)
+
 
 @overload
-def submit(connection: object, topic: str, data: Any = None, *, track: bool = False, **options: Unpack[Options]) -> str: ...
+def submit(connection: object, topic: str, data: Any = None, *, track: bool = False, **options: Unpack[SubmitOptions]) -> str: ...
 @overload
 def submit(
-    connection: object, topic: Target[D, object], data: Data[D], *, track: bool = False, **options: Unpack[Options]
+    connection: object, topic: Target[D, object], data: Data[D], *, track: bool = False, **options: Unpack[SubmitOptions]
 ) -> str: ...
 @overload
-def submit(connection: object, topic: Target[None, object], *, track: bool = False, **options: Unpack[Options]) -> str: ...
-def submit(connection: object, topic: Any, data: Any = None, *, track: bool = False, **options: Unpack[Options]) -> str:
+def submit(connection: object, topic: Target[None, object], *, track: bool = False, **options: Unpack[SubmitOptions]) -> str: ...
+def submit(connection: object, topic: Any, data: Any = None, *, track: bool = False, **options: Unpack[SubmitOptions]) -> str:
     """Inserts a task in the connection's transaction, and returns its ticket. A relay publishes it after the commit.
 
     It takes what `Client.submit` takes, and never commits. A bad task raises before the insert, so the transaction stays
-    usable. With `track`, `task_id` finds the task by its ticket.
+    usable. With `track`, `task_id` finds the task by its ticket. With `task_name`, that name does once it is relayed.
     """
     adapter = adapter_of(connection)
 
@@ -43,15 +51,19 @@ def submit(connection: object, topic: Any, data: Any = None, *, track: bool = Fa
 
 @overload
 async def asubmit(
-    connection: object, topic: str, data: Any = None, *, track: bool = False, **options: Unpack[Options]
+    connection: object, topic: str, data: Any = None, *, track: bool = False, **options: Unpack[SubmitOptions]
 ) -> str: ...
 @overload
 async def asubmit(
-    connection: object, topic: Target[D, object], data: Data[D], *, track: bool = False, **options: Unpack[Options]
+    connection: object, topic: Target[D, object], data: Data[D], *, track: bool = False, **options: Unpack[SubmitOptions]
 ) -> str: ...
 @overload
-async def asubmit(connection: object, topic: Target[None, object], *, track: bool = False, **options: Unpack[Options]) -> str: ...
-async def asubmit(connection: object, topic: Any, data: Any = None, *, track: bool = False, **options: Unpack[Options]) -> str:
+async def asubmit(
+    connection: object, topic: Target[None, object], *, track: bool = False, **options: Unpack[SubmitOptions]
+) -> str: ...
+async def asubmit(
+    connection: object, topic: Any, data: Any = None, *, track: bool = False, **options: Unpack[SubmitOptions]
+) -> str:
     """Does what `submit` does, on an asynchronous connection or session."""
     return await _submit(async_adapter_of(connection).insert, topic, data, options, track)
 
@@ -70,35 +82,46 @@ def _submit(insert: Callable[[NewRow], Awaitable[None]], target: Any, data: Any,
     return sending("submit", topic, data, options, send)
 
 
-def task_id(connection: object, ticket: str | UUID) -> str | None:
+def task_id(connection: object, ticket: str | UUID, *, strict: bool = False) -> str | None:
     """Returns the id of a task that was submitted with `track`, or None until it is relayed and after its row is deleted.
 
-    Raises `Refused` with the reason while its row is refused.
+    Raises `Refused` with the reason while its row is refused. For a ticket without a row, it logs a warning, or with `strict`
+    raises `ResultExpired`, so that None only means that the row waits for the relay.
     """
     adapter = adapter_of(connection)
     try:
         found = adapter.find(checked_ticket(ticket))
     except Exception as error:
         _raise_explained(error)
-    return _task_of(ticket, found)
+    return _task_of(ticket, found, strict)
 
 
-async def atask_id(connection: object, ticket: str | UUID) -> str | None:
+async def atask_id(connection: object, ticket: str | UUID, *, strict: bool = False) -> str | None:
     """Does what `task_id` does, on an asynchronous connection or session."""
     adapter = async_adapter_of(connection)
     try:
         found = await adapter.find(checked_ticket(ticket))
     except Exception as error:
         _raise_explained(error)
-    return _task_of(ticket, found)
+    return _task_of(ticket, found, strict)
 
 
-def _task_of(ticket: str | UUID, found: Found) -> str | None:
-    task: str | None
-    task, error = found or (None, None)
+def _task_of(ticket: str | UUID, found: Found, strict: bool) -> str | None:
+    if found is None:
+        if strict:
+            raise ResultExpired(_NO_ROW % ticket)
+        _warn_once(str(ticket))
+        return None
+    task: str | None = found[0]
+    error = found[1]
     if error is not None:
         raise Refused(f"the task with ticket {ticket} was refused, and waits for `danube-tasks outbox retry`: {error}")
     return task
+
+
+@lru_cache(maxsize=1_024)
+def _warn_once(ticket: str) -> None:
+    log.warning(_NO_ROW, ticket)
 
 
 def _raise_explained(error: Exception) -> NoReturn:

@@ -1,0 +1,21 @@
+"""How a row holds the name of its task: as the one member of `attributes` that is not a string.
+
+A relay that knows no names therefore refuses the row and keeps it. It would ignore a new column, and publish without the name.
+"""
+
+from .._task_name import Naming, check_task_name
+
+NAMED_TASK = "x-danube-named-task"
+# The bytes that a named row adds to the size of a claim, so that a batch has fewer than 48. Each splits the publish of the other
+# rows, and the broker recognises only the last 64 publishes of a producer in a repeat.
+NAMED_ROW_COST = 16 << 10
+
+
+def parse_naming(member: object) -> Naming:
+    """Raises `ValueError` or `Refused` for what plain SQL has got wrong."""
+    if isinstance(member, dict) and member.keys() <= {"name", "restart"}:
+        name = member.get("name")
+        restart = member.get("restart", False)
+        if isinstance(name, str) and isinstance(restart, bool):
+            return Naming(check_task_name(name), restart)
+    raise ValueError(f'`{NAMED_TASK}` is not an object such as {{"name": "order-42", "restart": false}}')
