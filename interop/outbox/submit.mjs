@@ -31,6 +31,10 @@ await assert.rejects(outbox.submit(db, "jobs", NaN), TypeError);
 await assert.rejects(outbox.submit(db, "jobs", 1, { trak: true }), /not an option.*track/);
 await assert.rejects(outbox.submit(db, new Queue("jobs", { dataType: (data) => data.to.trim() }), 1), InvalidPayload);
 await assert.rejects(outbox.taskId(db, "jobs@1"), /not a ticket/);
+await assert.rejects(outbox.taskId(db, crypto.randomUUID(), { strict: true }), { name: "ResultExpired" });
+await assert.rejects(outbox.submit(db, "jobs", 1, { taskName: "a\0" }), /control characters/);
+const named = [];
+for (const data of [1, 2]) named.push(await outbox.submit(db, "ts-named", data, { taskName: "ann", track: true }));
 
 const results = [];
 aroundSubmit(async (submission, next) => {
@@ -61,6 +65,7 @@ async function relayed(connection, ticket) {
 const returningRows = { query: async (text, values) => (await db.query(text, values)).rows };
 assert.equal(await relayed(pool, tickets[0]), "/default/ts-relayed@0");
 assert.equal(await relayed(returningRows, tickets[1]), "/default/ts-relayed@1");
+for (const ticket of named) assert.equal(await relayed(db, ticket), (await client.get("ts-named@name:ann")).id);
 await assert.rejects(relayed(db, refused), { name: "Refused", message: /missing/ });
 
 const empty = new pg.Client({ connectionString: given.empty });

@@ -24,8 +24,8 @@ for (const replay of [false, true]) {
 
   test(`a log is long by its entries, its children or its values${suffix}`, async () => {
     for (const [round, rounds] of [
-      [(ctx) => ctx.step("answer", noValue), 50],
-      [async (ctx) => ctx.join(await ctx.spawnMany("tools", "tools", range(24))), 2],
+      [(ctx) => ctx.step("answer", noValue), 30],
+      [async (ctx) => ctx.join(await ctx.spawnMany("tools", "tools", range(14))), 2],
       [(ctx) => ctx.step("answer", () => new Uint8Array(1 << 19)), 2],
     ]) {
       const task = new TestContext(0, { replies: { tools: 1 } });

@@ -2,7 +2,7 @@
 
 import { Refused } from "../errors.js";
 import type { Limits, Transport } from "../transport/transport.js";
-import type { NewMessage, NewSignal, Task, TaskList } from "../transport/wire.js";
+import type { NewMessage, NewSignal, Task } from "../transport/wire.js";
 import {
   type NamedTask,
   parseTask,
@@ -70,11 +70,9 @@ export async function byName<T>(transport: Transport, topic: string, request: Pr
   }
 }
 
+/** A broker that has the route refuses only the method. That needs no permission and no queue. */
 async function isOldBroker(transport: Transport, topic: string): Promise<boolean> {
-  try {
-    const path = `/v1/tasks?limit=1&topic=${encodeURIComponent(topic)}`;
-    return (await transport.once<TaskList>(path, undefined)).is_truncated === undefined;
-  } catch {
-    return false;
-  }
+  const response = transport.once(topicPath(topic, "start"), undefined, { isOptional: true });
+  const error = await response.catch((error: unknown) => error);
+  return error instanceof Refused && error.kind === "not_found";
 }

@@ -11,7 +11,7 @@ import type { CallTracker } from "./tracker.js";
 const NAME = "continue";
 const LONG_NAME = "log";
 /** A log is long from this many entries, or this many bytes of values. */
-const LONG_ENTRIES = 50;
+const LONG_ENTRIES = 30;
 const LONG_LEN = 1 << 20;
 /** From either of these, a call that a deploy has removed no longer keeps the task from continuing. */
 const OVERDUE_ENTRIES = 1_000;
