@@ -54,11 +54,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".danube.stream.v1.Message.payload")
         .bytes(".danube.stream.v1.GetSchemaResponse")
         .btree_map(".danube.stream.v1.Message.attributes")
+        .btree_map(".danube.task.v1.Task.untaken_signals")
+        .btree_map(".danube.task.v1.HandoverRecord.untaken_signals")
         // These traits are part of the released API, but prost does not derive them for a message
         // with a repeated message field.
         .message_attribute(".danube.control.v1.Partition", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.task.v1.Task", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.task.v1.TaskEvent", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.task.v1.HandoverRecord", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.stream.v1.Message", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.stream.v1.Spawn", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.stream.v1.Step", "#[derive(Eq, Hash)]")

@@ -74,6 +74,15 @@ pub(super) async fn create(
         kind: kind.unwrap_or(SubscriptionType::Shared),
         starts: super::start_offsets(deps, &topic, position).await?,
     };
+    for (partition, start) in change.starts.iter().filter(|_| position.is_some()) {
+        let lowest = view.topic(partition).map_or(*start, |one| one.lowest_start(&subscription));
+        if *start < lowest {
+            return Err(Fault::precondition(format!(
+                "`{partition}` has named tasks, and those before offset {lowest} have ended; a \
+                 subscription that runs them must start there or later"
+            )));
+        }
+    }
     let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
     let topics = match &outcome {
         Outcome::SubscriptionCreated { topics } => topics.clone(),

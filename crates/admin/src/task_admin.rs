@@ -8,7 +8,7 @@ use danube_broker_access::guard::CallContext;
 use danube_broker_api::dispatch::Method;
 use danube_broker_api::tasks::TaskService;
 use danube_broker_api::{CallFuture, adapter};
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskRef};
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::task::task_admin_server::TaskAdmin;
 use danube_wire::proto::{control, task as proto};
@@ -73,16 +73,17 @@ impl TaskAdminService {
         request: proto::RetryTaskRequest,
     ) -> Result<proto::RetryTaskResponse, Fault> {
         self.check_open()?;
-        let id: TaskId = request.task.parse()?;
-        let lookup = proto::ListTasksRequest { task: id.to_string(), ..Default::default() };
+        let task: TaskRef = request.task.parse()?;
+        let lookup = proto::ListTasksRequest { task: task.to_string(), ..Default::default() };
         let found = self.tasks.list_tasks(context, lookup).await?;
-        if found.tasks.is_empty() {
+        let Some(row) = found.tasks.first() else {
             return Err(if found.gaps.is_empty() {
-                Fault::not_found(format!("there is no task `{id}`"))
+                Fault::not_found(format!("there is no task `{task}`"))
             } else {
-                Fault::retry(format!("task `{id}` cannot be read: {}", found.gaps.join("; ")))
+                Fault::retry(format!("task `{task}` cannot be read: {}", found.gaps.join("; ")))
             });
-        }
+        };
+        let id: TaskId = row.id.parse()?;
         let calls = CallerRpcs { service: self, context, id: &id };
         let mut response = task_retry::retry(&calls, &id, found, request).await?;
         if response.has_expired_steps {

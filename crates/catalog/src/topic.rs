@@ -97,6 +97,10 @@ pub struct Topic {
     /// The topic's former IDs, if it was restored from a backup. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<Box<FormerIds>>,
+    /// Whether its tasks may have names, which fixes the partitions of its queue. Needs format
+    /// level 21.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_names: bool,
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
@@ -165,6 +169,13 @@ impl Topic {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
     }
 
+    /// Returns the lowest offset at which the new subscription `name` may start. The tasks of a
+    /// deleted subscription have ended, and their names may have passed to others.
+    pub fn lowest_start(&self, name: &SubscriptionName) -> Offset {
+        let will_run_names = self.has_names && !self.is_subscribed() && !name.is_export();
+        if will_run_names { self.unsubscribed_from } else { Offset(0) }
+    }
+
     /// Returns whether `name` is an exporter's subscription, or is free to become one. An
     /// application that has attached a consumer under such a name has an ordinary subscription.
     pub fn is_for_export(&self, name: &SubscriptionName) -> bool {
@@ -201,6 +212,7 @@ impl Topic {
             branch_of: None,
             cancelled: Tombstones::default(),
             restored_from: None,
+            has_names: false,
             next_subscription: SubscriptionId(1),
         }
     }

@@ -8,6 +8,7 @@
 //! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside.
 //! A crash during recovery can publish duplicates.
 
+mod sessions;
 mod unconfirmed;
 
 use crate::background::RETRY_DELAY;
@@ -17,6 +18,7 @@ use danube_broker_node::storage::RemoteStorage;
 use danube_broker_topics::Topics;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::StoredOrigins;
+use danube_broker_topics::topic::sessions::latest_of;
 use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, LostOffsets, Topic, UnreplicatedSuffix};
 use danube_core::edge::is_edge_producer;
@@ -182,10 +184,24 @@ impl SuffixRecovery {
                 left.key_seed.pass_on(*offset, record, &mut message.attributes);
                 record::encode_trusted(record.producer_id(), &message)
             };
-            let records: Vec<_> = batch.records.iter().map(mark).collect();
+            let topic = left.log.id().0;
+            let mut records = Vec::new();
+            for stored @ (offset, record) in &batch.records {
+                // A task that was replaced or continued here has finished.
+                if latest_of(&left.log, *offset, record).is_some_and(|latest| latest > *offset) {
+                    continue;
+                }
+                if record.is_in_session() {
+                    let copy = Copies { topic, records: vec![mark(stored)], ..Copies::default() };
+                    self.republish_in_session(left, *offset, record, copy).await?;
+                } else {
+                    records.push(mark(stored));
+                }
+            }
+            self.report_signals(left, batch.first, &records).await?;
             let count = records.len();
             if count > 0 {
-                let mut copies = Copies { topic: left.log.id().0, records, ..Copies::default() };
+                let mut copies = Copies { topic, records, ..Copies::default() };
                 origins.add_to(&mut copies);
                 self.topics.publish_copies(copies).await?;
                 tracing::warn!(

@@ -139,12 +139,14 @@ impl SubscriptionId {
     /// A pseudo-subscription with the step logs of the tasks that were sent signals while their
     /// topic had no subscription.
     pub const SIGNALS: SubscriptionId = SubscriptionId(u32::MAX - 8);
+    /// A pseudo-subscription with the name table of a queue, and the first logs of its new tasks.
+    pub const NAMES: SubscriptionId = SubscriptionId(u32::MAX - 9);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::SIGNALS
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::NAMES
     }
 }
 

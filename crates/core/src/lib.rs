@@ -33,6 +33,7 @@ pub mod schema;
 pub mod scrub;
 pub mod secret;
 pub mod sequence;
+pub mod session;
 pub mod small_map;
 pub mod task;
 pub mod text;

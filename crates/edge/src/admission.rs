@@ -66,6 +66,10 @@ impl Admission {
 }
 
 impl PublishLimit for Admission {
+    fn is_forwarded(&self, topic: &TopicName) -> bool {
+        self.forwards(topic)
+    }
+
     fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault> {
         if self.forwards(topic) {
             self.check()?;

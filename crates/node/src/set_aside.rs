@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 const MESSAGES: &str = "messages-";
+const SESSIONS: &str = "sessions-";
 const LOG: &str = "log-";
 const LOST_WRITES: &str = "lost-writes-";
 
@@ -45,6 +46,19 @@ impl SetAside {
         lines: &str,
     ) -> io::Result<PathBuf> {
         self.store(&format!("{MESSAGES}{topic}-{first}.jsonl"), lines)
+    }
+
+    /// Like [`store_messages`](Self::store_messages), for named or continued tasks and for signals.
+    ///
+    /// # Errors
+    /// Returns the I/O error.
+    pub fn store_sessions(
+        &self,
+        topic: TopicId,
+        first: Offset,
+        lines: &str,
+    ) -> io::Result<PathBuf> {
+        self.store(&format!("{SESSIONS}{topic}-{first}.jsonl"), lines)
     }
 
     /// Durably records that a failover has used a log without the confirmed frames from `log_end`
@@ -94,6 +108,12 @@ impl SetAside {
                 "has set aside messages that a failover left on its disk. It has no record of \
                  acknowledging them",
                 "publish any that their producers did not send again, then delete",
+            ),
+            (
+                SESSIONS,
+                "has set aside tasks or signals that a failover left on its disk. Their sessions \
+                 have gone on without them",
+                "send any that are still needed again, then delete",
             ),
         ];
         let found = kinds.into_iter().filter(|(prefix, ..)| {

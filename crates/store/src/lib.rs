@@ -76,6 +76,7 @@ pub use options::tuning::Tuning;
 pub use options::{RecoveryProgress, StoreOptions, StoreStats};
 pub use segment::SEGMENT_VERSION;
 pub use shared::Appended;
+pub use shared::PlacedProgress;
 pub use shared::completion::{Completion, CompletionSink};
 pub use shared::health::DiskFailure;
 pub use ship::journal_snapshot::JournalSnapshot;

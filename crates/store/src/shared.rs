@@ -129,7 +129,13 @@ pub(crate) struct AttachedProgressWrite {
     pub records: Vec<ProgressRecord>,
     /// Set if the append may be written without this progress, which is then its only one.
     pub condition: Option<Box<ProgressCondition>>,
+    /// Set if `records` are made anew for the offset of the append, whose only progress they are.
+    pub placed: Option<PlacedProgress>,
 }
+
+/// Returns the progress that is stored with an append, given the offset of its first message. It
+/// runs on the writer's thread. The encoded size of the records must not depend on that offset.
+pub type PlacedProgress = Box<dyn Fn(Offset) -> Vec<ProgressRecord> + Send>;
 
 /// When an append is written with its [conditional progress](crate::ConditionalProgress).
 pub(crate) struct ProgressCondition {

@@ -5,7 +5,7 @@ use danube_core::task::TaskState;
 use danube_core::task::history_index::{RunSummary, cover};
 use danube_core::{Offset, SubscriptionId};
 use danube_wire::proto::stream::TaskError;
-use danube_wire::proto::task::{Attempt, Event, TaskEvent};
+use danube_wire::proto::task::{Attempt, Event, HandoverRecord, TaskEvent};
 use danube_wire::task_event::StoredEvent;
 use danube_wire::unary::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,12 +47,21 @@ pub struct TaskHistory {
     pub is_truncated: bool,
     /// The records that link the task to its retries. The newest comes first.
     pub retries: Vec<TaskEvent>,
+    /// The newest record of a handover. It counts only while the task is finished.
+    pub handover: Option<HandoverRecord>,
 }
 
 impl TaskHistory {
     /// Returns whether the task has ended so long ago that only an archive can say how.
     fn has_expired(&self) -> bool {
-        self.is_truncated && self.events.is_empty() && self.retries.is_empty()
+        self.is_truncated
+            && self.events.is_empty()
+            && self.retries.is_empty()
+            && self.successor().is_none()
+    }
+
+    pub fn successor(&self) -> Option<Offset> {
+        self.handover.as_ref()?.successor.map(Offset)
     }
 }
 
@@ -163,6 +172,10 @@ impl HistorySearch {
         let task = if self.wanted.contains(&task) { task } else { (task.0, DELETED_SUBSCRIPTION) };
         let Some(mut event) = self.wanted.get(&task).and_then(|_| stored.decode()) else { return };
         if event.state == AWAITED {
+            return;
+        }
+        if let Some(handover) = event.handover.take() {
+            self.found.entry(task).or_default().handover.get_or_insert(handover);
             return;
         }
         if event.retry_offset.is_some() {

@@ -16,6 +16,7 @@ pub mod reconcile;
 mod results_mark;
 pub mod scan;
 pub mod serving_thread;
+mod session_log;
 pub mod spawn_board;
 mod step_hold;
 mod step_retry;

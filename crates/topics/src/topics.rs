@@ -16,6 +16,7 @@ mod handover;
 mod history;
 mod idle;
 mod leases;
+mod name_sweep;
 mod output_copies;
 mod ownership;
 mod pending_spawns;
@@ -24,10 +25,13 @@ mod retries;
 mod retry_archive;
 mod revocation;
 mod rewrite_turns;
+mod session_checks;
+mod session_copies;
 mod step_retries;
 mod step_rewrites;
 mod step_sweep;
 mod table;
+mod task_handover;
 mod task_logs;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -52,7 +56,7 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
 use danube_core::Incarnation;
-use danube_core::delivery::task_log::LogHead;
+use danube_core::delivery::task_log::{LogHead, Predecessor};
 use danube_core::idle::IdleTopics;
 use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
 use danube_core::task::KeyHash;
@@ -64,6 +68,7 @@ use danube_store::Store;
 use danube_store::TopicBounds;
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
+use danube_wire::proto::task::HandoverRecord;
 pub use depth::{PartitionDepth, SubscriptionDepth};
 use dormant::DormantConsumers;
 pub use dormant::DormantRegistration;
@@ -73,6 +78,7 @@ pub use handover::Suspended;
 pub use leases::LeaseIssuer;
 use parking_lot::Mutex;
 pub use pull::IfMissing;
+use session_copies::CopyKind;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use table::{Handle, Table, Unavailable};
@@ -151,6 +157,14 @@ impl TopicRouter for Topics {
         kind: catalog::Companion,
     ) -> BoxFuture<'_, Result<(), Fault>> {
         self.serve_companion(queue, kind).boxed()
+    }
+
+    fn hand_over_task(
+        &self,
+        queue: TopicId,
+        of: Predecessor,
+    ) -> BoxFuture<'_, Result<HandoverRecord, Fault>> {
+        self.run_handover(queue, of).boxed()
     }
 
     fn keep_dead_log<'a>(

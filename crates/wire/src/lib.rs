@@ -26,6 +26,7 @@ mod protobuf;
 pub mod receipt;
 pub mod record;
 pub mod retry_options;
+pub mod session;
 pub mod status;
 pub mod stream;
 mod stream_body;

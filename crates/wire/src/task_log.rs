@@ -45,6 +45,9 @@ pub mod tag {
     pub const ACCEPT: &str = "accept";
     pub const AGAIN: &str = "again";
     pub const RACE: &str = "race";
+    pub const UNWAIT: &str = "unwait";
+    pub const CONTINUE: &str = "continue";
+    pub const ORIGIN: &str = "origin";
 
     /// Returns the tag by which to treat an entry. Tags are free text, so a plain worker's entry
     /// with a tag of workflows or of the broker is an ordinary step.
@@ -89,6 +92,18 @@ pub struct StoredStep {
     /// Set if its `messages` [inherit](Self::inherits).
     #[prost(message, optional, tag = "10")]
     pub inherited: Option<Inherited>,
+    /// Whether its one message continues the task.
+    #[prost(bool, tag = "11")]
+    pub is_successor: bool,
+    /// With a successor: the task's deferrals whose entries a seek has taken out of its log.
+    #[prost(message, repeated, tag = "12")]
+    pub detached: Vec<StoredStep>,
+    /// For a signal: the encoded message that it publishes if its task succeeds without taking it.
+    #[prost(bytes = "bytes", optional, tag = "13")]
+    pub start: Option<Bytes>,
+    /// For an `origin`: the hashed ids of the signals that earlier tasks have taken, oldest first.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub recent_signals: Vec<u64>,
 }
 
 /// The time in which the retry of a parent waits for an operator to retry its dead children too.
@@ -112,9 +127,9 @@ impl StoredStep {
         !self.messages.is_empty() && !self.entry.on.is_empty()
     }
 
-    /// Returns whether it has a workflow's children, or deferred tasks.
+    /// Returns whether it has a workflow's children, deferred tasks or a successor.
     pub fn inherits(&self) -> bool {
-        self.defers() || (self.entry.is_workflow && !self.messages.is_empty())
+        self.defers() || self.is_successor || (self.entry.is_workflow && !self.messages.is_empty())
     }
 
     /// Returns what the entry defers, if anything.

@@ -176,7 +176,8 @@ pub async fn admit(
     let entry = || entry(control, access.call, claims.as_ref(), origin(headers, peer), target);
     match allowed {
         Ok(()) if task_token::is_audited(claims.as_ref(), access) => {
-            let on = single_task.map(|task| format!("task `{task}`")).unwrap_or_default();
+            let on =
+                single_task.map_or_else(|| target.to_string(), |task| format!("task `{task}`"));
             let entry = Some(AuditEntry { on, ..entry() });
             Ok(Admitted { claims, entry })
         }

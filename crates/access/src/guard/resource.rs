@@ -6,10 +6,11 @@ use crate::rights;
 use danube_catalog::access::Access;
 use danube_catalog::access::Permission::{self, ManageTopic, Produce};
 use danube_catalog::security::Target;
-use danube_catalog::{Catalog, is_audit_topic};
+use danube_catalog::{Catalog, WORKFLOWS_LEVEL, is_audit_topic};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::task::TaskId;
+use danube_core::task::TaskRef;
 use danube_core::{
     ConsumerId, Fault, FaultKind, NamespaceName, ProducerId, SchemaId, SubjectName,
     SubscriptionName, TopicId, TopicName,
@@ -159,7 +160,7 @@ fn topic(name: &str) -> Result<AuthResource, Fault> {
 }
 
 fn task_topic(id: &str) -> Result<AuthResource, Fault> {
-    id.parse().map(|id: TaskId| AuthResource::Topic(id.topic))
+    id.parse().map(|task: TaskRef| AuthResource::Topic(task.topic().clone()))
 }
 
 fn namespace(name: &str) -> Result<AuthResource, Fault> {
@@ -250,13 +251,34 @@ impl AuthorizableRequest for PullSource {
     }
 }
 
+/// Returns the partition of a task that is cancelled on its whole `queue`. Only its owner knows the
+/// task's chain. Brokers of earlier releases expect the call at the first partition.
+fn partition_of_root(view: &Catalog, queue: &str, root: &str) -> Option<TopicName> {
+    let task: TaskId = root.parse().ok().filter(|_| view.accepts_level(WORKFLOWS_LEVEL))?;
+    view.partitions(&TopicName::parse(queue).ok()?).contains(&task.topic).then_some(task.topic)
+}
+
+impl AuthorizableRequest for danube::CancelTaskTreeRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        topic(&self.topic_name)
+    }
+
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        partition_of_root(view, &self.topic_name, &self.root_msg_id)
+    }
+}
+
 impl AuthorizableRequest for task::CancelTasksRequest {
     fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
         topic(&self.topic)
     }
 
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        partition_of_root(view, &self.topic, &self.root)
+    }
+
     fn single_task(&self) -> Option<TaskId> {
-        let task: TaskId = self.root.parse().ok()?;
+        let task: TaskId = self.root.parse().ok().filter(|_| self.task_name.is_empty())?;
         let topic = TopicName::parse(&self.topic).ok()?;
         // Each padded spelling of the id would get a tombstone of its own.
         let is_padded = self.root.len() > task.to_string().len();
@@ -280,8 +302,8 @@ impl AuthorizableRequest for task::IssueTaskTokenRequest {
     }
 
     fn secondary_topic(&self) -> Result<Option<(Permission, TopicName)>, Fault> {
-        let task: TaskId = self.task.parse()?;
-        Ok(self.may_cancel.then_some((Permission::Consume, task.topic)))
+        let task: TaskRef = self.task.parse()?;
+        Ok(self.may_cancel.then(|| (Permission::Consume, task.topic().clone())))
     }
 
     fn single_task(&self) -> Option<TaskId> {
@@ -372,7 +394,6 @@ resources! {
     danube::NackRequest: |req, _| message_topic(req.msg_id.as_ref());
     danube::ExtendVisibilityRequest: |req, _| message_topic(req.msg_id.as_ref());
     danube::ReportProgressRequest: |req, _| message_topic(req.msg_id.as_ref());
-    danube::CancelTaskTreeRequest: |req, _| topic(&req.topic_name);
     danube::TopicLookupRequest: |req, _| topic(&req.topic);
     danube::HealthCheckRequest: |req, view| client_topic(view, req.id, match req.client() {
         ClientType::Producer => ProducerId(req.id).topic(),
@@ -392,6 +413,8 @@ resources! {
     task::RetryTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::SignalTaskRequest: |req, _| task_topic(&req.task);
+    task::StartTaskRequest: |req, _| topic(&req.topic);
+    task::ResolveTaskRequest: |req, _| task_topic(&req.task);
     task::ReadStepsRequest: |req, _| task_topic(&req.task);
     task::AcceptChangeRequest: |req, _| {
         if req.task.is_empty() { topic(&req.topic) } else { task_topic(&req.task) }

@@ -2,7 +2,7 @@
 //!
 //! Within that limit, a call is authorized as one of the token's issuer.
 
-use super::{AccessControl, AuthResource, AuthorizableRequest, CallContext, refused};
+use super::{AccessControl, AuthResource, AuthorizableRequest, CallContext, Caller, refused};
 use crate::shares::{Holder, Permit, Resource};
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access};
@@ -28,6 +28,12 @@ pub(super) fn not_for_this_call() -> Fault {
     )
 }
 
+fn not_for_this_task(scope: &TaskScope) -> Fault {
+    let task = &scope.task;
+    let message = format!("this task token is valid only for task `{task}` and its successors");
+    Fault::new(FaultKind::Denied, message)
+}
+
 /// Checks that a token may be used for the RPC with the path `call`, on some task.
 ///
 /// # Errors
@@ -39,7 +45,8 @@ pub(super) fn check_call(claims: &TokenClaims, call: &str) -> Result<(), Fault> 
     Err(not_for_this_call())
 }
 
-/// Checks that a token may be used for a call that concerns only `task`.
+/// Checks that a token may be used for a call that concerns only `task`. Only the owner of its
+/// partition knows whether a later task is a successor, so the handler must check that.
 ///
 /// # Errors
 /// `Unauthenticated` for an RPC that takes no task token, or `Denied`.
@@ -52,8 +59,13 @@ pub(super) fn check_scope(
     let Some(scope) = &claims.scope else { return Ok(()) };
     check_call(claims, access.call)?;
     let denied = |message: String| Err(Fault::new(FaultKind::Denied, message));
-    if task != Some(&scope.task) {
-        return denied(format!("this task token is valid only for task `{}`", scope.task));
+    let may_be_successor = |task: &TaskId| {
+        task.topic == scope.task.topic
+            && task.offset > scope.task.offset
+            && view.topic(&task.topic).is_some_and(|topic| topic.id == scope.topic_id)
+    };
+    if !task.is_some_and(|task| *task == scope.task || may_be_successor(task)) {
+        return Err(not_for_this_task(scope));
     }
     if is_replaced(view, scope) {
         return denied(format!("this task token is for an earlier topic `{}`", scope.task.topic));
@@ -135,6 +147,17 @@ pub struct OutputReader {
 }
 
 impl AccessControl {
+    /// Denies an admitted `call` whose task is no successor of the token's, and audits that.
+    pub fn deny_task(&self, caller: Caller, call: &'static str, scope: &TaskScope) -> Fault {
+        let fault = not_for_this_task(scope);
+        // Each cancellation with a task token is audited with its outcome.
+        if call == CANCEL.call {
+            return fault;
+        }
+        let resource = AuthResource::Topic(scope.task.topic.clone());
+        caller.into_stream_authorization().for_call(call).refused(self, &resource, fault)
+    }
+
     /// Counts the caller of an authorized call as a reader of a task's output.
     ///
     /// # Errors

@@ -282,6 +282,11 @@ impl Account {
         self.0.has_headroom_after(&self.0.pool.ledger.lock(), amount)
     }
 
+    /// Returns the most that the holder can take, even while the pool is otherwise unused.
+    pub fn largest_share(&self) -> u64 {
+        self.0.pool.ledger.lock().usage.largest_share(self.0.class)
+    }
+
     /// Returns whether the holder has something, and can take no more.
     pub(crate) fn has_its_share(&self) -> bool {
         let held = self.0.held.load(Relaxed);

@@ -139,9 +139,12 @@ impl Family {
         has_work
     }
 
-    pub(super) fn has_deferrals(&self) -> bool {
+    /// Returns whether the queue must be loaded, for its deferrals or its handovers.
+    pub(super) fn needs_actor(&self) -> bool {
         let mut has_any = false;
-        self.for_each_table(|_, logs| has_any |= !logs.deferrals.is_empty());
+        self.for_each_table(|_, logs| {
+            has_any |= !logs.deferrals.is_empty() || logs.has_handovers();
+        });
         has_any
     }
 

@@ -6,6 +6,7 @@ use super::lanes::Spawn;
 use super::outcome;
 use super::watches::ParentId;
 use danube_broker_topics::task_logs::{LogQuery, steps_lost};
+use danube_broker_topics::topic::sessions::Signal;
 use danube_core::delivery::TaskPhase;
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::task::StepEntry;
@@ -43,9 +44,9 @@ pub(super) async fn wake(family: &Family, parent: ParentId) -> Result<(), Fault>
     let task = family.task_id(parent.task);
     tracing::error!(%task, "steps of a task were lost; it no longer waits for its children");
     let signal = StepEntry { name: STEPS_LOST.to_owned(), ..StepEntry::default() };
-    match queue.signal(parent.task, Some(name.clone()), signal, false).await {
-        // The task has ended.
+    match queue.try_signal(parent.task, Some(name.clone()), Signal::new(signal, false)?).await {
+        // Its log is full.
         Err(fault) if fault.kind == FaultKind::Precondition => Ok(()),
-        signalled => signalled,
+        signalled => signalled.map(drop),
     }
 }

@@ -78,7 +78,7 @@ impl Supervisors {
         if view.accepts_level(danube_catalog::STEPS_LEVEL) {
             let has_steps = |id: &TopicId| view.companion(*id, Companion::Steps).is_some();
             // A supervisor loads its queue, which applies the cancellations that it has missed.
-            let is_needed = |family: &Family| family.has_work() || family.has_deferrals();
+            let is_needed = |family: &Family| family.has_work() || family.needs_actor();
             ids.into_iter().filter(has_steps).for_each(|id| self.start(id, is_needed));
         }
     }

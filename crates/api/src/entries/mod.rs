@@ -8,7 +8,7 @@ mod spawn;
 use crate::new_message::PUBLISHED_MAX;
 use danube_broker_access::AccessControl;
 use danube_broker_access::guard::StreamAuthorization;
-use danube_broker_access::shares::{Permit, Resource};
+use danube_broker_access::shares::{Account, Permit, Resource};
 use danube_broker_node::CatalogClient;
 use danube_broker_registry::Schemas;
 use danube_broker_topics::Topics;
@@ -43,6 +43,21 @@ impl Entry {
         }
     }
 
+    /// Refuses an entry for good if it alone exceeds the most that its worker can ever be charged.
+    fn refusal_beyond(&self, share: u64) -> Option<ClientDisposition> {
+        let len = Some(self.encoded_len()).filter(|len| *len as u64 > share)?;
+        let (kind, what) = match self {
+            Entry::Step(step) => (RefusalKind::StepTooLarge, format!("step {:?}", step.name)),
+            Entry::Output(_) => (RefusalKind::OutputTooLarge, "the output".to_owned()),
+        };
+        let message = format!(
+            "{what} has {len} bytes, and the worker's whole share of {} is {share}; make it \
+             smaller, or raise that setting",
+            Resource::PublishBytes.setting()
+        );
+        Some(topic::refuse(kind, message))
+    }
+
     fn encoded_len(&self) -> usize {
         match self {
             Entry::Step(step) => step.encoded_len(),
@@ -55,7 +70,7 @@ impl Entry {
 pub(crate) fn needs_workflows(step: &Step) -> bool {
     step.is_workflow
         || step.allow_large
-        || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty())
+        || step.spawn.as_ref().is_some_and(|spawn| !spawn.on.is_empty() || spawn.is_successor)
 }
 
 /// The worker that sends entries, and the parts of the broker that check them.
@@ -78,7 +93,10 @@ pub(crate) struct AdmittedEntries {
 
 impl EntryAdmission<'_> {
     pub(crate) async fn admit(&self, entries: Vec<Entry>) -> AdmittedEntries {
-        let memory = match self.charge(&entries) {
+        let account =
+            self.access.shares().pool(Resource::PublishBytes).account(&self.auth.holder());
+        let share = account.largest_share();
+        let memory = match self.charge(&entries, &account, share) {
             Ok(memory) => Some(memory),
             Err(fault) => {
                 let dispositions = vec![refusal(fault); entries.len()];
@@ -88,6 +106,10 @@ impl EntryAdmission<'_> {
         let principal = self.auth.principal();
         let mut dispositions = Vec::with_capacity(entries.len());
         for entry in entries {
+            if let Some(refused) = entry.refusal_beyond(share) {
+                dispositions.push(refused);
+                continue;
+            }
             if entry.needs_workflows()
                 && let Err(fault) = self.catalog.check_workflows()
             {
@@ -104,11 +126,10 @@ impl EntryAdmission<'_> {
     }
 
     /// Charges all entries at once. One by one, the first could use up the quota in every try, and
-    /// a task's entries are stored only together.
-    fn charge(&self, entries: &[Entry]) -> Result<Permit, Fault> {
-        let len = entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
-        let memory =
-            self.access.shares().try_take(Resource::PublishBytes, &self.auth.holder(), len)?;
+    /// a task's entries are stored only together. One beyond the whole `share` is refused later.
+    fn charge(&self, entries: &[Entry], account: &Account, share: u64) -> Result<Permit, Fault> {
+        let lens = entries.iter().map(|entry| entry.encoded_len() as u64);
+        let memory = account.try_take(lens.filter(|len| *len <= share).sum())?;
         self.auth.publish(self.access, entries.iter().map(Entry::weight).sum())?;
         Ok(memory)
     }

@@ -138,7 +138,8 @@ async fn at_owner(
     store(deps, &caller.holder(), &topic, sequence, Source::Client, &messages).await
 }
 
-/// Stores retries. The result of one whose steps need an operator's decision is `Precondition`.
+/// Stores retries. The result is `Precondition` for one whose steps need an operator's decision, or
+/// whose name another task has.
 async fn store_retries(
     deps: &QueueDeps,
     caller: &Caller,
@@ -192,14 +193,13 @@ async fn store(
             Box::pin(sequence.store(holder, topic, &positions, &records)).await
         }
         _ => {
-            let first = topic.publish_anonymously(holder, &records).await;
-            if let Source::Retry { by } = source
-                && let Ok(first) = &first
-            {
-                Box::pin(deps.topics.record_retries(topic, *first, &records, by)).await;
+            if let Source::Retry { by } = source {
+                Box::pin(deps.topics.publish_retries(topic, holder, &records, by)).await
+            } else {
+                let first = topic.publish_anonymously(holder, &records).await;
+                let offset = |index| first.clone().map(|first| first.plus(index));
+                (0..records.len() as u64).map(offset).collect()
             }
-            let offset = |index| first.clone().map(|first| first.plus(index));
-            (0..records.len() as u64).map(offset).collect()
         }
     };
     let mut results = Vec::with_capacity(messages.len());

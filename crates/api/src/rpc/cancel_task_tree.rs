@@ -14,8 +14,8 @@ pub(super) async fn call(
 ) -> Result<proto::CancelTaskTreeResponse, Fault> {
     let proto::CancelTaskTreeRequest { request_id, topic_name: topic, root_msg_id: root, reason } =
         request;
-    let done =
-        cancel::call(&deps.tasks, caller, CancelTasksRequest { topic, root, reason }).await?;
+    let request = CancelTasksRequest { topic, root, reason, task_name: String::new() };
+    let done = cancel::call(&deps.tasks, caller, request).await?;
     Ok(proto::CancelTaskTreeResponse {
         request_id,
         cancelled: true,

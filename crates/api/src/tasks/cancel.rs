@@ -7,30 +7,58 @@
 //! unacknowledged.
 
 use super::list::check_exists;
-use super::{descendants, retries};
+use super::{chain, descendants, names, retries, token};
+use crate::dispatch::Method;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::CancelTree;
 use danube_catalog::{OUTCOMES_LEVEL, TASK_EVENTS_LEVEL, Tombstone, Topic};
-use danube_core::task::TaskId;
+use danube_core::task::{NamedTask, TaskId, TaskName};
 use danube_core::{Fault, NamespaceName, Position, TopicName, WallMs};
 use danube_wire::proto::task as proto;
 
+pub(super) const METHOD: Method = Method::of("Tasks", "cancel_tasks");
 /// Maximum length of a cancellation reason in bytes. Longer reasons are truncated.
 const REASON_LEN_MAX: usize = 256;
 /// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
 const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
+
+/// Directs a request with a name to its partition.
+///
+/// # Errors
+/// `Invalid` for a malformed one, and `Unsupported` if the cluster has no names yet.
+pub(super) async fn route(
+    deps: &TaskDeps,
+    request: &mut proto::CancelTasksRequest,
+) -> Result<(), Fault> {
+    if request.task_name.is_empty() {
+        return Ok(());
+    }
+    if !request.root.is_empty() {
+        return Err(Fault::invalid("give either `root` or `task_name`"));
+    }
+    let queue = TopicName::parse(&request.topic)?;
+    let named = NamedTask { queue, name: TaskName::parse(&request.task_name)? };
+    deps.catalog.catch_up_if_missing(&named.queue).await;
+    request.topic = names::partition_of(&deps.catalog.view(), &named).to_string();
+    deps.catalog.check_workflows()
+}
 
 pub(crate) async fn call(
     deps: &TaskDeps,
     caller: Caller,
     request: proto::CancelTasksRequest,
 ) -> Result<proto::CancelTasksResponse, Fault> {
-    let proto::CancelTasksRequest { topic, root, mut reason } = request;
+    let proto::CancelTasksRequest { topic, mut root, mut reason, task_name } = request;
     let topic = TopicName::parse(&topic)?;
+    if !task_name.is_empty() {
+        let named = NamedTask { queue: topic.clone(), name: TaskName::parse(&task_name)? };
+        root = chain::resolve(deps, &caller, &named.to_string()).await?.to_string();
+    }
     // Require the task to exist, or a future message at that offset would be cancelled.
     if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
+        token::check(deps, &caller, &METHOD, &id).await?;
         check_exists(deps, &id).await?;
     }
     let partitions = deps.catalog.partitions(&topic)?;
@@ -43,6 +71,15 @@ pub(crate) async fn call(
     let cancellation = Cancellation { reason, by, covered };
     let task = root.parse::<TaskId>().ok().filter(|id| partitions.contains(&id.topic));
     let mut response = proto::CancelTasksResponse::default();
+    let mut first_link = None;
+    if let Some(task) = &task {
+        let offset = token::first_of(deps, &caller, task).await?;
+        first_link = (offset != task.offset).then(|| TaskId { offset, ..task.clone() });
+    }
+    // Every successor descends from the first task of its chain, also one that is still to come.
+    if let Some(first) = &first_link {
+        response.interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
+    }
     // The task's events and its descendants know it only by the usual spelling of its id.
     if let Some(id) = task.as_ref().map(ToString::to_string).filter(|id| *id != root) {
         response.interrupted += cancellation.apply(deps, &topic, id).await?;
@@ -51,6 +88,11 @@ pub(crate) async fn call(
     if let Some(task) = task {
         descendants::cancel(deps, &caller, &task, &cancellation, &mut response).await?;
         let mut earlier_ids = deps.catalog.view().former_ids(&task);
+        if let Some(first) = &first_link {
+            descendants::cancel(deps, &caller, first, &cancellation, &mut response).await?;
+            earlier_ids.extend(deps.catalog.view().former_ids(first));
+            earlier_ids.extend(retries::first_failed_task(deps, &caller, first).await?);
+        }
         // The children that a retried task submitted before it failed name its earlier id.
         if let Some(first) = retries::first_failed_task(deps, &caller, &task).await? {
             earlier_ids.extend(deps.catalog.view().former_ids(&first));

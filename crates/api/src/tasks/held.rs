@@ -4,6 +4,7 @@ use super::TaskService;
 use super::deps::TaskDeps;
 use super::list::check_exists;
 use super::steps::parse_subscription;
+use super::{chain, names};
 use crate::CallError;
 use crate::dispatch::{CallFuture, Method, decode_message};
 use danube_broker_access::guard::{CallContext, Caller};
@@ -65,9 +66,10 @@ impl TaskService {
     pub fn accept_change<'a>(
         &'a self,
         context: &'a CallContext,
-        request: AcceptChangeRequest,
+        mut request: AcceptChangeRequest,
     ) -> CallFuture<'a, AcceptChangeResponse> {
         Box::pin(async move {
+            names::route(&self.deps, &mut request.task).await;
             let queue = TopicName::parse(&request.topic).ok().filter(|_| request.task.is_empty());
             let partitions =
                 queue.map(|queue| self.deps.catalog.view().partitions(&queue)).unwrap_or_default();
@@ -122,12 +124,16 @@ fn after(accepted: u64, fault: Fault) -> Fault {
 }
 
 /// Returns the partition of a request, and its task if it names one.
-fn target(request: &AcceptChangeRequest) -> Result<(TopicName, Option<TaskId>), Fault> {
+async fn target(
+    deps: &TaskDeps,
+    caller: &Caller,
+    request: &AcceptChangeRequest,
+) -> Result<(TopicName, Option<TaskId>), Fault> {
     if request.task.is_empty() == request.topic.is_empty() {
         return Err(Fault::invalid("give either `task` or `topic`"));
     }
     if request.topic.is_empty() {
-        let task: TaskId = request.task.parse()?;
+        let task = chain::resolve(deps, caller, &request.task).await?;
         return Ok((task.topic.clone(), Some(task)));
     }
     if request.reason.is_empty() {
@@ -142,7 +148,7 @@ async fn accept(
     request: AcceptChangeRequest,
 ) -> Result<AcceptChangeResponse, Fault> {
     deps.catalog.check_workflows()?;
-    let (name, task) = target(&request)?;
+    let (name, task) = target(deps, &caller, &request).await?;
     let only = parse_subscription(&request.subscription)?;
     if let Some(task) = &task {
         check_exists(deps, task).await?;

@@ -2,7 +2,7 @@
 
 use super::outcome::Outcome;
 use super::row::{self, Row};
-use super::spans;
+use super::{handover, spans};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
@@ -10,15 +10,15 @@ use danube_broker_topics::history_search::{
     DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory,
 };
 use danube_broker_topics::task_events;
-use danube_broker_topics::topic::InspectedTask;
+use danube_broker_topics::topic::{InspectedTask, sessions};
 use danube_catalog::Topic;
 use danube_core::delivery::records::EndReason;
 use danube_core::delivery::{TaskPhase, notes};
 use danube_core::intent::PoisonPolicy;
-use danube_core::task::{Priority, TaskId, TaskState};
+use danube_core::task::{Priority, TaskId, TaskState, lineage};
 use danube_core::{Fault, Offset, TopicName, WallMs};
 use danube_wire::proto::stream::TaskError;
-use danube_wire::proto::task::Task;
+use danube_wire::proto::task::{HandoverRecord, Task};
 use std::collections::BTreeMap;
 
 /// Size of the unfinished tasks' events in one response beyond which it leaves out further tasks
@@ -36,6 +36,9 @@ pub(super) async fn rows(
     detail: Detail,
     budget: &ReadBudget,
 ) -> Result<Vec<Row>, Fault> {
+    if tasks.iter().any(|task| task.handover.is_some()) {
+        Box::pin(handover::await_pending(deps, name, &mut tasks, detail)).await?;
+    }
     let mut event_bytes = 0;
     tasks.retain(|task| {
         event_bytes += notes::bytes_of(&task.status.notes);
@@ -65,6 +68,17 @@ pub(super) async fn rows(
             key(&task).map_or_else(|| Some(TaskHistory::default()), |key| search.take(key))?;
         let subscription =
             task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
+        let pending = task.handover.take();
+        let handed_over = history.handover.take().or_else(|| {
+            // The name table knows the first task of a chain for longer than the history does.
+            let has_expired = history.is_truncated && history.events.is_empty();
+            let last = has_expired.then(|| sessions::last_link(&log, task.offset))??;
+            let first_task = task.offset.0;
+            Some(HandoverRecord { successor: Some(last.0), first_task, ..Default::default() })
+        });
+        let summary = history.events.iter().find(|event| event.published > 0);
+        let ancestors = summary.into_iter().flat_map(|event| lineage::ids(&event.other_ancestors));
+        let recorded_ancestors = ancestors.map(str::to_owned).collect();
         // The expiry of mere failures says nothing about a task that was acked.
         history.is_truncated &= search.has_expired_results || !task.status.is_acked;
         let policy = subscription.and_then(|record| record.failure_policy.as_ref());
@@ -91,7 +105,7 @@ pub(super) async fn rows(
         row.attempts = row.attempts.max(is_acked.into());
         let retry = history.retries.first().and_then(|event| event.retry_offset);
         let has_records = messages.contains_key(&offset) || !history.events.is_empty();
-        let mut row = with_history(row, history);
+        let mut row = with_history(name, row, history);
         outcome.explain(name, &mut row);
         if (matches!(row.state(), TaskState::Parked | TaskState::Blocked)
             || row.state().has_ended())
@@ -119,17 +133,22 @@ pub(super) async fn rows(
         }
         let is_forgotten =
             outcome.is_forgotten() || (row.state() == TaskState::Done && !has_records);
-        let mut row = Row { task: row, is_forgotten };
+        let mut row = Row { task: row, is_forgotten, recorded_ancestors };
         if let Some(offset) = retry {
             row::link_to_retry(&mut row, &TaskId { topic: name.clone(), offset: Offset(offset) });
+        }
+        if let Some(pending) = pending {
+            handover::show_pending(&mut row.task, pending);
+        } else if let Some(record) = handed_over.filter(|_| row.task.state().has_ended()) {
+            handover::show_ended(&mut row.task, &TaskId { topic: name.clone(), offset }, record);
         }
         Some(row)
     };
     Ok(tasks.into_iter().filter_map(row).collect())
 }
 
-fn with_history(mut task: Task, history: TaskHistory) -> Task {
-    let TaskHistory { mut events, is_truncated, retries } = history;
+fn with_history(name: &TopicName, mut task: Task, history: TaskHistory) -> Task {
+    let TaskHistory { mut events, is_truncated, retries, .. } = history;
     let is_finished = task.state().has_ended();
     task.is_expired = is_finished
         && is_truncated
@@ -150,6 +169,8 @@ fn with_history(mut task: Task, history: TaskHistory) -> Task {
     }
     for event in events.into_iter().rev() {
         if task.published == 0 && event.published > 0 {
+            task.task_name = event.task_name;
+            task.first_task = row::id_in(name, event.first_task.map(Offset));
             task.root = event.root;
             task.parent = event.parent;
             task.retry_of = event.retry_of;

@@ -11,7 +11,7 @@ use super::paging::{self, PartitionScan, ScanBudget, TaskQuery};
 use super::row::{self, Row};
 use super::scope::Scope;
 use super::unsubscribed::{self, UNSUBSCRIBED_CHECKED_MAX};
-use super::{held, history, results};
+use super::{chain, held, history, names, results};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::ReadBudget;
@@ -40,10 +40,16 @@ pub(super) async fn call(
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
     let query = TaskQuery::parse(&request, &deps.catalog.view())?;
-    let task_id: Option<TaskId> = Some(&request.task)
-        .filter(|entry| !entry.is_empty())
-        .map(|entry| entry.parse())
-        .transpose()?;
+    if query.name.is_some() {
+        deps.catalog.check_workflows()?;
+    }
+    let mut response = ListTasksResponse { knows_paging: true, ..ListTasksResponse::default() };
+    let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
+    response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
+    let task_id = requested_task(deps, &caller, &request.task, &mut response).await?;
+    if task_id.is_none() && !request.task.is_empty() {
+        return Ok(response);
+    }
     let named = task_id.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
     let pattern =
         Some(named).filter(|entry| !entry.is_empty()).map(TopicPattern::parse).transpose()?;
@@ -52,7 +58,10 @@ pub(super) async fn call(
         deps.catalog.partitions(&only)?;
     }
     let budget = deps.access.shares().read_budget(caller.holder());
-    budget.hold().await?;
+    // The lookup of a name reserves its own memory.
+    if query.name.is_none() {
+        budget.hold().await?;
+    }
     let scope = match (&task_id, pattern) {
         (Some(id), _) => Scope::Task(id.clone()),
         (None, Some(pattern)) => Scope::Topics(pattern),
@@ -64,13 +73,11 @@ pub(super) async fn call(
         return paging::local_part(deps, &caller, &request, &scope, &query, &budget).await;
     }
     let view = deps.catalog.view();
-    let mut response = ListTasksResponse { knows_paging: true, ..ListTasksResponse::default() };
     let mut work = ScanBudget::new();
     let mut by_key = KeySearch::new(&request.key);
-    let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
-    response.gaps.extend(unresponsive.map(|broker| format!("broker {broker} {UNRESPONSIVE}")));
     let is_counted = (wants_latest(&request) || wants_held(&request))
         && request.key.is_empty()
+        && query.name.is_none()
         && response.gaps.is_empty();
     response.total = is_counted.then_some(0);
     for (name, topic) in view.topics().filter(|(name, entry)| {
@@ -82,6 +89,7 @@ pub(super) async fn call(
         {
             let search = PartitionTaskQuery {
                 deps,
+                caller: &caller,
                 name,
                 topic,
                 log,
@@ -89,7 +97,7 @@ pub(super) async fn call(
                 query: &query,
                 budget: &budget,
             };
-            let added = if query.filter.input.is_some() {
+            let added = if query.filter.input.is_some() || query.name.is_some() {
                 search.add_scanned(&mut response, &mut work).await
             } else {
                 search.add_to(&mut response, task_id.as_ref(), &mut by_key, &mut work).await
@@ -112,6 +120,33 @@ pub(super) async fn call(
         }
     }
     Ok(response)
+}
+
+/// Returns the id that the field `task` stands for. Only its partition's owner knows that of a
+/// name, and notes in `response` if it cannot tell.
+async fn requested_task(
+    deps: &TaskDeps,
+    caller: &Caller,
+    task: &str,
+    response: &mut ListTasksResponse,
+) -> Result<Option<TaskId>, Fault> {
+    if task.is_empty() {
+        return Ok(None);
+    }
+    let Some(named) = chain::named(task)? else { return task.parse().map(Some) };
+    caller.check(&deps.access, ReadPayload, &named.queue)?;
+    deps.catalog.check_workflows()?;
+    let view = deps.catalog.view();
+    let partition = names::partition_of(&view, &named);
+    if view.topic(&partition).is_none_or(|topic| topic.owner != deps.catalog.node()) {
+        return Ok(None);
+    }
+    let holder = Box::pin(names::holder(deps, caller, &partition, &named.name)).await;
+    let holder = holder.unwrap_or_else(|fault| {
+        response.gaps.push(fault.message);
+        None
+    });
+    Ok(holder.map(|holder| TaskId { topic: partition, offset: holder.task }))
 }
 
 /// Returns whether this broker's catalog says that it has the task's queue.
@@ -165,6 +200,7 @@ pub(super) async fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fau
 /// A task listing request applied to one topic partition.
 struct PartitionTaskQuery<'a> {
     deps: &'a TaskDeps,
+    caller: &'a Caller,
     name: &'a TopicName,
     topic: &'a Topic,
     log: TopicLog,
@@ -276,7 +312,7 @@ impl PartitionTaskQuery<'_> {
                 count - rows.len()
             ));
         }
-        for Row { mut task, is_forgotten } in rows {
+        for Row { mut task, is_forgotten, .. } in rows {
             if (wants_unfinished && task.state().has_ended())
                 || (wants_latest(request) && is_forgotten)
                 || (filter(request) == StateFilter::Held && task.held_since == 0)
@@ -307,8 +343,9 @@ impl PartitionTaskQuery<'_> {
         response: &mut ListTasksResponse,
         work: &mut ScanBudget,
     ) -> Result<(), Fault> {
-        let PartitionTaskQuery { deps, name, topic, request, query, budget, .. } = *self;
-        let scan = PartitionScan { deps, name, topic, log: &self.log, query, memory: budget };
+        let PartitionTaskQuery { deps, caller, name, topic, request, query, budget, .. } = *self;
+        let scan =
+            PartitionScan { deps, caller, name, topic, log: &self.log, query, memory: budget };
         let mut found = scan.first(limit(request), work).await?;
         response.is_truncated |= found.is_truncated();
         if found.is_truncated() && found.tasks.len() < limit(request) {

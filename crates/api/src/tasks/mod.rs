@@ -2,17 +2,20 @@
 //! It is served to both clients and administrators.
 
 pub(crate) mod cancel;
+mod chain;
 mod create_queue;
 mod deleted;
 mod deps;
 mod depth;
 mod descendants;
 mod export;
+mod handover;
 mod held;
 mod history;
 mod key_search;
 mod list;
 mod list_merge;
+pub(crate) mod names;
 mod outcome;
 mod output;
 mod paging;
@@ -24,13 +27,15 @@ mod retries;
 mod row;
 mod schedule;
 mod scope;
+mod signal;
 mod spans;
+mod start;
 mod steps;
 mod token;
 mod unsubscribed;
 
 use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
-use crate::{CallError, adapter, grpc_method, typed, unary_with_caller};
+use crate::{CallError, adapter, grpc_method, typed};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_cluster::gateway::RoutedRequest;
 use danube_core::Fault;
@@ -78,6 +83,7 @@ impl TaskService {
                 (is_expired_tree && !paging::is_by_input(&request)).then(|| request.clone());
             let for_page =
                 (!request.cursor.is_empty() && !context.is_forwarded()).then(|| request.clone());
+            let for_name = chain::named(&request.task).ok().flatten();
             let listed = dispatcher
                 .gathered(&METHOD, context, request, |_| {}, list_merge::merge, handler)
                 .await;
@@ -85,6 +91,13 @@ impl TaskService {
             if let Some(request) = for_page {
                 let page = paging::join::page(&request, listed?)?;
                 return Ok(proto::ListTasksResponse { knows_retry_options, ..page });
+            }
+            if let Some(named) = for_name.filter(|_| !context.is_forwarded())
+                && let Ok(listed) = &listed
+                && listed.topics.is_empty()
+                && listed.gaps.is_empty()
+            {
+                return Err(names::unknown(&named).into());
             }
             // Tasks of the tree may have outlived its root in other queues.
             let has_tasks = listed.as_ref().is_ok_and(|listed| !listed.topics.is_empty());
@@ -110,27 +123,80 @@ impl TaskService {
         Box::pin(async move { Ok(counted.await?) })
     }
 
-    /// Appends a signal to the step log of a task, or of its last retry.
+    /// Appends a signal to the step log of a task, or of its last retry or successor.
     pub fn signal_task<'a>(
         &'a self,
         context: &'a CallContext,
-        request: proto::SignalTaskRequest,
+        mut request: proto::SignalTaskRequest,
     ) -> CallFuture<'a, proto::SignalTaskResponse> {
         const METHOD: Method = Method::of("Tasks", "signal_task");
-        let handler = |caller, request| steps::signal(&self.deps, caller, request);
-        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+        let handler = |caller, request| signal::call(&self.deps, caller, request);
+        Box::pin(async move {
+            let catalog = &self.deps.catalog;
+            let is_name = names::route(&self.deps, &mut request.task).await;
+            let level = if is_name { catalog.check_workflows() } else { catalog.check_steps() };
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
+    }
+
+    /// Publishes a task under a name, or signals the one that has it.
+    pub fn start_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::StartTaskRequest,
+    ) -> CallFuture<'a, proto::StartTaskResponse> {
+        const METHOD: Method = Method::of("Tasks", "start_task");
+        let handler = |caller, request| start::call(&self.deps, caller, request);
+        let call = move |request| {
+            let level = self.deps.catalog.check_workflows();
+            self.at_owner_if(level, &METHOD, context, request, handler)
+        };
+        Box::pin(async move {
+            if context.is_forwarded() {
+                return call(request).await;
+            }
+            request.topic = start::route(&self.deps, &request).await;
+            let response = call(request.clone()).await;
+            if response.is_ok() {
+                return response;
+            }
+            // A template may have given the queue partitions, when this request created it.
+            let topic = start::route(&self.deps, &request).await;
+            if topic == request.topic {
+                return response;
+            }
+            call(proto::StartTaskRequest { topic, ..request }).await
+        })
+    }
+
+    /// Returns the id of the task that has a name, or of a task's last retry or successor.
+    pub fn resolve_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::ResolveTaskRequest,
+    ) -> CallFuture<'a, proto::ResolveTaskResponse> {
+        const METHOD: Method = Method::of("Tasks", "resolve_task");
+        let handler = |caller, request| names::resolve(&self.deps, caller, request);
+        Box::pin(async move {
+            names::route(&self.deps, &mut request.task).await;
+            let level = self.deps.catalog.check_workflows();
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
     }
 
     /// Returns a page of the step log of a task.
     pub fn read_steps<'a>(
         &'a self,
         context: &'a CallContext,
-        request: proto::ReadStepsRequest,
+        mut request: proto::ReadStepsRequest,
     ) -> CallFuture<'a, proto::ReadStepsResponse> {
         const METHOD: Method = Method::of("Tasks", "read_steps");
         let handler =
             |caller, request| steps::read(&self.deps, caller, request, context.is_forwarded());
-        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
     }
 
     /// Returns the next events of a task's output, and can wait for them.
@@ -156,29 +222,98 @@ impl TaskService {
         &'a self,
         origin: Origin,
         context: &'a CallContext,
-        request: proto::ReadOutputRequest,
+        mut request: proto::ReadOutputRequest,
     ) -> CallFuture<'a, proto::ReadOutputResponse> {
-        const METHOD: Method = Method::of("Tasks", "read_output");
         let handler =
             move |caller, request| output::read(&self.deps, context, caller, request, origin);
-        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
+            self.at_owner_if(level, &output::METHOD, context, request, handler).await
+        })
     }
 
     /// Issues a token for the output of one task.
     pub fn issue_task_token<'a>(
         &'a self,
         context: &'a CallContext,
-        request: proto::IssueTaskTokenRequest,
+        mut request: proto::IssueTaskTokenRequest,
     ) -> CallFuture<'a, proto::IssueTaskTokenResponse> {
         const METHOD: Method = Method::of("Tasks", "issue_task_token");
         let handler = |caller, request| token::issue(&self.deps, caller, request);
-        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await.and(self.deps.catalog.check_steps());
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
     }
 
-    /// Routes a call about a task's steps or output. During an upgrade it is authorized and refused
-    /// here, because the owner may not know the call.
-    async fn at_owner_of_logs<R, T, F>(
+    /// Suspends a task until it is resumed.
+    pub fn park_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::ParkTaskRequest,
+    ) -> CallFuture<'a, proto::Changed> {
+        const METHOD: Method = Method::of("Tasks", "park_task");
+        let handler = |caller, request| park::park(&self.deps, caller, request);
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await;
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
+    }
+
+    /// Lets a parked task run again.
+    pub fn resume_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::ResumeTaskRequest,
+    ) -> CallFuture<'a, proto::Changed> {
+        const METHOD: Method = Method::of("Tasks", "resume_task");
+        let handler = |caller, request| park::resume(&self.deps, caller, request);
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await;
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
+    }
+
+    /// Lets a blocked task run again.
+    pub fn unblock_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::UnblockTaskRequest,
+    ) -> CallFuture<'a, proto::Changed> {
+        const METHOD: Method = Method::of("Tasks", "unblock_task");
+        let handler = |caller, request| park::unblock(&self.deps, caller, request);
+        Box::pin(async move {
+            let level = self.route(&mut request.task).await;
+            self.at_owner_if(level, &METHOD, context, request, handler).await
+        })
+    }
+
+    /// Cancels a tree of tasks, or the task that has a name.
+    pub fn cancel_tasks<'a>(
+        &'a self,
+        context: &'a CallContext,
+        mut request: proto::CancelTasksRequest,
+    ) -> CallFuture<'a, proto::CancelTasksResponse> {
+        let handler = |caller, request| cancel::call(&self.deps, caller, request);
+        Box::pin(async move {
+            let level = cancel::route(&self.deps, &mut request).await;
+            self.at_owner_if(level, &cancel::METHOD, context, request, handler).await
+        })
+    }
+
+    /// Directs a name to its partition, and fails if the cluster has no names yet.
+    async fn route(&self, task: &mut String) -> Result<(), Fault> {
+        if names::route(&self.deps, task).await {
+            self.deps.catalog.check_workflows()?;
+        }
+        Ok(())
+    }
+
+    /// Routes a call if the cluster has the `level` for it. During an upgrade it is authorized and
+    /// refused here, because the owner may not know the call.
+    async fn at_owner_if<R, T, F>(
         &self,
+        level: Result<(), Fault>,
         method: &'static Method,
         context: &CallContext,
         request: R,
@@ -189,7 +324,7 @@ impl TaskService {
         T: Message + Default,
         F: Future<Output = Result<T, Fault>> + Send,
     {
-        if let Err(fault) = self.deps.catalog.check_steps() {
+        if let Err(fault) = level {
             let refuse = move |_, _| std::future::ready(Err(fault.clone()));
             return Ok(self.dispatcher.local(method, context, request, refuse).await?);
         }
@@ -205,20 +340,8 @@ impl TaskService {
         |deps, caller, request| find_results(deps, caller, request)
     );
     typed!(
-        "Tasks", cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse,
-        |deps, caller, request| cancel::call(deps, caller, request)
-    );
-    typed!(
-        "Tasks", resume_task, proto::ResumeTaskRequest => proto::Changed,
-        |deps, caller, request| park::resume(deps, caller, request)
-    );
-    typed!(
-        "Tasks", unblock_task, proto::UnblockTaskRequest => proto::Changed,
-        |deps, caller, request| park::unblock(deps, caller, request)
-    );
-    typed!(
         "Tasks", probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse,
-        |deps, _, request| probe::call(deps, request)
+        |deps, caller, request| probe::call(deps, caller, request)
     );
     typed!(
         "Tasks", set_schedule, proto::SetScheduleRequest => proto::SetScheduleResponse,
@@ -267,10 +390,12 @@ impl Tasks for TaskService {
         }
     );
     adapter!(cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse);
-    unary_with_caller!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
+    adapter!(park_task, proto::ParkTaskRequest => proto::Changed);
     adapter!(resume_task, proto::ResumeTaskRequest => proto::Changed);
     adapter!(unblock_task, proto::UnblockTaskRequest => proto::Changed);
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
+    adapter!(start_task, proto::StartTaskRequest => proto::StartTaskResponse);
+    adapter!(resolve_task, proto::ResolveTaskRequest => proto::ResolveTaskResponse);
     adapter!(accept_change, proto::AcceptChangeRequest => proto::AcceptChangeResponse);
     adapter!(export_tasks, proto::ExportTasksRequest => proto::ExportTasksResponse);
     adapter!(read_steps, proto::ReadStepsRequest => proto::ReadStepsResponse);

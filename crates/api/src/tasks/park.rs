@@ -1,5 +1,6 @@
 //! Parks a task until it receives human input, and lets a parked or blocked task run again.
 
+use super::chain;
 use super::list::check_exists;
 use super::steps::parse_subscription;
 use crate::tasks::deps::TaskDeps;
@@ -29,7 +30,8 @@ pub(super) async fn park(
     let options = Park { reason, timeout_ms, default_answer, yes_or_no, ..Park::default() };
     let disposition = topic::park(options, &caller.principal());
     let why_not = "is finished, or has no subscription yet";
-    let changed = apply_disposition(deps, &task, &subscription, disposition, why_not).await?;
+    let id = chain::resolve(deps, &caller, &task).await?;
+    let changed = apply_disposition(deps, &id, &subscription, disposition, why_not).await?;
     Ok(proto::Changed { yes_or_no, ..changed })
 }
 
@@ -40,8 +42,8 @@ pub(super) async fn resume(
 ) -> Result<proto::Changed, Fault> {
     let by = caller.principal().into();
     let disposition = ClientDisposition::Resume { answer: request.answer.into(), by };
-    apply_disposition(deps, &request.task, &request.subscription, disposition, "is not parked")
-        .await
+    let id = chain::resolve(deps, &caller, &request.task).await?;
+    apply_disposition(deps, &id, &request.subscription, disposition, "is not parked").await
 }
 
 pub(super) async fn unblock(
@@ -55,7 +57,7 @@ pub(super) async fn unblock(
     if options.names_steps() {
         deps.catalog.check_workflows()?;
     }
-    let id: TaskId = task.parse()?;
+    let id = chain::resolve(deps, &caller, &task).await?;
     let only = parse_subscription(&subscription)?;
     check_exists(deps, &id).await?;
     let topic = deps.topics.get(&id.topic).await?;
@@ -64,20 +66,19 @@ pub(super) async fn unblock(
         deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), &options, &budget).await?;
     let disposition = ClientDisposition::Unblock { by: caller.principal().into() };
     let changed =
-        apply_disposition(deps, &task, &subscription, disposition, "is not blocked").await?;
+        apply_disposition(deps, &id, &subscription, disposition, "is not blocked").await?;
     Ok(proto::Changed { plan, ..changed })
 }
 
 async fn apply_disposition(
     deps: &TaskDeps,
-    task: &str,
+    id: &TaskId,
     subscription: &str,
     disposition: ClientDisposition,
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {
-    let id: TaskId = task.parse()?;
     let only = parse_subscription(subscription)?;
-    check_exists(deps, &id).await?;
+    check_exists(deps, id).await?;
     let changed = deps
         .topics
         .get(&id.topic)

@@ -1,7 +1,8 @@
 //! Reports to a client that awaits a task's reply whether the reply can still arrive.
 
+use super::retries;
 use crate::tasks::deps::TaskDeps;
-use danube_broker_access::guard;
+use danube_broker_access::guard::{self, Caller};
 use danube_broker_topics::topic::{InspectedTask, TaskSelector};
 use danube_catalog::EXPIRY_LEVEL;
 use danube_core::delivery::TaskPhase;
@@ -11,6 +12,7 @@ use danube_wire::proto::task as proto;
 
 pub(super) async fn call(
     deps: &TaskDeps,
+    caller: Caller,
     request: proto::ProbeTaskRequest,
 ) -> Result<proto::ProbeTaskResponse, Fault> {
     let named = TopicName::parse(&request.topic)?;
@@ -35,13 +37,38 @@ pub(super) async fn call(
     let is_lost = |task: &InspectedTask| {
         task.status.failure.is_some() || matches!(task.status.phase, TaskPhase::Finished(_))
     };
+    let mut is_lost = !inspected.tasks.is_empty() && inspected.tasks.iter().all(is_lost);
+    if is_lost {
+        is_lost = !has_live_successor(deps, caller, &first, inspected.tasks[0].offset).await?;
+    }
     let has_puller = || {
         let coverage = deps.access.workers().coverage();
         !coverage.counts(&deps.catalog.view(), &first).is_empty()
     };
     Ok(proto::ProbeTaskResponse {
         has_consumers: dormant + inspected.consumers > 0 || has_puller(),
-        is_lost: !inspected.tasks.is_empty() && inspected.tasks.iter().all(is_lost),
+        is_lost,
         enforces_expires,
     })
+}
+
+/// Returns whether a task goes on in a successor that has not failed, which has its reply address.
+async fn has_live_successor(
+    deps: &TaskDeps,
+    caller: Caller,
+    partition: &TopicName,
+    task: Offset,
+) -> Result<bool, Fault> {
+    let queue = deps.topics.get(partition).await?;
+    queue.barrier().await?;
+    if queue.pending_handover(task).is_none() && queue.last_link(task).is_none() {
+        return Ok(false);
+    }
+    let request = proto::GetResultsRequest {
+        topic: partition.to_string(),
+        offsets: vec![task.0],
+        ..proto::GetResultsRequest::default()
+    };
+    let found = retries::results(deps, caller, request).await?;
+    Ok(found.tasks.iter().any(|last| !last.state().has_ended() && last.error.is_none()))
 }

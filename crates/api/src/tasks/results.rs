@@ -15,7 +15,7 @@ use danube_catalog::{Catalog, RESULTS_LEVEL, Topic};
 use danube_core::delivery::TaskPhase;
 use danube_core::delivery::records::EndReason;
 use danube_core::intent::PoisonPolicy;
-use danube_core::task::TaskId;
+use danube_core::task::{TaskId, TaskState};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName, WallMs};
 use danube_store::TopicLog;
 use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse, Task};
@@ -122,7 +122,14 @@ pub(super) async fn look_up(
         let rows =
             history::rows(deps, &name, topic, tasks, &messages, Detail::Full, &budget).await?;
         let mut tasks = Vec::from_iter(rows.into_iter().map(|row| row.task));
-        add_missing_summaries(&log, &mut tasks, &budget).await?;
+        if waits && !tasks.is_empty() {
+            // A task whose successor is not published yet has no outcome after all.
+            tasks.retain(|task| task.state() != TaskState::Waiting);
+            if tasks.is_empty() && unknown.is_empty() && Instant::now() < deadline {
+                continue;
+            }
+        }
+        add_missing_summaries(&name, &log, &mut tasks, &budget).await?;
         if !unknown.is_empty() || tasks.iter().any(outcome::needs_owner) {
             deps.topics.confirm_ownership(&name).await?;
         }
@@ -138,6 +145,7 @@ pub(super) async fn look_up(
 
 /// Completes the tasks whose end was recorded while their message was not in memory.
 async fn add_missing_summaries(
+    name: &TopicName,
     log: &TopicLog,
     tasks: &mut [Task],
     budget: &ReadBudget,
@@ -150,6 +158,8 @@ async fn add_missing_summaries(
     let offsets = incomplete.keys().copied().collect();
     for (offset, message) in read_messages(log, offsets, budget).await? {
         let Some(task) = incomplete.get_mut(&offset) else { continue };
+        task.first_task = row::id_in(name, row::first_task(&message));
+        task.task_name = message.task_name;
         task.root = message.root;
         task.parent = message.parent;
         task.retry_of = message.retry_of;

@@ -1,22 +1,24 @@
-//! Follows the links between a failed task and its retries.
+//! Follows the links from a task to its retries and successors.
 //!
-//! A request for the result of a retried task gets the result of its last retry. The response keeps
-//! the ids of the request, so a client needs no knowledge of retries.
+//! A request for the result of such a task gets that of the last task of its chain. The response
+//! keeps the ids of the request, so a client needs no knowledge of the links.
 //!
 //! Invariant: a link leads to a later offset of the same partition, so every chain ends.
 
+use super::chain::offset_of;
 use super::results::{Awaited, WAIT_MAX, look_up};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::TopicHandle;
 use danube_core::task::TaskId;
-use danube_core::{Fault, Offset, Position, SubscriptionName};
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
 use danube_wire::peer::ReadPartition;
 use danube_wire::peer::read_partition::Start;
 use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse, Task};
 use danube_wire::record::Record;
 use danube_wire::unary::Message;
 use futures::TryStreamExt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -59,20 +61,25 @@ pub(super) async fn results_when(
 ) -> Result<GetResultsResponse, Fault> {
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
     let mut response = look_up(deps, caller.clone(), &request, &BTreeMap::new(), awaited).await?;
-    if request.ignores_retries || response.tasks.iter().all(|task| task.retried_as.is_empty()) {
+    let is_last = |task: &Task| task.retried_as.is_empty() && task.continued_as.is_empty();
+    if request.ignores_retries || response.tasks.iter().all(is_last) {
         return Ok(response);
     }
     let waits = request.wait_ms > 0;
+    let name = TopicName::parse(&request.topic)?;
     let mut chains = Chains::new(&request.offsets);
-    let mut retries = chains.advance(&response.tasks);
-    while !retries.is_empty() {
+    let mut next = chains.advance(&deps.topics.get(&name).await?, &response.tasks);
+    while !next.is_empty() {
         // Find the ends of the chains first, without the other tasks and their results.
         request.wait_ms = 0;
-        while !retries.is_empty() {
-            request.offsets = retries;
+        while !next.is_empty() {
+            if !chains.continued.is_empty() && deadline + WAIT_MAX <= Instant::now() {
+                return Err(Fault::retry("a task continues too quickly to be read; try again"));
+            }
+            request.offsets = next;
             let found =
                 look_up(deps, caller.clone(), &request, &chains.subscriptions, awaited).await?;
-            retries = chains.advance(&found.tasks);
+            next = chains.advance(&deps.topics.get(&name).await?, &found.tasks);
         }
         if waits {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -80,43 +87,53 @@ pub(super) async fn results_when(
         }
         request.offsets = chains.ends.values().map(|end| end.0).collect();
         response = look_up(deps, caller.clone(), &request, &chains.subscriptions, awaited).await?;
-        retries = chains.advance(&response.tasks);
+        next = chains.advance(&deps.topics.get(&name).await?, &response.tasks);
+        if waits && deadline <= Instant::now() {
+            break;
+        }
     }
     Ok(chains.rename(response))
 }
 
-/// How far the retries of the requested tasks have been followed.
+/// How far the chains of the requested tasks have been followed.
 struct Chains {
     /// The latest known task of each chain, by the requested offset.
     ends: BTreeMap<Offset, Offset>,
     /// The subscription in which each retry continues its task.
     subscriptions: BTreeMap<Offset, SubscriptionName>,
-}
-
-fn offset_of(id: &str) -> Option<Offset> {
-    id.parse().ok().map(|id: TaskId| id.offset)
+    /// The requested tasks whose chains have a successor.
+    continued: BTreeSet<Offset>,
 }
 
 impl Chains {
     fn new(requested: &[u64]) -> Chains {
         let ends = requested.iter().map(|offset| (Offset(*offset), Offset(*offset))).collect();
-        Chains { ends, subscriptions: BTreeMap::new() }
+        Chains { ends, subscriptions: BTreeMap::new(), continued: BTreeSet::new() }
     }
 
-    /// Moves the chains that end at a retried one of `tasks` to its retry. Returns the offsets of
-    /// these retries.
-    fn advance(&mut self, tasks: &[Task]) -> Vec<u64> {
+    /// Moves the chains that end at one of `tasks` to its retry or its last successor. Returns the
+    /// offsets of those.
+    fn advance(&mut self, queue: &TopicHandle, tasks: &[Task]) -> Vec<u64> {
         let mut links = BTreeMap::new();
+        let mut continued = BTreeSet::new();
         for task in tasks {
-            if let Some(failed) = offset_of(&task.id)
-                && let Some(retry) = offset_of(&task.retried_as).filter(|retry| failed < *retry)
+            let Some(offset) = offset_of(&task.id) else { continue };
+            let later = |id: &str| offset_of(id).filter(|next| offset < *next);
+            if let Some(successor) = later(&task.continued_as) {
+                let last = queue.last_link(offset_of(&task.first_task).unwrap_or(offset));
+                links.insert(offset, last.map_or(successor, |last| last.max(successor)));
+                continued.insert(offset);
+            } else if let Some(retry) = later(&task.retried_as)
                 && let Ok(subscription) = SubscriptionName::parse(&task.subscription)
             {
-                links.insert(failed, retry);
+                links.insert(offset, retry);
                 self.subscriptions.insert(retry, subscription);
             }
         }
-        for end in self.ends.values_mut() {
+        for (requested, end) in &mut self.ends {
+            if continued.contains(end) {
+                self.continued.insert(*requested);
+            }
             *end = links.get(end).copied().unwrap_or(*end);
         }
         links.into_values().map(|retry| retry.0).collect()
@@ -142,9 +159,15 @@ impl Chains {
                 && requested != end
             {
                 task.id = TaskId { offset: requested, ..id }.to_string();
-                task.retried_as.clone_from(&last.id);
                 task.retry_of.clear();
-                task.is_retried = true;
+                let has_continued = self.continued.contains(&requested);
+                if has_continued {
+                    task.continued_as.clone_from(&last.id);
+                }
+                if !has_continued || !last.retry_of.is_empty() {
+                    task.retried_as.clone_from(&last.id);
+                    task.is_retried = true;
+                }
             }
             response.tasks.push(task);
         }

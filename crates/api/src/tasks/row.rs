@@ -7,9 +7,10 @@ use danube_core::delivery::records::{EndReason, Hold, ParkState};
 use danube_core::delivery::task_log::{Awaited, SignalNames};
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, TaskState, attribute, lineage};
-use danube_core::{TopicName, WallMs};
+use danube_core::{Offset, TopicName, WallMs};
 use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
+use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 
 /// How long the recheck of a held task runs until it shows as running, in milliseconds. By then it
 /// has probably passed its hold, and is in a new step.
@@ -21,9 +22,12 @@ pub(super) struct Row {
     /// Whether the task has finished, and either its outcome is unknown or only its ack is left.
     /// Listings of finished tasks leave it out.
     pub(super) is_forgotten: bool,
+    /// The ancestors that the history has besides the root and the parent.
+    pub(super) recorded_ancestors: Vec<String>,
 }
 
-/// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
+/// Builds a task row from the message alone. The row's `until` is the scheduled delivery time,
+/// and its `first_task` is a bare offset.
 pub(super) fn from_message(record: &Record) -> proto::Task {
     let task = record.task().unwrap_or_default();
     let parent = record.attribute(attribute::PARENT).filter(|value| value.len() <= KEY_LEN_MAX);
@@ -40,11 +44,23 @@ pub(super) fn from_message(record: &Record) -> proto::Task {
         retry_of: record.retry_of().map(|task| task.id.to_string()).unwrap_or_default(),
         deferred_by: record.attribute(attribute::DEFERRED_BY).unwrap_or_default().to_owned(),
         parent_end: record.attribute(attribute::PARENT_END).unwrap_or_default().to_owned(),
+        task_name: record.attribute(TASK_NAME).unwrap_or_default().to_owned(),
+        first_task: record.attribute(FIRST_TASK).unwrap_or_default().to_owned(),
         checkpoint_bytes: record.inherited_checkpoint_len() as u32,
         published: record.publish_time().0,
         until: task.deliver_at.unwrap_or_default().0,
         ..proto::Task::default()
     }
+}
+
+/// Returns the `first_task` of a complete row, or of that of a message.
+pub(super) fn first_task(task: &proto::Task) -> Option<Offset> {
+    task.first_task.rsplit('@').next()?.parse().ok().map(Offset)
+}
+
+/// Returns the id of a task of `topic`, or an empty text.
+pub(super) fn id_in(topic: &TopicName, task: Option<Offset>) -> String {
+    task.map(|offset| TaskId { topic: topic.clone(), offset }.to_string()).unwrap_or_default()
 }
 
 /// Returns the tombstone that cancels the task `id` of `topic`, given the row of its message.
@@ -153,6 +169,7 @@ pub(super) fn with_state(
             .map_or("", Awaited::as_str)
             .to_owned(),
         held_since: saved.hold.filter(|_| !state.has_ended()).map_or(0, |hold| hold.since.0),
+        first_task: id_in(topic, first_task(&message)),
         ..message
     })
 }

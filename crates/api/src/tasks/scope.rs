@@ -1,7 +1,7 @@
 //! Decides which partitions a task listing covers.
 
 use danube_broker_topics::scan;
-use danube_broker_topics::topic::FeatureMark;
+use danube_broker_topics::topic::{FeatureMark, sessions};
 use danube_catalog::{Catalog, Topic, TopicRole, is_audit_topic};
 use danube_core::task::TaskId;
 use danube_core::{Delivery, Intent, Offset, TopicName, TopicPattern};
@@ -58,5 +58,7 @@ pub(super) fn is_queue(role: TopicRole, topic: &Topic, log: &TopicLog) -> bool {
             || !topic.overrides.queue.is_empty();
     log.end() > Offset(0)
         && role != TopicRole::DeadLetters
-        && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
+        && (is_declared
+            || sessions::has_names(log)
+            || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
 }

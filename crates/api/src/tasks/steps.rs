@@ -1,91 +1,14 @@
-//! Appends signals to the step log of a task, and reads that log.
+//! Reads the step log of a task.
 
-use super::{deleted, retries};
+use super::{chain, deleted};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_access::shares::Resource;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::task_logs::{LogQuery, PagedEntry, steps_lost};
 use danube_core::delivery::TaskPhase;
-use danube_core::task::{TaskId, TaskState};
-use danube_core::{Fault, FaultKind, SubscriptionName};
-use danube_wire::proto::task::{
-    GetResultsRequest, ReadStepsRequest, ReadStepsResponse, SignalTaskRequest, SignalTaskResponse,
-    StepEntry,
-};
+use danube_core::{Fault, SubscriptionName};
+use danube_wire::proto::task::{ReadStepsRequest, ReadStepsResponse, StepEntry};
 use danube_wire::task_log::StoredStep;
-
-pub(super) async fn signal(
-    deps: &TaskDeps,
-    caller: Caller,
-    request: SignalTaskRequest,
-) -> Result<SignalTaskResponse, Fault> {
-    let SignalTaskRequest { task, subscription, name, value, content_type, id, allow_large } =
-        request;
-    if allow_large {
-        deps.catalog.check_workflows()?;
-    }
-    let task: TaskId = task.parse()?;
-    let only = parse_subscription(&subscription)?;
-    deps.catalog.view().check_publishable(&task.topic)?;
-    deleted::check_not_expired(deps, &task).await?;
-    let shares = deps.access.shares();
-    let holder = caller.holder();
-    let _memory = shares.try_take(Resource::PublishBytes, &holder, value.len() as u64)?;
-    caller.clone().into_stream_authorization().publish(&deps.access, 1)?;
-    let principal = caller.principal();
-    let retry = last_retry(deps, caller, &task, subscription).await?;
-    let topic = deps.topics.get(&task.topic).await?;
-    topic.admit_signal()?;
-    for offset in retry.iter().chain([&task]).map(|id| id.offset) {
-        deps.topics.inherit_steps(&topic, offset, &shares.read_budget(holder.clone())).await?;
-    }
-    let signal = StepEntry { name, value, content_type, id, principal, ..StepEntry::default() };
-    let Some(retry) = retry else {
-        topic.signal(task.offset, only, signal, allow_large).await?;
-        return Ok(SignalTaskResponse {});
-    };
-    // A retry continues the task in one subscription. Others may still run the task itself.
-    let original = topic.signal(task.offset, only.clone(), signal.clone(), allow_large).await;
-    let has_ended = |result: &Result<(), Fault>| {
-        result.as_ref().is_err_and(|fault| fault.kind == FaultKind::Precondition)
-    };
-    let retried = topic.signal(retry.offset, only, signal, allow_large).await;
-    match (has_ended(&original), has_ended(&retried)) {
-        (true, _) => retried,
-        (false, true) => original,
-        (false, false) => original.and(retried),
-    }?;
-    Ok(SignalTaskResponse {})
-}
-
-/// Returns the last retry of `task`, if it has any.
-///
-/// # Errors
-/// `NotFound` if there is no such task. `Precondition` if it was cancelled, which its topic does
-/// not know until a subscription has read it.
-async fn last_retry(
-    deps: &TaskDeps,
-    caller: Caller,
-    task: &TaskId,
-    subscription: String,
-) -> Result<Option<TaskId>, Fault> {
-    let request = GetResultsRequest {
-        topic: task.topic.to_string(),
-        offsets: vec![task.offset.0],
-        subscription,
-        ..GetResultsRequest::default()
-    };
-    let mut found = retries::results(deps, caller, request).await?;
-    if !found.unknown.is_empty() {
-        return Err(Fault::not_found(format!("task `{task}` does not exist")));
-    }
-    let Some(row) = found.tasks.pop() else { return Ok(None) };
-    if row.state() == TaskState::Cancelled {
-        return Err(Fault::precondition(format!("task `{task}` has ended: it was cancelled")));
-    }
-    Ok(row.retried_as.parse().ok())
-}
 
 pub(super) async fn read(
     deps: &TaskDeps,
@@ -93,7 +16,7 @@ pub(super) async fn read(
     request: ReadStepsRequest,
     is_forwarded: bool,
 ) -> Result<ReadStepsResponse, Fault> {
-    let task: TaskId = request.task.parse()?;
+    let task = chain::resolve(deps, &caller, &request.task).await?;
     let subscription = parse_subscription(&request.subscription)?;
     // The time is taken first, so that a reader has every entry that was durable by then.
     let empty = ReadStepsResponse { now: Clock::wall().0, ..ReadStepsResponse::default() };

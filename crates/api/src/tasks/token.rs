@@ -1,11 +1,14 @@
-//! Issues task tokens. Nothing is stored, and every broker of the cluster can verify them.
+//! Issues task tokens, and checks which successors they cover. Nothing is stored, and every broker
+//! of the cluster can verify them.
 
+use super::chain;
 use super::list::check_exists;
+use crate::dispatch::Method;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_core::task::TaskId;
-use danube_core::{Fault, WallMs};
+use danube_core::{Fault, Offset, WallMs};
 use danube_keys::TaskScope;
 use danube_wire::proto::task::{IssueTaskTokenRequest, IssueTaskTokenResponse};
 
@@ -18,7 +21,7 @@ pub(super) async fn issue(
     caller: Caller,
     request: IssueTaskTokenRequest,
 ) -> Result<IssueTaskTokenResponse, Fault> {
-    let task: TaskId = request.task.parse()?;
+    let task = chain::resolve(deps, &caller, &request.task).await?;
     let ttl_ms = match request.ttl_ms {
         0 => TTL_MS_DEFAULT,
         ttl_ms @ ..=TTL_MS_MAX => ttl_ms,
@@ -36,7 +39,54 @@ pub(super) async fn issue(
     let Some((key, issuer)) = deps.access.security().tokens.as_ref().zip(caller.token()) else {
         return Ok(IssueTaskTokenResponse { token: String::new(), expires: expires_at.0 });
     };
-    let scope = TaskScope::new(task, topic_id, request.may_cancel);
+    let first = chain::first_of(deps, &caller, &task).await?;
+    let scope = TaskScope { first, ..TaskScope::new(task, topic_id, request.may_cancel) };
     let issued = key.issue_for_task(issuer, scope, expires_at);
     Ok(IssueTaskTokenResponse { token: issued.token, expires: issued.claims.expires_at.0 })
+}
+
+fn scope_of(caller: &Caller) -> Option<&TaskScope> {
+    caller.token()?.scope.as_deref()
+}
+
+/// Returns false if the caller has a task token that is for neither `task` nor a predecessor.
+pub(super) async fn covers(deps: &TaskDeps, caller: &Caller, task: &TaskId) -> Result<bool, Fault> {
+    let Some(scope) = scope_of(caller).filter(|scope| scope.task != *task) else { return Ok(true) };
+    if task.topic != scope.task.topic
+        || task.offset < scope.task.offset
+        || deps.catalog.check_workflows().is_err()
+    {
+        return Ok(false);
+    }
+    let last = deps.topics.get(&task.topic).await?.last_link(scope.first);
+    Ok(last == Some(task.offset) || chain::first_of(deps, caller, task).await? == scope.first)
+}
+
+/// Completes the authorization of a call that takes task tokens.
+///
+/// # Errors
+/// `Denied` unless the caller's token [covers] `task`.
+pub(super) async fn check(
+    deps: &TaskDeps,
+    caller: &Caller,
+    method: &Method,
+    task: &TaskId,
+) -> Result<(), Fault> {
+    let Some(scope) = scope_of(caller) else { return Ok(()) };
+    if Box::pin(covers(deps, caller, task)).await? {
+        return Ok(());
+    }
+    Err(deps.access.deny_task(caller.clone(), method.path(), scope))
+}
+
+/// Like [`chain::first_of`] for a [checked](check) task. A token knows it even of an expired one.
+pub(super) async fn first_of(
+    deps: &TaskDeps,
+    caller: &Caller,
+    task: &TaskId,
+) -> Result<Offset, Fault> {
+    match scope_of(caller) {
+        Some(scope) => Ok(scope.first),
+        None => chain::first_of(deps, caller, task).await,
+    }
 }

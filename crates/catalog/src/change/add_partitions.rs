@@ -67,6 +67,9 @@ impl AddPartitions {
                  messages"
             )));
         }
+        if requested as usize != catalog.partitions(base).len() {
+            catalog.check_partitions_may_change(base)?;
+        }
         let mut created = Vec::new();
         for index in first_new..requested {
             let name = base.with_partition(index)?;

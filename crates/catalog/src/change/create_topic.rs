@@ -152,7 +152,9 @@ impl CreateTopic {
         self.check_namespace(catalog)?;
         self.check_subject()?;
         self.check_partition(catalog)?;
-        self.check_free(catalog)
+        self.check_free(catalog)?;
+        let partition = self.name.partition();
+        partition.map_or(Ok(()), |(base, _)| catalog.check_partitions_may_change(&base))
     }
 
     fn check_namespace(&self, catalog: &Catalog) -> Result<(), Fault> {

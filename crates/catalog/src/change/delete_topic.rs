@@ -50,6 +50,9 @@ impl DeleteTopic {
                  delete `{base}` with all of them"
             )));
         }
+        if let Some((base, _)) = name.partition() {
+            catalog.check_partitions_may_change(&base)?;
+        }
         partitions.iter().for_each(|name| catalog.retain_topic_limits(name, stamp.authority));
         catalog.remove_partition_count(name);
         let deleted = partitions.iter().filter_map(|name| catalog.remove_topic(name)).collect();

@@ -8,6 +8,7 @@ mod companions;
 mod failover;
 mod histories;
 mod log_end;
+mod names;
 mod operations;
 mod pauses;
 mod redundancy;
@@ -870,6 +871,7 @@ fn samples() -> Vec<Change> {
     .chain(companions::samples())
     .chain([security::attach_with_token(5).into()])
     .chain(restores::samples())
+    .chain([names::sample()])
     .collect()
 }
 

@@ -29,6 +29,8 @@ pub enum UpdateQueue {
     KeepDeadSteps { topic: TopicId },
     /// Creates the topic for the retries of children in a queue or partition, unless it exists.
     KeepRetries { topic: TopicId },
+    /// Marks all partitions of a queue as having task names. It must precede the first name.
+    KeepNames { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
@@ -53,6 +55,17 @@ pub enum RetryDecision {
 }
 
 impl Catalog {
+    /// Checks that partitions may be added to or removed from the topic `base`.
+    pub(crate) fn check_partitions_may_change(&self, base: &TopicName) -> Result<(), Fault> {
+        if self.first_partition(base).is_some_and(|first| first.has_names) {
+            return Err(Fault::precondition(format!(
+                "the partitions of queue `{base}` cannot change: it has had named tasks, and a \
+                 name selects its partition; create another queue for new names"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns whether an operator or a manifest has set a subscription's failure policy.
     pub(super) fn has_own_policy(&self, name: &TopicName, subscription: &SubscriptionName) -> bool {
         let record = self.topic(name).and_then(|topic| topic.subscriptions.get(subscription));
@@ -114,6 +127,7 @@ impl UpdateQueue {
         | UpdateQueue::KeepOutput { topic: id }
         | UpdateQueue::KeepDeadSteps { topic: id }
         | UpdateQueue::KeepRetries { topic: id }
+        | UpdateQueue::KeepNames { topic: id }
         | UpdateQueue::Retry { topic: id, .. }
         | UpdateQueue::Subscribe { topic: id, .. }) = *self;
         let found = catalog
@@ -151,6 +165,13 @@ impl UpdateQueue {
             UpdateQueue::KeepOutput { .. } => keep(Companion::Output)?,
             UpdateQueue::KeepDeadSteps { .. } => keep(Companion::DeadSteps)?,
             UpdateQueue::KeepRetries { .. } => keep(Companion::Retries)?,
+            UpdateQueue::KeepNames { .. } => {
+                for partition in catalog.partitions(&name.base()) {
+                    if let Some(record) = catalog.topic_mut(&partition) {
+                        record.has_names = true;
+                    }
+                }
+            }
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
                 let queue = catalog.topic(&name).expect("it was found by its ID");

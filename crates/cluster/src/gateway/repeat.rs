@@ -7,11 +7,12 @@ use std::error::Error;
 use tonic::{ConnectError, Status};
 
 /// Methods that store a message again, or let a task run again, each time that they run.
-const NON_IDEMPOTENT_METHODS: [&str; 7] = [
+const NON_IDEMPOTENT_METHODS: [&str; 8] = [
     "/danube.ProducerService/SendMessage",
     "/danube.task.v1.Tasks/AcceptChange",
     "/danube.task.v1.Tasks/ResumeTask",
     "/danube.task.v1.Tasks/SignalTask",
+    "/danube.task.v1.Tasks/StartTask",
     "/danube.task.v1.Tasks/UnblockTask",
     "/danube_admin.TopicAdmin/ReplayDlq",
     "/danube.control.v1.Control/ReplayDeadLetters",

@@ -92,18 +92,22 @@ impl SuffixRecovery {
         Ok(())
     }
 
-    fn not_written(&self, error: &io::Error) -> Fault {
+    pub(super) fn not_written(&self, error: &io::Error) -> Fault {
         Fault::retry(format!("cannot write to {}: {error}", self.log_dir.display()))
     }
 }
 
-/// Formats a message with the fields of `danube consume --output json`.
-fn json_line(topic: &TopicName, offset: Offset, record: &Record) -> String {
-    let payload = record.payload();
-    let (payload, encoding) = match std::str::from_utf8(&payload) {
+/// Returns a payload as text, and the name of its encoding.
+pub(super) fn readable(payload: &[u8]) -> (String, &'static str) {
+    match std::str::from_utf8(payload) {
         Ok(text) => (text.to_owned(), "text"),
-        Err(_) => (STANDARD.encode(&payload), "base64"),
-    };
+        Err(_) => (STANDARD.encode(payload), "base64"),
+    }
+}
+
+/// Formats a message with the fields of `danube consume --output json`.
+pub(super) fn json_line(topic: &TopicName, offset: Offset, record: &Record) -> String {
+    let (payload, encoding) = readable(&record.payload());
     let message = serde_json::json!({
         "topic": topic.as_str(),
         "offset": offset.0,

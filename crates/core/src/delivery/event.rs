@@ -10,7 +10,9 @@ use super::lease_offer::TakenOffer;
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
 use super::state_limit::StateLimit;
-use super::task_log::{DeferralId, LogDraft, LogRewrite, OutputCopy, SpawnId, StepWait, TaskLog};
+use super::task_log::{
+    DeferralId, FirstLog, LogDraft, LogHead, LogRewrite, OutputCopy, SpawnId, StepWait, TaskLog,
+};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
 use crate::task::{QueuePolicy, TaskOptions};
@@ -212,6 +214,10 @@ pub enum EngineEvent {
     OutputCopied(Box<OutputCopy>),
     /// A task was sent signals before its topic had a subscription.
     LogInherited { offset: Offset, log: Box<TaskLog> },
+    /// A task was published with a step log. A repeat changes nothing while the task is unfinished.
+    FirstLog { offset: Offset, log: Box<FirstLog> },
+    /// The handover of the log that ends at `head` is over.
+    HandedOver { offset: Offset, head: LogHead },
     /// The children of a spawn are published, and its task has no log that could say so.
     SpawnEnded(SpawnId),
     /// The entry of a pending spawn has been copied from the record `from` to `to`. The outcome is

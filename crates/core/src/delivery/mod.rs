@@ -61,6 +61,7 @@ mod on_deadline;
 mod on_deferral;
 mod on_discard;
 mod on_extend;
+mod on_handover;
 mod on_log;
 mod on_nack;
 mod on_stream;
@@ -502,6 +503,10 @@ impl DeliveryEngine {
             EngineEvent::OutputCopied(copy) => return self.on_output_copied(&copy, out),
             EngineEvent::LogRewritten(rewrite) => return self.on_log_rewritten(&rewrite, out),
             EngineEvent::LogInherited { offset, log } => self.on_log_inherited(offset, *log, out),
+            EngineEvent::FirstLog { offset, log } => self.on_first_log(offset, *log, out),
+            EngineEvent::HandedOver { offset, head } => {
+                return self.on_handed_over(offset, head, out);
+            }
             EngineEvent::SpawnEnded(id) => self.record(TaskStep::Spawning(id, None).into(), out),
             EngineEvent::SpawnCopied { id, from, to } => {
                 return self.on_spawn_copied(id, from, to, out);
@@ -793,7 +798,7 @@ impl DeliveryEngine {
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         // Any end but an ack has dealt with them already.
-        self.end_deferrals(first, end, task_log::ParentEnd::Done, out);
+        self.end_logs(first, end, task_log::ParentEnd::Done, out);
         self.progress.apply(&ProgressStep::Finished { first, end });
         if let Some(roots) = self.roots.allocated_mut() {
             roots.remove_range(first, end);

@@ -81,7 +81,7 @@ impl DeliveryEngine {
         reason: DiscardReason,
         out: &mut Vec<EngineEffect>,
     ) {
-        self.end_deferrals(first, end, ParentEnd::Unacked(reason.into()), out);
+        self.end_logs(first, end, ParentEnd::Unacked(reason.into()), out);
         let needed = match reason {
             DiscardReason::Unmatched => OutcomeRecords::All,
             _ => OutcomeRecords::Rare,
@@ -118,7 +118,7 @@ impl DeliveryEngine {
         end: Offset,
         out: &mut Vec<EngineEffect>,
     ) {
-        self.end_deferrals(first, end, ParentEnd::Unacked(DiscardReason::Deleted.into()), out);
+        self.end_logs(first, end, ParentEnd::Unacked(DiscardReason::Deleted.into()), out);
         let known_from = self.rewound_end.clamp(first, end);
         if first < known_from {
             self.on_forgotten(known_from, out);
@@ -153,7 +153,11 @@ impl DeliveryEngine {
             scope.known_from = scope.known_from.min(to);
             scope.lowest_seek = Some(scope.lowest_seek.map_or(to, |lowest| lowest.min(to)));
         });
+        // The tasks that start afresh lose their logs too.
+        let skipped = ParentEnd::Unacked(DiscardReason::Skipped.into());
+        self.begin_handovers(to, Offset(u64::MAX), skipped, out);
         let mut kept = self.progress.tasks().outcome_steps_below(to);
+        kept.extend(self.progress.tasks().logs.handover_steps());
         kept.extend(self.spawn_steps_after_seek(to));
         kept.extend(self.deferral_steps_after_seek());
         self.record(ProgressStep::Moved { cursor: to }, out);

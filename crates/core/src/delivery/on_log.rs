@@ -162,18 +162,7 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    pub(super) fn on_log_inherited(
-        &mut self,
-        task: Offset,
-        log: TaskLog,
-        out: &mut Vec<EngineEffect>,
-    ) {
-        if !self.progress.is_finished(task) && self.task_log(task).is_none() {
-            self.record_log(task, log, out);
-        }
-    }
-
-    fn record_log(&mut self, task: Offset, log: TaskLog, out: &mut Vec<EngineEffect>) {
+    pub(super) fn record_log(&mut self, task: Offset, log: TaskLog, out: &mut Vec<EngineEffect>) {
         self.record(TaskStep::Logged(task, Box::new(log)).into(), out);
     }
 

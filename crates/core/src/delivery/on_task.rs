@@ -52,7 +52,7 @@ impl DeliveryEngine {
         if self.progress.is_finished(offset) {
             return;
         }
-        self.end_deferrals(offset, offset.next(), ParentEnd::Unacked(reason), out);
+        self.end_logs(offset, offset.next(), ParentEnd::Unacked(reason), out);
         if self.config.records_end_reasons {
             self.report_ending(offset, Ending::Unacked(reason), out);
             self.record_end(offset, reason, out);

@@ -12,7 +12,8 @@ pub use outcomes::{EndedRange, OutcomeScope, Outcomes};
 use super::lease_token::LeaseToken;
 use super::notes::{TaskNote, TaskNotes};
 use super::task_log::{
-    CancelledLog, Deferral, DeferralId, LogTable, ParentEnd, PendingSpawn, SpawnId, TaskLog,
+    CancelledLog, Deferral, DeferralId, FirstLog, Handover, LogTable, ParentEnd, PendingSpawn,
+    SpawnId, TaskLog,
 };
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
@@ -63,6 +64,10 @@ pub enum TaskStep {
     Cancelling(Offset, Option<CancelledLog>),
     /// Records tasks that are deferred to the end of their parent, or forgets them if `None`.
     Deferring(DeferralId, Option<Box<Deferral>>),
+    /// Records the pending handover of the task at this offset, or forgets it if `None`.
+    HandingOver(Offset, Option<Handover>),
+    /// Records the log with which the task at this offset is published, or forgets it if `None`.
+    Beginning(Offset, Option<Box<FirstLog>>),
 }
 
 /// How often a task's workers have died, and what a further death would mean.
@@ -312,6 +317,10 @@ impl TaskRecords {
             TaskStep::Logged(offset, log) => self.logs.set(offset, *log),
             TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
             TaskStep::Cancelling(offset, log) => self.logs.set_cancellation(offset, log),
+            TaskStep::HandingOver(offset, handover) => self.logs.set_handover(offset, handover),
+            TaskStep::Beginning(offset, log) => {
+                self.logs.set_first_log(offset, log.map(|log| *log))
+            }
             TaskStep::Deferring(id, deferral) => {
                 self.logs.deferrals.set(id, deferral.map(|deferral| *deferral));
             }

@@ -9,12 +9,14 @@ pub mod attribute;
 mod discard;
 pub mod history_index;
 pub mod lineage;
+mod name;
 mod policy;
 mod state;
 #[cfg(test)]
 mod tests;
 
 pub use discard::DiscardReason;
+pub use name::{NamedTask, TASK_NAME_LEN_MAX, TaskName, TaskRef};
 pub use policy::{
     EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy,
     READ_AHEAD,

@@ -9,7 +9,7 @@
 //!           ◀front▶              ▲ starts[0]  ▲ starts[1]
 //! ```
 
-use crate::format::extras::FrameExtras;
+use crate::format::extras::{AttachedProgress, FrameExtras};
 use crate::format::frame::RECORD_LEN_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
 use danube_core::prefetch::CacheLines;
@@ -117,6 +117,14 @@ impl RecordBatchBuilder {
 }
 
 impl RecordBatch {
+    /// Returns a copy of the batch whose only attached progress is `progress`.
+    pub(crate) fn with_progress(&self, progress: AttachedProgress) -> RecordBatch {
+        let extras = FrameExtras { origin: self.origin().copied(), attached: vec![progress] };
+        let mut builder = RecordBatchBuilder::begin(&extras, self.len(), self.byte_len());
+        self.records().for_each(|record| builder.push(|out| out.put_slice(&record)));
+        builder.build().expect("a batch is not empty")
+    }
+
     /// Parses a frame payload that has `extras_len` bytes of metadata followed by exactly `count`
     /// records; returns `None` if it does not. `crc` is stored without being verified.
     pub(crate) fn parse(

@@ -35,6 +35,8 @@ const CANCELLING: u8 = 22;
 const SAVED_WITH_HOLD: u8 = 23;
 const DEFERRING: u8 = 24;
 const SPAWNING_DEFERRED: u8 = 25;
+const HANDING_OVER: u8 = 26;
+const BEGINNING: u8 = 27;
 /// The final outcomes of a task, indexed by their stored code. The codes of [`DiscardReason::ALL`]
 /// follow.
 const ENDINGS: [EndReason; 5] = [
@@ -130,6 +132,16 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             out.push(SPAWNING);
             put_numbers(out, [id.producer, id.first_sequence]);
             put_optional(out, *spawn, log::put_spawn);
+        }
+        TaskStep::HandingOver(offset, handover) => {
+            out.push(HANDING_OVER);
+            put_numbers(out, [offset.0]);
+            put_optional(out, *handover, log::put_handover);
+        }
+        TaskStep::Beginning(offset, first) => {
+            out.push(BEGINNING);
+            put_numbers(out, [offset.0]);
+            put_optional(out, first.as_deref(), log::put_first_log);
         }
         TaskStep::Cancelling(offset, cancelled) => {
             out.push(CANCELLING);
@@ -229,6 +241,10 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
             spawn_id(input)?,
             Some(log::deferred_spawn(input).filter(|spawn| spawn.parent_end.is_some())?),
         ),
+        HANDING_OVER => TaskStep::HandingOver(offset(input)?, optional(input, log::handover)?),
+        BEGINNING => {
+            TaskStep::Beginning(offset(input)?, optional(input, log::first_log)?.map(Box::new))
+        }
         CANCELLING => TaskStep::Cancelling(offset(input)?, optional(input, log::cancelled)?),
         REJECTED => TaskStep::Rejected(offset(input)?),
         _ => return None,

@@ -292,7 +292,11 @@ impl Writer {
         let queue = self.shared.deferred_acks.queue_for(level).filter(|_| !is_staged);
         let mut remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });
         match work {
-            WritePayload::Append { batch: encoded, imported, attached, done } => {
+            WritePayload::Append { batch: encoded, imported, mut attached, done } => {
+                // Under the same lock, so that no reader has the messages without it.
+                if let Some(own) = attached.pop_if(|own| own.placed.is_some()) {
+                    own.records.iter().for_each(|record| state.apply(record));
+                }
                 if header.offset_gap {
                     let next = state.committed_end;
                     state.record_gap(next, batch.first);

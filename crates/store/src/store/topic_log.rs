@@ -11,6 +11,7 @@ use crate::shared::{ReadKind, ReadRequest, SharedLog};
 use crate::topic::Topic;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;
+use danube_core::delivery::task_log::LogTable;
 use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts::StoredEntries;
@@ -317,6 +318,14 @@ impl TopicLog {
         match self.topic.state.lock().progress.get(&id) {
             Some(tracked) => read(&tracked.progress.tasks().keys),
             None => read(&StoredEntries::new()),
+        }
+    }
+
+    /// Like [`read_entries`](Self::read_entries), for the logs of the subscription's tasks.
+    pub fn read_logs<T>(&self, id: SubscriptionId, read: impl FnOnce(&LogTable) -> T) -> T {
+        match self.topic.state.lock().progress.get(&id) {
+            Some(tracked) => read(&tracked.progress.tasks().logs),
+            None => read(&LogTable::default()),
         }
     }
 

@@ -5,11 +5,13 @@ use crate::{FRAME_PAYLOAD_MAX, Restatement, TopicLog, take_frames};
 use bytes::Bytes;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
+use danube_core::session::NameEntry;
 use danube_core::task::KeyHash;
 use danube_core::{Offset, SubscriptionId, WalSyncMode};
 use std::sync::mpsc;
 
 const WORKERS: SubscriptionId = SubscriptionId(1);
+const NAME_COUNT: u64 = 100_000;
 const KEY: KeyHash = KeyHash([1; 16]);
 
 fn large_progress() -> Progress {
@@ -48,6 +50,13 @@ fn it_is_imported_in_parts_and_survives_a_restart_and_a_checkpoint() {
     let source = open(dirs[0].path());
     let from = topic(&source, 7);
     restate(&from, &large_progress());
+    let names = (0..NAME_COUNT).map(|task| {
+        let entry = NameEntry { task: Offset(task), request: Some(task), ended_at: None };
+        NameEntry::record(KeyHash(u128::from(task).to_be_bytes()), Some(entry))
+    });
+    let (tx, rx) = mpsc::sync_channel(1);
+    from.record(names.collect(), WalSyncMode::OsCacheFlush, move |result| tx.send(result).unwrap());
+    wait(&rx).unwrap();
     let mut state = Bytes::from(from.export_state(WalSyncMode::FsyncBatch));
     assert!(state.len() > FRAME_PAYLOAD_MAX);
 
@@ -62,6 +71,8 @@ fn it_is_imported_in_parts_and_survives_a_restart_and_a_checkpoint() {
         let target = open(dirs[1].path());
         let to = topic(&target, 7);
         assert!(to.subscription(WORKERS, Offset(2)) == from.subscription(WORKERS, Offset(2)));
+        let names = |log: &TopicLog| log.read_entries(SubscriptionId::NAMES, |all| all.clone());
+        assert!(names(&to).len() as u64 == NAME_COUNT && names(&to) == names(&from));
         put(&topic(&target, 8), "another's");
         target.seal().unwrap();
     }

@@ -106,6 +106,7 @@ index_enum! {
         UnknownSubject,
         SchemaUnusable,
         HeartbeatPolls,
+        UntakenSignals,
         // The counters updated for every message are adjacent, for cache locality.
         NotifierPolls,
         MessagesIn,
@@ -566,6 +567,11 @@ pub(super) static METRICS: &[Metric] = &[
         Counter "danube_task_failures_total" ["topic", "subscription"]
         "Attempts that failed by an error, a timeout or a lost worker; divide by the count of \
          danube_task_run_seconds for the failure rate" Source::QueueCounter(QueueCounter::Failures)
+    ),
+    metric!(
+        Counter "danube_task_signals_untaken_total" ["topic"]
+        "Signals that a finished task has neither taken nor passed on"
+            Source::TopicCounters(&[(PLAIN, TopicCounter::UntakenSignals)])
     ),
     // The log.
     metric!(

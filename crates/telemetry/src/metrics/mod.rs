@@ -294,6 +294,11 @@ impl TopicMetrics {
         self.count(TopicCounter::AppendBytes, bytes as u64);
     }
 
+    /// Counts signals that a finished task has neither taken nor passed on.
+    pub fn untaken_signals(&self, count: u32) {
+        self.count(TopicCounter::UntakenSignals, count.into());
+    }
+
     /// Counts messages whose publish was rejected with an error of `kind`.
     pub fn refused(&self, kind: FaultKind, count: u64) {
         self.count(TopicCounter::refused(kind), count);

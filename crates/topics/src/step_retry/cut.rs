@@ -31,6 +31,7 @@ pub(crate) struct Cut {
     pub(super) new_keys: BTreeSet<String>,
     pub(super) from_start: bool,
     pub(super) is_repeat: bool,
+    pub(super) is_in_session: bool,
     ending: Ending,
 }
 
@@ -52,7 +53,12 @@ impl Cut {
             let failure = Cause::of(log).map(|cause| cause.call);
             return Err(may_be_undone("its failure has started a deferred task", failure));
         }
-        Ok(cut)
+        Ok(cut.in_session(message.is_in_session()))
+    }
+
+    /// Sets whether the task has a name or is a successor.
+    pub(crate) fn in_session(self, is_in_session: bool) -> Cut {
+        Cut { is_in_session, ..self }
     }
 
     /// Decides from the log alone.
@@ -76,6 +82,7 @@ impl Cut {
             new_keys: BTreeSet::new(),
             from_start: options.from_start,
             is_repeat: options.is_repeat,
+            is_in_session: false,
             ending,
         };
         for name in &options.new_keys {
@@ -102,6 +109,7 @@ impl Cut {
             new_keys,
             from_start: true,
             is_repeat: options.is_repeat,
+            is_in_session: false,
             ending: Ending::DeadLettered,
         })
     }
@@ -132,6 +140,13 @@ impl Cut {
     /// Returns whether the entry's call runs again, or the spawn that the entry is about.
     pub(super) fn drops(&self, entry: &StepEntry) -> bool {
         self.dropped.contains(&entry.index)
+    }
+
+    /// Returns whether the entry may be a deferral of an earlier task of the chain. No call of the
+    /// retry would arm it again.
+    pub(super) fn is_inherited(&self, step: &StoredStep, log: &[StoredStep]) -> bool {
+        let has_origin = log.first().is_some_and(|first| first.entry.tag == tag::ORIGIN);
+        self.is_in_session && has_origin && step.defers() && tag::of(&step.entry) == tag::VOID
     }
 
     /// Returns whether the task's failure has published what the entry defers.

@@ -4,6 +4,9 @@ use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
 
+/// The tag of the entry with the first true answer of `should_continue`.
+const LONG: &str = "long";
+
 /// One call of a handler, which can have several entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Call<'a> {
@@ -17,6 +20,7 @@ impl<'a> Call<'a> {
     pub(super) fn of(entry: &'a StepEntry) -> Option<Call<'a>> {
         let tag = match tag::of(entry) {
             tag::FAILED | tag::KEY | tag::VOID | tag::AGAIN | tag::PATCH => return None,
+            LONG if entry.name == "log" => return None,
             tag::TRY => tag::STEP,
             tag::TIMER | tag::BEGIN => tag::WAIT,
             "" => &entry.kind,

@@ -2,7 +2,7 @@
 
 use super::cut::{Cut, labels, listed};
 use super::entries::{Call, Cause, calls, fan_out, is_workflow};
-use super::signals::UsedSignals;
+use super::signals::missing_names;
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_wire::proto::stream::Message;
 use danube_wire::proto::task::RetryPlan;
@@ -25,6 +25,9 @@ impl Cut {
         let failures = kept().filter(|(_, entry)| entry.is_failure).map(|(call, _)| call.label());
         let deferred =
             kept().filter(|(_, entry)| self.has_run(entry)).map(|(call, _)| call.name.to_owned());
+        let inherited =
+            log.iter().filter(|step| self.is_inherited(step, log) && self.has_run(&step.entry));
+        let deferred = inherited.map(|step| step.entry.name.clone()).chain(deferred);
         RetryPlan {
             warnings: self.warnings(log),
             repeated_count: repeated.len() as u32,
@@ -52,7 +55,7 @@ impl Cut {
             "its children run again with their old keys, so a provider ignores each step that a \
              child has undone; --new-key renews the keys of all children of a spawn",
         );
-        warn(UsedSignals::of(log, self).names(), "needs its signal again");
+        warn(missing_names(log, self), "needs its signal again");
         let deduplicated =
             log.iter().filter(|step| self.has_run(&step.entry) && has_dedup_key(step));
         warn(

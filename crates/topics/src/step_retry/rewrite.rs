@@ -5,7 +5,7 @@
 use super::cut::Cut;
 use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
 use super::is_watched_again;
-use super::signals::UsedSignals;
+use super::signals::{UsedSignals, forgotten_from_start};
 use danube_core::Offset;
 use danube_core::delivery::task_log::LogHead;
 use danube_wire::proto::task::StepEntry;
@@ -29,7 +29,12 @@ impl Cut {
         let joins = FailedJoins::of(log, self);
         let keys = self.keys(log, head, task);
         let mut remains = self.remains(log);
-        UsedSignals::of(log, self).remove_from(log);
+        if self.from_start {
+            let mut is_forgotten = forgotten_from_start(log, self).into_iter();
+            log.retain(|_| is_forgotten.next() == Some(false));
+        } else {
+            UsedSignals::of(log, self).remove_from(log);
+        }
         let is_kept = |entry: &StepEntry| match tag::of(entry) {
             tag::FAILED | tag::KEY | tag::VOID | tag::AGAIN => false,
             tag::PATCH if is_workflow => true,
@@ -41,7 +46,7 @@ impl Cut {
         let mut has_written = !keys.is_empty();
         let mut recorded = 0;
         log.retain_mut(|step| match step.entry.kind.as_str() {
-            kind::SIGNAL => !self.from_start,
+            kind::SIGNAL => true,
             kind::OUTCOME => {
                 let is_final = !is_watched_again(step) || joins.tolerates(&step.entry, recorded);
                 is_kept(&step.entry) && is_final
@@ -87,7 +92,8 @@ impl Cut {
         for step in log.iter().filter(|step| has_own_index(&step.entry)) {
             let old = &step.entry;
             let is_cut = self.drops(old) || tag::is_from_retry(old);
-            let is_owed = is_cut && step.defers() && !self.has_run(old);
+            let is_owed =
+                (is_cut && step.defers() && !self.has_run(old)) || self.is_inherited(step, log);
             let marker = markers.remove(&old.index);
             if marker.is_none() && !is_owed {
                 continue;

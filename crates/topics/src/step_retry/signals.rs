@@ -4,10 +4,12 @@
 //! Invariant: a signal that a kept wait has taken keeps its number.
 
 use super::cut::Cut;
-use super::entries::{calls, is_workflow};
+use super::entries::{calls, has_own_index, is_workflow};
+use crate::session_log::LogSummary;
+use danube_core::delivery::task_log::HandoverKind;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest numbers among the signals of one name that kept and dropped waits have taken.
 #[derive(Default)]
@@ -36,10 +38,6 @@ impl UsedSignals {
         UsedSignals(by_name)
     }
 
-    pub(super) fn names(self) -> Vec<String> {
-        self.0.into_keys().collect()
-    }
-
     pub(super) fn remove_from(&self, log: &mut Vec<StoredStep>) {
         let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
         let mut numbers_by_id = BTreeMap::new();
@@ -59,4 +57,37 @@ impl UsedSignals {
             number <= taken.kept || taken.dropped < number
         });
     }
+}
+
+/// Returns for each entry whether it is a signal that a retry from the start lacks. The task of a
+/// session keeps those that it has not taken, and those that came before it recorded anything.
+pub(super) fn forgotten_from_start(log: &[StoredStep], cut: &Cut) -> Vec<bool> {
+    let mut kept = BTreeSet::new();
+    if cut.is_in_session {
+        let mut summary = LogSummary::default();
+        let mut has_recorded = false;
+        for (position, step) in (1..).zip(log) {
+            summary.add(position, step.clone());
+            has_recorded |= has_own_index(&step.entry) && step.entry.attempt > 0;
+            if !has_recorded && step.entry.tag != tag::ACCEPT {
+                kept.insert(position);
+            }
+        }
+        let untaken = summary.signals.fates(HandoverKind::Unacked).untaken;
+        kept.extend(untaken.iter().map(|signal| signal.position));
+    }
+    (1..)
+        .zip(log)
+        .map(|(position, step)| step.entry.kind == kind::SIGNAL && !kept.contains(&position))
+        .collect()
+}
+
+/// Returns the names of the signals that the failed task had and its retry lacks.
+pub(super) fn missing_names(log: &[StoredStep], cut: &Cut) -> Vec<String> {
+    if !cut.from_start {
+        return UsedSignals::of(log, cut).0.into_keys().collect();
+    }
+    let all = log.iter().map(|step| &step.entry).zip(forgotten_from_start(log, cut));
+    let missing = all.filter(|(entry, is_forgotten)| *is_forgotten && entry.tag.is_empty());
+    BTreeSet::from_iter(missing.map(|(entry, _)| entry.name.clone())).into_iter().collect()
 }

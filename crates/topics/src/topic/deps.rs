@@ -19,10 +19,11 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog::Companion;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
-use danube_core::delivery::task_log::LogHead;
+use danube_core::delivery::task_log::{LogHead, Predecessor};
 use danube_core::{Epoch, Fault, FaultKind, Offset, TopicId, TopicName};
 use danube_store::Store;
 use danube_wire::peer::Copies;
+use danube_wire::proto::task::HandoverRecord;
 use futures::future::BoxFuture;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -46,6 +47,13 @@ pub(crate) trait TopicRouter: Send + Sync {
         head: LogHead,
     ) -> BoxFuture<'a, Result<DeadCopy, Fault>>;
 
+    /// Does the work of the pending handover of a finished task.
+    fn hand_over_task(
+        &self,
+        queue: TopicId,
+        of: Predecessor,
+    ) -> BoxFuture<'_, Result<HandoverRecord, Fault>>;
+
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
 
@@ -62,6 +70,9 @@ pub trait PublishLimit: Send + Sync {
     /// # Errors
     /// The refusal for the producer.
     fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault>;
+
+    /// Returns whether the messages of `topic` are sent on to a cluster.
+    fn is_forwarded(&self, topic: &TopicName) -> bool;
 }
 
 /// The handles that all topic actors of one broker share.

@@ -29,7 +29,7 @@ impl TopicHandle {
         settlements: &mut [ClientSettlement],
     ) -> Result<(), Fault> {
         let mut by_task: BTreeMap<Offset, Vec<&mut StoredStep>> = BTreeMap::new();
-        for settlement in settlements {
+        for settlement in &mut *settlements {
             if let ClientDisposition::Record(step) = &mut settlement.disposition
                 && step.inherits()
             {
@@ -46,7 +46,7 @@ impl TopicHandle {
                 step.inherited = Some(parent.pass_on(step));
             }
         }
-        Ok(())
+        self.prepare_successors(subscription, settlements).await
     }
 
     /// Makes the deferred tasks in a new log those of `task`, which may be a retry.
@@ -66,20 +66,24 @@ impl TopicHandle {
         Ok(())
     }
 
-    fn namespace_budget(&self) -> ReadBudget {
+    pub(crate) fn namespace_budget(&self) -> ReadBudget {
         self.0.deps.access.shares().read_budget(Holder::Namespace(self.0.topic.name.namespace()))
     }
 
     async fn read_parent(&self, task: Offset) -> Result<Option<Parent>, Fault> {
         let view = self.0.deps.catalog.view();
         let Some((_, topic)) = view.topic_by_id(self.0.topic.id) else { return Ok(None) };
-        let Some(log) = self.0.log.as_ref().filter(|log| task < log.end()) else { return Ok(None) };
         let seed = KeySeed::new(topic.original_id(), topic.created_at);
+        let message = self.read_message(task).await?;
+        Ok(message.map(|message| Parent::new(seed.key_of_record(task, &message), task, &message)))
+    }
+
+    pub(crate) async fn read_message(&self, task: Offset) -> Result<Option<Record>, Fault> {
+        let Some(log) = self.0.log.as_ref().filter(|log| task < log.end()) else { return Ok(None) };
         let limit = ReadLimit { records_max: 1, bytes_max: 1 };
         let batch = scan::read_within(log, task, limit, &self.namespace_budget()).await?;
         let found = batch.records.into_iter().find(|(offset, _)| *offset == task);
-        let message = found.and_then(|(_, stored)| Record::parse(stored).ok());
-        Ok(message.map(|message| Parent::new(seed.key_of_record(task, &message), task, &message)))
+        Ok(found.and_then(|(_, stored)| Record::parse(stored).ok()))
     }
 
     /// Returns the head of a log to which a retry may have added salts.

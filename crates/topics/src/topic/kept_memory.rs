@@ -9,7 +9,7 @@ use danube_core::delivery::progress::Progress;
 use danube_core::delivery::{DeliveryEngine, StateLimit};
 use danube_core::sequence::{PRODUCER_BYTES, PRODUCERS_MAX};
 use danube_core::task::TaskOptions;
-use danube_core::{Fault, ProducerId, TopicName};
+use danube_core::{Fault, ProducerId, SubscriptionId, TopicName};
 use danube_store::TopicLog;
 
 /// The estimated memory of a message that has been read, a lease, a failure or a saved state,
@@ -20,7 +20,7 @@ const RANGE_BYTES: usize = 64;
 /// How many producers a topic remembers even past its namespace's share.
 const EXEMPT_PRODUCERS: usize = 8;
 /// The estimated memory of a deduplication key, or of the reason why a task ended.
-const KEY_BYTES: usize = 96;
+pub(super) const KEY_BYTES: usize = 96;
 /// The memory of a task that waits for its delivery time.
 const DELAYED_BYTES: u64 = 16;
 /// A subscription stops reading at this many delayed tasks.
@@ -74,6 +74,11 @@ pub(super) fn read_ahead_bytes(engine: &DeliveryEngine) -> u64 {
     (engine.tracked_len() * ENTRY_BYTES + engine.key_bytes()) as u64
 }
 
+/// Returns the estimated memory of a queue's name table.
+pub(super) fn name_bytes(log: &TopicLog) -> u64 {
+    log.read_entries(SubscriptionId::NAMES, |names| names.len() * KEY_BYTES) as u64
+}
+
 /// Returns the memory that a backlog needs if all its tasks are delayed. Reading them cannot be
 /// refused, so they count from the start.
 pub(super) fn delayed_bytes(backlog: u64) -> u64 {
@@ -95,7 +100,7 @@ impl TopicDeps {
     /// Counts the state that the log has of a topic that is not loaded.
     pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
         let Some(kept) = &self.kept else { return };
-        let mut bytes = log.producer_bytes() as u64;
+        let mut bytes = log.producer_bytes() as u64 + name_bytes(log);
         log.visit_subscriptions(|id, progress| {
             bytes += if id.is_reserved() {
                 progress.tasks().limited_bytes() as u64

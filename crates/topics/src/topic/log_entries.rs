@@ -52,7 +52,8 @@ pub fn record(step: Step, by: &str) -> ClientDisposition {
             let refusal = LogRefusal::new(RefusalKind::Invalid, fault.message);
             return ClientDisposition::Refuse(Box::new(of_step(&stored.entry.name, refusal)));
         }
-        if spawn.on.is_empty() {
+        stored.is_successor = spawn.is_successor;
+        if spawn.on.is_empty() && !spawn.is_successor {
             kind::SPAWN.clone_into(&mut stored.entry.kind);
         }
         for end in spawn.on {
@@ -113,6 +114,12 @@ pub(super) fn signal(entry: StepEntry, allow_large: bool) -> Result<StoredStep, 
 
 fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
     EndSet::parse(&spawn.on)?;
+    if spawn.is_successor {
+        return match &spawn.messages[..] {
+            [one] if spawn.on.is_empty() && !one.attributes.contains_key(DEDUP_KEY) => Ok(()),
+            _ => Err(Fault::invalid("a successor is one message, without `on` and a dedup key")),
+        };
+    }
     let expires = spawn.messages.iter().any(|task| task.attributes.contains_key(EXPIRES_AT));
     if expires && !spawn.on.is_empty() {
         return Err(Fault::invalid(format!(
@@ -159,7 +166,8 @@ fn check(step: &StoredStep, allow_large: bool) -> Result<(), LogRefusal> {
     }
     let bytes = entry.value.len() + messages.iter().map(|message| message.len()).sum::<usize>();
     let is_value = messages.is_empty();
-    let bytes_max = if is_value && allow_large { LARGE_VALUE_LEN_MAX } else { ENTRY_BYTES_MAX };
+    let is_large = step.is_successor || (is_value && allow_large);
+    let bytes_max = if is_large { LARGE_VALUE_LEN_MAX } else { ENTRY_BYTES_MAX };
     if bytes > bytes_max {
         let would_fit = is_value && bytes <= LARGE_VALUE_LEN_MAX;
         let option = if would_fit { ", or set `allow_large`" } else { "" };

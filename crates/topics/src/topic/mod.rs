@@ -37,6 +37,7 @@ mod receipts;
 mod reliable;
 mod schedule_marks;
 mod sequenced;
+pub mod sessions;
 mod settlement;
 mod stream;
 mod survey;
@@ -74,7 +75,7 @@ pub use stream::{
 };
 pub(crate) use survey::SharedSurvey;
 pub(crate) use task_logs::OrphanId;
-pub use tasks::{InspectedTask, TaskInspection, TaskSelector, parse_task};
+pub use tasks::{InspectedTask, PendingHandover, TaskInspection, TaskSelector, parse_task};
 pub use workers::RunningTasks;
 
 use arc_swap::ArcSwap;
@@ -85,8 +86,9 @@ use danube_core::receipts::PendingReceipts;
 use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, WalSyncMode};
 use parking_lot::Mutex;
 pub use reliable::check_target;
-use std::sync::Arc;
+use sessions::SessionState;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use tokio_util::task::TaskTracker;
 
 /// The identity and settings of a loaded topic, shared by all its components.
@@ -105,6 +107,8 @@ pub struct TopicIdentity {
     writes: TaskTracker,
     /// The dead letters that are being written to this topic.
     pending_receipts: Mutex<PendingReceipts>,
+    /// Set before a task is published with a name or a first log.
+    sessions: OnceLock<Arc<SessionState>>,
     /// Whether other brokers hold copies of the topic, from which it fails over if its log is
     /// damaged.
     is_replicated: AtomicBool,
@@ -114,6 +118,10 @@ pub struct TopicIdentity {
 }
 
 impl TopicIdentity {
+    fn sessions(&self) -> &Arc<SessionState> {
+        self.sessions.get_or_init(Arc::default)
+    }
+
     fn new(
         name: &TopicName,
         topic: &catalog::Topic,
@@ -128,6 +136,7 @@ impl TopicIdentity {
             settings: ArcSwap::new(settings),
             writes: TaskTracker::new(),
             pending_receipts: Mutex::default(),
+            sessions: OnceLock::new(),
             is_replicated: AtomicBool::new(false),
             is_progress_unwritten: AtomicBool::new(false),
         }

@@ -22,7 +22,9 @@ use danube_core::name::ProducerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::sequence::BatchOrigin;
 use danube_core::{Fault, Offset, ProducerId, SubscriptionId, WalSyncMode};
-use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
+use danube_store::{
+    AppendError, Appended, PendingAppends, PlacedProgress, RecordBatchBuilder, TopicLog,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -112,7 +114,7 @@ impl TopicHandle {
         appends: &mut PendingAppends,
     ) -> Result<(), Box<PublishBatch>> {
         if let Some(log) = &self.0.log {
-            return self.append(log, producer, batch, appends);
+            return self.append(log, producer, batch, None, appends);
         }
         // Flush the pending appends first, so that they do not wait for space in this mailbox.
         appends.send();
@@ -229,11 +231,12 @@ impl TopicHandle {
     }
 
     /// Appends a batch to the log if it passes the topic's admission control.
-    fn append(
+    pub(super) fn append(
         &self,
         log: &TopicLog,
         producer: &ProducerName,
         batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
+        placed: Option<PlacedProgress>,
         appends: &mut PendingAppends,
     ) -> Result<(), Box<PublishBatch>> {
         // The clone keeps the topic loaded until the write has completed.
@@ -285,9 +288,10 @@ impl TopicHandle {
             // The wait covers only what has been written when the log acknowledges.
             sync = sync.max(WalSyncMode::OsCacheFlush);
         }
-        let offer = (sync != WalSyncMode::Async).then(|| shared.signals.offer.take(&batch));
+        let may_lease = sync != WalSyncMode::Async && placed.is_none();
+        let offer = may_lease.then(|| shared.signals.offer.take(&batch));
         let (lease, offer) = offer.flatten().unzip();
-        log.append_batch_with(batch, lease, sync, appends, move |result| {
+        let on_written = move |result: Result<Appended, AppendError>| {
             let shared = &pinned.0;
             if let Some(offer) = offer {
                 offer.complete(result.is_ok());
@@ -326,7 +330,11 @@ impl TopicHandle {
                 Some(log) => log.once_written(wake_actor),
                 None => wake_actor(),
             }
-        });
+        };
+        match placed {
+            None => log.append_batch_with(batch, lease, sync, appends, on_written),
+            Some(progress) => log.append_placed(batch, progress, sync, appends, on_written),
+        }
         Ok(())
     }
 }

@@ -165,28 +165,6 @@ pub(super) fn waits_for_outcomes(settlements: &mut [ClientSettlement]) -> bool {
 }
 
 impl TopicHandle {
-    /// Appends a signal to the step log of a task, in one subscription or in all.
-    ///
-    /// # Errors
-    /// `Invalid` for a signal that breaks a limit, `NotFound` for an unknown task or subscription,
-    /// and `Precondition` if the task has ended or has no room for more signals.
-    pub async fn signal(
-        &self,
-        task: Offset,
-        subscription: Option<SubscriptionName>,
-        signal: StepEntry,
-        allow_large: bool,
-    ) -> Result<(), Fault> {
-        let signal = Box::new(log_entries::signal(signal, allow_large)?);
-        // Like a publish, a signal stops at the disk's watermark. Its bytes are admitted later.
-        self.0.deps.storage.space().admit_publish(0)?;
-        if self.append_outside(OutsideEntries::Signal { subscription, task, signal }).await? {
-            return Ok(());
-        }
-        let name = &self.0.topic.name;
-        Err(Fault::precondition(format!("task `{name}@{task}` has ended, and takes no signal")))
-    }
-
     /// Lets the principal `by` accept the change that holds a task. Returns false if the task is
     /// not held for `reason`.
     ///
@@ -237,7 +215,7 @@ impl TopicHandle {
         self.append_outside(entries).await
     }
 
-    async fn append_outside(&self, entries: OutsideEntries) -> Result<bool, Fault> {
+    pub(super) async fn append_outside(&self, entries: OutsideEntries) -> Result<bool, Fault> {
         self.call_logs(|reply| LogCall::Append { entries, reply }).await
     }
 
@@ -257,6 +235,9 @@ impl TopicHandle {
         self.renew_deferred(task, &mut entries).await?;
         let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let mut rewrite = Box::new(LogRewrite::new(task, expected));
+        if self.0.deps.catalog.check_workflows().is_ok() {
+            rewrite.track_signals();
+        }
         target.write_steps(&mut rewrite, entries).await?;
         self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
     }

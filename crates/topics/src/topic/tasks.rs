@@ -102,6 +102,15 @@ pub struct InspectedTask {
     pub status: TaskDeliveryStatus,
     /// Name of the worker that is running the task.
     pub worker: Option<String>,
+    pub handover: Option<PendingHandover>,
+}
+
+/// The handover of a finished task, while it is not over.
+pub struct PendingHandover {
+    /// Whether it publishes a successor.
+    pub continues: bool,
+    /// Why its last try has failed, if one has.
+    pub obstacle: Option<String>,
 }
 
 /// Parses the task attributes of a message for `topic`, which need not exist.

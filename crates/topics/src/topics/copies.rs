@@ -4,7 +4,7 @@
 //! The caller handles authorization and retries. After an error the copies may still have been
 //! written.
 
-use super::Topics;
+use super::{CopyKind, Topics};
 use crate::topic::{Candidate, check_target};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
@@ -39,7 +39,7 @@ impl Topics {
     }
 
     /// Publishes copies of messages to a topic that this broker owns.
-    pub async fn publish_local_copies(&self, copies: Copies) -> Result<CopiesStored, Fault> {
+    pub async fn publish_local_copies(&self, mut copies: Copies) -> Result<CopiesStored, Fault> {
         let id = TopicId(copies.topic);
         let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
         let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
@@ -50,20 +50,37 @@ impl Topics {
             return Ok(CopiesStored::default());
         }
         check_target(&handle.identity().name)?;
+        let mut of_session = None;
         for stored in &copies.records {
             let record = Record::parse(Bytes::clone(stored));
             let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
             if copies.is_edited {
                 handle.message_rules().admit(Candidate::EditedCopy(&record))?;
             }
+            if record.is_in_session() {
+                of_session = Some(record);
+            }
         }
+        if of_session.is_some() && copies.records.len() > 1 {
+            return Err(Fault::invalid("a named or continued task must be copied alone"));
+        }
+        let holder = Holder::Namespace(handle.identity().name.namespace());
         let Some(name) = copies.producer else {
+            if let Some(copy) = of_session {
+                self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
+                // This only syncs, since the former owner discards its message next.
+                copies.records.clear();
+            }
             return handle.append_copies(copies).await.map(|()| CopiesStored::default());
         };
         let producer = ProducerId::derive(id, &name);
         let name = ProducerName::parse(&name)?;
-        let holder = Holder::Namespace(handle.identity().name.namespace());
-        let first = handle.publish(&holder, producer, name, &copies.records).await?;
+        let first = match of_session {
+            Some(copy) => {
+                self.publish_session_copy(&handle, &holder, &copy, CopyKind::Retry).await?
+            }
+            None => handle.publish(&holder, producer, name, &copies.records).await?,
+        };
         let has_expired_steps =
             self.record_retries(&handle, first, &copies.records, &copies.principal).await;
         Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps })

@@ -12,7 +12,7 @@ mod spread;
 use super::Topics;
 use super::table::Table;
 use crate::scan;
-use crate::topic::TopicHandle;
+use crate::topic::{TopicHandle, sessions};
 use danube_broker_node::Hold;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
@@ -161,14 +161,19 @@ impl Topics {
         Ok(true)
     }
 
-    /// Returns whether the topic is finished, and this broker keeps no results, errors or output
-    /// of its tasks, and nothing for their retries.
+    /// Returns whether the topic is finished, and this broker keeps no names, results, errors or
+    /// output of its tasks, and nothing for their retries.
     async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
         if !self.is_finished(view, name) {
             return false;
         }
         for partition in view.partitions(name) {
             let Some(queue) = view.topic(&partition) else { continue };
+            if !queue.is_stateless()
+                && sessions::has_names(&self.deps.store.topic(queue.id, queue.epoch))
+            {
+                return false;
+            }
             for (kind, companion) in view.companions(queue.id) {
                 // The last step of a task is followed by an event in the history.
                 if kind == Companion::Steps || companion.owner != self.deps.catalog.node() {

@@ -83,7 +83,8 @@ impl Topics {
         for record in topic.subscriptions.values() {
             if only.is_none_or(|only| only == record.id) {
                 log.read_subscription(record.id, record.start, |progress| {
-                    tasks.extend(progress.tasks().logs.owing_tasks());
+                    let logs = &progress.tasks().logs;
+                    tasks.extend(logs.owing_tasks().chain(logs.handovers().map(|(task, _)| task)));
                 });
             }
         }

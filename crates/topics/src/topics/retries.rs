@@ -1,13 +1,14 @@
 //! What makes a retry the same task: its idempotency key, its steps, and the link from the task
 //! that failed.
 
-use super::Topics;
 use super::step_retries::Inheritance;
+use super::{CopyKind, Topics};
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
+use danube_broker_access::shares::Holder;
 use danube_catalog::{Companion, RESULTS_LEVEL};
 use danube_core::task::TaskId;
-use danube_core::{Offset, TopicId};
+use danube_core::{Fault, Offset, TopicId};
 use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::retry_options::RetryOptions;
@@ -21,12 +22,40 @@ impl Topics {
             .map(|(_, record)| KeySeed::new(record.original_id(), record.created_at))
     }
 
+    /// Publishes the admitted retries of the principal `by` in order, and returns their offsets.
+    pub async fn publish_retries(
+        &self,
+        topic: &TopicHandle,
+        payer: &Holder,
+        records: &[Bytes],
+        by: &str,
+    ) -> Vec<Result<Offset, Fault>> {
+        let of_session =
+            |stored: &Bytes| Record::parse(stored.clone()).ok().filter(Record::is_in_session);
+        let runs = Vec::from_iter(
+            records.chunk_by(|a, b| of_session(a).is_none() && of_session(b).is_none()),
+        );
+        let mut offsets = Vec::with_capacity(records.len());
+        for run in runs {
+            let first = match of_session(&run[0]) {
+                Some(copy) => self.publish_session_copy(topic, payer, &copy, CopyKind::Retry).await,
+                None => topic.publish_anonymously(payer, run).await,
+            };
+            if let Ok(first) = first {
+                self.record_retries(topic, first, run, by).await;
+            }
+            let offset = |index| first.clone().map(|first| first.plus(index));
+            offsets.extend((0..run.len() as u64).map(offset));
+        }
+        offsets
+    }
+
     /// Takes the tasks that `records` retry off the topic's list of failed tasks, and records the
     /// links in its history, with the principal `by`. The records were stored from the offset
     /// `first` on. An error is only logged, because the caller would publish them again.
     ///
     /// The retries also get their steps. Returns whether those of any have expired.
-    pub async fn record_retries(
+    pub(super) async fn record_retries(
         &self,
         topic: &TopicHandle,
         first: Offset,

@@ -17,6 +17,7 @@ use crate::history_search::{
     AWAITED, DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory, TaskKey, UNRECORDED,
 };
 use crate::step_retry::dead_kept_ms;
+use crate::topic::sessions;
 use crate::{scan, task_events};
 use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
@@ -26,7 +27,7 @@ use danube_core::task::{TaskId, attribute};
 use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WallMs};
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
-use danube_wire::proto::task::TaskEvent;
+use danube_wire::proto::task::{HandoverRecord, TaskEvent};
 use danube_wire::record::Record;
 use danube_wire::task_event::{self, StoredEvent};
 
@@ -84,6 +85,14 @@ fn ending(
     events.truncate(last_attempt.unwrap_or(0) + 1);
     events.reverse();
     events
+}
+
+/// Returns a record that leads from a task that has continued to the last link of its chain.
+fn last_handover(queue: &TopicLog, task: Offset, history: &TaskHistory) -> Option<HandoverRecord> {
+    let recorded = history.handover.as_ref().filter(|record| record.successor.is_some());
+    let first_task = recorded.map_or(task.0, |record| record.first_task);
+    let last = sessions::last_link(queue, Offset(first_task)).max(history.successor())?;
+    Some(HandoverRecord { successor: Some(last.0), first_task, ..HandoverRecord::default() })
 }
 
 impl Topics {
@@ -211,7 +220,10 @@ impl Topics {
                 let Some((task, subscription)) = event.as_ref().and_then(awaited_task) else {
                     continue;
                 };
-                match read_progress(queue, subscription, |progress| progress.is_finished(task)) {
+                let is_over = |progress: &Progress| {
+                    progress.is_finished(task) && progress.tasks().logs.handover(task).is_none()
+                };
+                match read_progress(queue, subscription, is_over) {
                     Some(true) => finished.push((task, subscription)),
                     Some(false) => pending.push(offset),
                     None if queue.topic.subscriptions.is_empty() => pending.push(offset),
@@ -226,8 +238,8 @@ impl Topics {
         Ok(added)
     }
 
-    /// Copies the ends of these finished tasks, and awaits the originals of duplicates. Returns
-    /// the number of those.
+    /// Copies the ends of these finished tasks, and awaits the originals of duplicates and the
+    /// last successors of chains. Returns the number of those.
     async fn copy_ends(
         &self,
         queue: &DueQueue<'_>,
@@ -242,7 +254,7 @@ impl Topics {
             loaded.barrier().await?;
         }
         let holder = Holder::Namespace(queue.name.namespace());
-        let mut originals = 0;
+        let mut awaited = 0;
         while !tasks.is_empty() {
             let mut search = HistorySearch::new(tasks.iter().copied(), Detail::Full);
             // The broker may have been stopped for longer than results are kept.
@@ -259,13 +271,19 @@ impl Topics {
                 let recorded = history.events.first().and_then(|last| last.duplicate_of);
                 // Each chain ends, because it leads to ever lower offsets.
                 let original = recorded.map(Offset).or_else(remembered).filter(|one| *one < task);
-                originals += usize::from(original.is_some());
+                awaited += usize::from(original.is_some());
                 ends.extend(original.map(|original| mark((original, subscription), AWAITED)));
+                let handover = last_handover(&queue.log, task, &history);
                 ends.extend(ending((task, subscription), history));
+                if let Some(last) = handover.as_ref().and_then(|record| record.successor) {
+                    awaited += 1;
+                    ends.push(TaskEvent { handover, ..mark((task, subscription), "") });
+                    ends.push(mark((Offset(last), subscription), AWAITED));
+                }
                 false
             });
             self.archive(id, ends).await?;
         }
-        Ok(originals)
+        Ok(awaited)
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the step log of a failed task, and plans or writes that of its retry.
 
-use super::Topics;
+use super::{CopyKind, Topics};
 use crate::scan;
 use crate::step_retry::{Cut, DeadLog, Ending, inherited_log, retry_wait};
 use crate::task_logs::{LogReader, steps_lost};
@@ -56,6 +56,9 @@ impl Topics {
         message: Bytes,
     ) -> Result<Option<RetryPlan>, Fault> {
         let message = Record::parse(message).map_err(|error| Fault::invalid(error.to_string()))?;
+        if message.is_in_session() {
+            self.place_copy(queue, &message, CopyKind::Retry).await?;
+        }
         let options = RetryOptions::of(&message);
         let view = self.deps.catalog.view();
         let identity = queue.identity();
@@ -232,7 +235,11 @@ impl Topics {
         let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
         let log = self.read_failed_log(identity.id, DeadLog { head, copy: None }, options).await?;
         let cut = match &log {
-            Some(log) => Cut::decide(log, options, Ending::Blocked)?,
+            Some(log) => {
+                let message = queue.read_message(task).await?;
+                let is_in_session = message.is_some_and(|message| message.is_in_session());
+                Cut::decide(log, options, Ending::Blocked)?.in_session(is_in_session)
+            }
             None => Cut::without_log(options, true)
                 .map_err(|_| steps_lost(&TaskId { topic: identity.name.clone(), offset: task }))?,
         };

@@ -35,12 +35,22 @@ const OUTPUT_COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
 
+/// The sweeps that run side by side.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sweep {
+    Steps,
+    Output,
+    /// A copy can take minutes, and must not delay deletions. Its task's old output holds back
+    /// the records that it writes.
+    OutputCopies,
+}
+
 /// A queue whose turn has come.
 pub(super) struct DueQueue<'a> {
     pub(super) name: &'a TopicName,
     pub(super) topic: &'a Topic,
     pub(super) log: TopicLog,
-    kept_ms: u64,
+    pub(super) kept_ms: u64,
 }
 
 /// Journals the sweep's own progress in a companion, if there is any.
@@ -132,15 +142,17 @@ impl Topics {
 
     /// Starts the tasks that trim the steps and output topics. They end when `self` is dropped.
     pub fn start_sweeping_steps(self: &Arc<Topics>) {
-        for kind in LogKind::ALL {
+        for sweep in [Sweep::Steps, Sweep::Output, Sweep::OutputCopies] {
             let topics = Arc::downgrade(self);
             tokio::spawn(async move {
                 for tick in 0.. {
                     sleep(TICK).await;
                     let Some(topics) = topics.upgrade() else { return };
-                    match kind {
-                        LogKind::Steps => topics.sweep_steps(tick).await,
-                        LogKind::Output => topics.sweep_output(tick).await,
+                    match sweep {
+                        Sweep::Steps => topics.sweep_steps(tick).await,
+                        Sweep::Output | Sweep::OutputCopies => {
+                            topics.sweep_output(sweep, tick).await
+                        }
                     }
                 }
             });
@@ -157,6 +169,7 @@ impl Topics {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
             let Some(due) = self.due_queue(&view, id, LogKind::Steps, tick) else { continue };
+            run_limited(id, SWEEP_TIMEOUT, self.sweep_names(&due)).await;
             let sweep = async {
                 let archived = self.tend_archives(&view, &due).await;
                 if let Some(records) = self.settled_companion(&view, id, Companion::Steps) {
@@ -172,7 +185,7 @@ impl Topics {
         }
     }
 
-    async fn sweep_output(&self, tick: u64) {
+    async fn sweep_output(&self, sweep: Sweep, tick: u64) {
         let kind = LogKind::Output;
         let queues = Vec::from_iter(self.deps.catalog.view().queues_with(Companion::Output));
         for id in queues {
@@ -184,8 +197,11 @@ impl Topics {
             };
             let DueQueue { topic, log: queue, kept_ms, .. } = due;
             let swept = SweptQueue { topic, queue, kind, records, kept_ms };
-            run_limited(id, SWEEP_TIMEOUT, self.advance_hold(&swept)).await;
-            run_limited(id, OUTPUT_COPY_TIMEOUT, self.copy_old_logs(&swept)).await;
+            if sweep == Sweep::OutputCopies {
+                run_limited(id, OUTPUT_COPY_TIMEOUT, self.copy_old_logs(&swept)).await;
+            } else {
+                run_limited(id, SWEEP_TIMEOUT, self.advance_hold(&swept)).await;
+            }
         }
     }
 
@@ -259,7 +275,9 @@ impl Topics {
         // An actor may be about to journal a head for records that it has written long ago.
         if after.start > before.start && self.table.contains(swept.topic.id) {
             let Some(queue) = self.if_loaded(swept.topic.id) else { return Ok(()) };
-            let fence = after.start;
+            let claimed = queue.oldest_claimed_record().filter(|_| swept.kind == LogKind::Steps);
+            let fence =
+                claimed.map_or(after.start, |record| record.clamp(before.start, after.start));
             queue.fence_logs(swept.kind, fence).await?;
             after = advance();
             after.start = after.start.min(fence);

@@ -33,6 +33,10 @@ pub const NEEDS_STEPS: &str = "x-replay-needs-steps";
 pub const RETRY_OPTIONS: &str = "x-replay-options";
 /// Attribute of a dead letter with the number of deferred tasks that its failure has released.
 pub const ORIGINAL_DEFERRED: &str = "x-original-deferred";
+/// Attribute with the name under which a task was started.
+pub const TASK_NAME: &str = "x-original-task-name";
+/// Attribute of a successor with the offset of the first task of its chain.
+pub const FIRST_TASK: &str = "x-original-first-task";
 /// Attribute with the poison policy that dead-lettered the message.
 pub const POISON_POLICY: &str = "x-poison-policy";
 /// Attribute with the number of delivery attempts made before the message was dead-lettered.

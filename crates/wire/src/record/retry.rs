@@ -6,9 +6,10 @@
 
 use super::encode::message_len;
 use super::header::{
-    NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED, ORIGINAL_IDEMPOTENCY_KEY,
-    ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY,
-    REPLAYED_AS, REPLAYED_SUBSCRIPTION, RETRY_OPTIONS, is_reserved,
+    FIRST_TASK, NEEDS_STEPS, ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_DEFERRED,
+    ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS, ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC,
+    ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_SUBSCRIPTION, RETRY_OPTIONS,
+    TASK_NAME, is_reserved,
 };
 use super::{Record, encode_trusted};
 use crate::proto::danube::StreamMessage;
@@ -88,9 +89,11 @@ pub fn has_steps(attributes: &Attributes) -> bool {
     attributes.contains_key(ORIGINAL_STEPS) || may_be_refused(attributes)
 }
 
-/// Returns whether the retry of a dead letter can need options.
+/// Returns whether the retry of a dead letter can need options, or find its name taken.
 pub fn may_be_refused(attributes: &Attributes) -> bool {
-    attributes.contains_key(NEEDS_STEPS) || attributes.contains_key(ORIGINAL_DEFERRED)
+    [NEEDS_STEPS, ORIGINAL_DEFERRED, TASK_NAME, FIRST_TASK]
+        .iter()
+        .any(|name| attributes.contains_key(*name))
 }
 
 /// Removes every attribute that is about the failed task's steps.
@@ -100,10 +103,21 @@ pub fn forget_steps(attributes: &mut Attributes) {
     attributes.remove(RETRY_OPTIONS);
 }
 
-/// Returns a record with only those attributes of a retry that decide which steps it inherits.
+/// Returns a record with only those attributes of a retry that decide which steps it inherits, and
+/// whether it can take its name.
 pub fn steps_only(attributes: &Attributes) -> Bytes {
-    let names =
-        [ORIGINAL_STEPS, ORIGINAL_DEFERRED, NEEDS_STEPS, RETRY_OPTIONS, REPLAYED_SUBSCRIPTION];
+    let names = [
+        ORIGINAL_STEPS,
+        ORIGINAL_DEFERRED,
+        NEEDS_STEPS,
+        RETRY_OPTIONS,
+        REPLAYED_SUBSCRIPTION,
+        TASK_NAME,
+        FIRST_TASK,
+        ORIGINAL_TOPIC,
+        ORIGINAL_TOPIC_OFFSET,
+        REPLAYED_AS,
+    ];
     let attributes = names
         .into_iter()
         .filter_map(|name| Some((name.to_owned(), attributes.get(name)?.clone())))
@@ -166,7 +180,9 @@ pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
 
 /// Removes the broker's attributes from a retry, except those by which it continues its task.
 pub fn forget_origin(attributes: &mut Attributes) {
-    const KEPT: [&str; 10] = [
+    const KEPT: [&str; 12] = [
+        TASK_NAME,
+        FIRST_TASK,
         DEFERRED_BY,
         PARENT_END,
         ORIGINAL_IDEMPOTENCY_KEY,
@@ -184,6 +200,13 @@ pub fn forget_origin(attributes: &mut Attributes) {
 }
 
 impl Record {
+    /// Returns whether this task has a name or is a successor. A dead letter only keeps those
+    /// attributes for its retry.
+    pub fn is_in_session(&self) -> bool {
+        let has = |name| self.attribute(name).is_some();
+        (has(TASK_NAME) || has(FIRST_TASK)) && !has(POISON_POLICY)
+    }
+
     /// Returns the id of the task that this dead letter stands for.
     pub fn failed_task(&self) -> Option<TaskId> {
         failed_id(|name| self.attribute(name))

@@ -3,7 +3,7 @@
 //!
 //! An event's id has the position of its record in the task's output, and the record's offset. No
 //! offset is used twice, so the id of a record that a failover has lost matches no later one. A
-//! copy of a record has the id of its original.
+//! copy of a record has the id of its original. In a chain, the id begins with its task's offset.
 
 use danube_broker_topics::task_logs::{LogPage, PagedEntry};
 use danube_core::delivery::task_log::LogHead;
@@ -49,11 +49,43 @@ impl fmt::Display for EventId {
     }
 }
 
-impl FromStr for EventId {
+/// A reader's position in a chain of successors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// The task of the event. `None` stands for the requested one.
+    pub(super) link: Option<Offset>,
+    pub(super) event: EventId,
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Cursor> {
+        let (link, event) = match text.split_once('_') {
+            Some((link, event)) => (Some(Offset(link.parse().ok()?)), event),
+            None => (None, text),
+        };
+        Some(Cursor { link, event: EventId::parse(event)? })
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.link {
+            Some(link) => write!(f, "{link}_{}", self.event),
+            None => self.event.fmt(f),
+        }
+    }
+}
+
+/// Makes the id of an event name its task.
+pub(super) fn add_link(event: &mut OutputEvent, link: Offset) {
+    event.id = format!("{link}_{}", event.id);
+}
+
+impl FromStr for Cursor {
     type Err = Fault;
 
-    fn from_str(text: &str) -> Result<EventId, Fault> {
-        EventId::parse(text).ok_or_else(|| {
+    fn from_str(text: &str) -> Result<Cursor, Fault> {
+        Cursor::parse(text).ok_or_else(|| {
             Fault::invalid(
                 "`after` or `Last-Event-ID` is not the id of an event of a task's output",
             )
@@ -184,7 +216,7 @@ mod tests {
     fn follow(after: &str, records: &[u64], expired: usize) -> Vec<String> {
         let len = records.len() as u32;
         let head = records.last().map(|last| LogHead { last: Offset(*last), len });
-        let mut after: EventId = after.parse().unwrap();
+        let mut after = EventId::parse(after).unwrap();
         let mut ids = Vec::new();
         loop {
             let read = after.records_read() as usize;
@@ -204,7 +236,7 @@ mod tests {
                     of_page(after, head, page).remove(0)
                 }
             };
-            after = first.id.parse().unwrap();
+            after = EventId::parse(&first.id).unwrap();
             ids.push(first.id);
         }
     }
@@ -234,8 +266,10 @@ mod tests {
 
     #[test]
     fn other_text_is_no_id() {
-        for text in ["1", "-", "0-1", "0-1-begin", "1-x", "1-2-3", "4294967296-1", "gap"] {
-            assert!(text.parse::<EventId>().is_err(), "{text}");
+        for text in
+            ["1", "-", "0-1", "0-1-begin", "1-x", "1-2-3", "4294967296-1", "gap", "_", "1_2_"]
+        {
+            assert!(text.parse::<Cursor>().is_err(), "{text}");
         }
     }
 }

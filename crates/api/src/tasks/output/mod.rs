@@ -4,12 +4,15 @@
 //! to have ended.
 
 mod events;
+mod links;
 
 use super::steps::parse_subscription;
-use super::{deleted, results};
+use super::{chain, deleted, results, token};
+use crate::dispatch::Method;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::{CallContext, Caller, OutputReader, StreamAuthorization};
 use danube_broker_access::shares::ReadBudget;
+use danube_broker_telemetry::Clock;
 use danube_broker_topics::task_logs::{Follow, LogQuery, TaskLogs};
 use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::access::Permission;
@@ -20,13 +23,15 @@ use danube_core::{Fault, Offset, SubscriptionName};
 use danube_wire::proto::task::{
     GetResultsRequest, OutputEvent, ReadOutputRequest, ReadOutputResponse, Task,
 };
-use events::{EventId, Next};
+use events::{Cursor, EventId, Next};
+use links::ChainRead;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+pub(super) const METHOD: Method = Method::of("Tasks", "read_output");
 /// The longest that one call waits for an event.
 const WAIT_MS_MAX: u64 = 60_000;
 
@@ -52,30 +57,44 @@ pub(super) async fn read(
             "`wait_ms` is {wait_ms}; at most {WAIT_MS_MAX} is allowed"
         )));
     }
+    let is_by_name = chain::named(&task)?.is_some();
+    let subscription = parse_subscription(&subscription)?;
+    let after: Cursor = after.parse()?;
+    if after.event == EventId::End {
+        return Ok(ReadOutputResponse { has_ended: true, ..ReadOutputResponse::default() });
+    }
+    let task = chain::resolve(deps, &caller, &task).await?;
+    token::check(deps, &caller, &METHOD, &task).await?;
     let read = Read {
         deps,
         context,
         caller,
         origin,
-        task: task.parse()?,
-        subscription: parse_subscription(&subscription)?,
-        after: after.parse()?,
+        task: task.clone(),
+        subscription,
+        after: after.event,
         deadline: Instant::now() + Duration::from_millis(wait_ms),
         changed: Arc::new(Notify::new()),
     };
-    if read.after == EventId::End {
-        return Ok(ReadOutputResponse { events: Vec::new(), has_ended: true });
+    let chain = ChainRead { read, requested: task.clone(), is_by_name };
+    match chain.run(after).await {
+        Err(_) if deleted::is_expired(deps, &task).await => Ok(end_of(deleted::row(&task))),
+        response => response,
     }
-    let events = match read.follow().await {
-        Err(_) if deleted::is_expired(deps, &read.task).await => {
-            vec![end_of(deleted::row(&read.task))]
-        }
-        events => events?,
-    };
-    Ok(ReadOutputResponse { events, has_ended: false })
 }
 
-/// One call in progress.
+/// What the read of one task has led to.
+enum Progress {
+    Events(Vec<OutputEvent>),
+    TimedOut,
+    /// The reader has the whole output of a task that is finished, or blocked for good.
+    Ended {
+        row: Box<Task>,
+        logs: Box<TaskLogs>,
+    },
+}
+
+/// The read of one task's output.
 struct Read<'a> {
     deps: &'a TaskDeps,
     context: &'a CallContext,
@@ -95,8 +114,8 @@ struct Waiting {
 }
 
 impl Read<'_> {
-    /// Returns the next events, or none at the deadline.
-    async fn follow(&self) -> Result<Vec<OutputEvent>, Fault> {
+    /// Waits for the next events, the end of the task, or the deadline.
+    async fn follow(&self) -> Result<Progress, Fault> {
         let mut end = None;
         let mut waiting = None;
         loop {
@@ -107,10 +126,10 @@ impl Read<'_> {
                 Box::pin(self.deps.topics.confirm_ownership(&self.task.topic)).await?;
             }
             if !events.is_empty() {
-                return Ok(events);
+                return Ok(Progress::Events(events));
             }
-            if let Some(end) = end {
-                return Ok(vec![end]);
+            if let Some(row) = end {
+                return Ok(Progress::Ended { row, logs: Box::new(logs) });
             }
             // Only the results tell that a task has ended which no subscription has read.
             if !matches!(logs.phase, TaskPhase::Running { .. }) {
@@ -120,11 +139,11 @@ impl Read<'_> {
                 continue;
             }
             if self.deadline <= Instant::now() {
-                return Ok(Vec::new());
+                return Ok(Progress::TimedOut);
             }
             let held = waiting.take().map_or_else(|| self.begin_waiting(), Ok)?;
             if !self.wait(&held.auth, &logs).await? {
-                return Ok(Vec::new());
+                return Ok(Progress::TimedOut);
             }
             waiting = Some(held);
         }
@@ -191,8 +210,8 @@ impl Read<'_> {
         }
     }
 
-    /// Returns the event `end` if the task is finished, or blocked for good.
-    async fn find_end(&self, logs: &TaskLogs) -> Result<Option<OutputEvent>, Fault> {
+    /// Returns the task's row if it is finished, or blocked for good.
+    async fn find_end(&self, logs: &TaskLogs) -> Result<Option<Box<Task>>, Fault> {
         let view = self.deps.catalog.view();
         let Some(topic) = view.topic(&self.task.topic) else { return Ok(None) };
         let mut subscriptions = topic.subscriptions.iter();
@@ -218,7 +237,7 @@ impl Read<'_> {
             TaskState::Blocked => stays_blocked,
             state => state.has_ended(),
         };
-        Ok(found.tasks.pop().filter(is_over).map(end_of))
+        Ok(found.tasks.pop().filter(is_over).map(Box::new))
     }
 
     fn begin_waiting(&self) -> Result<Waiting, Fault> {
@@ -231,7 +250,10 @@ impl Read<'_> {
 
     /// Returns `true` when the task may have changed, and `false` at the deadline.
     async fn wait(&self, auth: &StreamAuthorization, logs: &TaskLogs) -> Result<bool, Fault> {
-        let expiry = logs.next_expiry.map(results::instant_of).filter(|at| *at < self.deadline);
+        // The end of a handover wakes no reader. The next look at the task's row waits for it.
+        let is_continuing = matches!(logs.phase, TaskPhase::Finished(_));
+        let recheck = is_continuing.then(Clock::wall).or(logs.next_expiry);
+        let expiry = recheck.map(results::instant_of).filter(|at| *at < self.deadline);
         tokio::select! {
             biased;
             fault = auth.ended(&self.deps.access) => Err(fault),
@@ -250,6 +272,7 @@ fn first_kept(logs: &TaskLogs) -> Option<Offset> {
     Some(logs.log.as_ref()?.kept(LogKind::Output)?.oldest)
 }
 
-fn end_of(task: Task) -> OutputEvent {
-    events::end(task.state, task.error.map(|error| error.r#type).unwrap_or_default())
+fn end_of(task: Task) -> ReadOutputResponse {
+    let end = events::end(task.state, task.error.map(|error| error.r#type).unwrap_or_default());
+    ReadOutputResponse { events: vec![end], ..ReadOutputResponse::default() }
 }

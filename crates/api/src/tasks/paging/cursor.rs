@@ -76,7 +76,8 @@ impl Position {
 
 /// Identifies the filters. With others, a cursor would skip tasks without a sign.
 fn digest(request: &ListTasksRequest) -> String {
-    let ListTasksRequest { topic, root, state, key, signal, needs_input, .. } = request;
-    let hash = KeyHash::of(&format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}"));
+    let ListTasksRequest { topic, root, state, key, signal, needs_input, task_name, .. } = request;
+    let filters = format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}\0{task_name}");
+    let hash = KeyHash::of(&filters);
     format!("{:08x}", u128::from_le_bytes(hash.0) % u128::from(u32::MAX))
 }

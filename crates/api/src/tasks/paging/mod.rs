@@ -55,7 +55,7 @@ pub(super) async fn local_part(
         let start = from.clone().filter(|from| from.partition == *name);
         let start = start.unwrap_or_else(|| Position::start_of(name));
         let found = if scope.selects(&view, name, topic, &log) {
-            let scan = PartitionScan { deps, name, topic, log: &log, query, memory };
+            let scan = PartitionScan { deps, caller, name, topic, log: &log, query, memory };
             scan.resume(&start, room, &mut budget).await
         } else {
             Ok(Found::default())

@@ -4,16 +4,16 @@
 use super::cursor::Position;
 use super::query::TaskQuery;
 use crate::tasks::deps::TaskDeps;
-use crate::tasks::history;
 use crate::tasks::list::read_messages;
-use crate::tasks::row::Row;
+use crate::tasks::{chain, history};
+use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_topics::history_search::Detail;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{FeatureMark, InspectedTask, TaskSelector};
 use danube_catalog::Topic;
 use danube_core::delivery::TaskScan;
-use danube_core::task::{StateFilter, TaskId, TaskState};
+use danube_core::task::{StateFilter, TaskId, TaskName, TaskState};
 use danube_core::{Fault, Offset, TopicName};
 use danube_store::TopicLog;
 use danube_wire::proto::task::Task;
@@ -65,6 +65,7 @@ impl Found {
 
 pub(in crate::tasks) struct PartitionScan<'a> {
     pub(in crate::tasks) deps: &'a TaskDeps,
+    pub(in crate::tasks) caller: &'a Caller,
     pub(in crate::tasks) name: &'a TopicName,
     pub(in crate::tasks) topic: &'a Topic,
     pub(in crate::tasks) log: &'a TopicLog,
@@ -89,6 +90,9 @@ impl PartitionScan<'_> {
         limit: usize,
         budget: &mut ScanBudget,
     ) -> Result<Found, Fault> {
+        if let Some(name) = &self.query.name {
+            return self.look_up(name, from, limit).await;
+        }
         let mut found = Found::default();
         let is_latest_first = self.query.filter.includes_finished;
         let log_start = self.log.bounds().start;
@@ -120,6 +124,28 @@ impl PartitionScan<'_> {
                     return Ok(found);
                 }
             }
+        }
+        Ok(found)
+    }
+
+    /// Returns the rows of the task that has `name`, if it matches the other filters.
+    async fn look_up(
+        &self,
+        name: &TaskName,
+        from: &Position,
+        limit: usize,
+    ) -> Result<Found, Fault> {
+        let mut found = Found::default();
+        let holder = chain::local_holder(self.deps, self.caller, self.name, name).await?;
+        let Some(task) = holder else { return Ok(found) };
+        let handle = self.deps.topics.get(self.name).await?;
+        let inspected = handle.inspect_tasks(TaskSelector::At(vec![task.offset])).await?;
+        let memory = self.deps.access.shares().read_budget(self.caller.holder());
+        let scan = PartitionScan { memory: &memory, ..*self };
+        scan.add_rows(inspected.tasks, from, &mut found).await?;
+        if let Some(next) = found.tasks.get(limit) {
+            found.next = Some(Position::of(next, self.query.filter.includes_finished)?);
+            found.tasks.truncate(limit);
         }
         Ok(found)
     }
@@ -180,7 +206,7 @@ impl PartitionScan<'_> {
         from: &Position,
         found: &mut Found,
     ) -> Result<(), Fault> {
-        let PartitionScan { deps, name, topic, log, query, memory } = *self;
+        let PartitionScan { deps, name, topic, log, query, memory, .. } = *self;
         let offsets = tasks.iter().map(|task| task.offset).collect();
         let messages = read_messages(log, offsets, memory).await?;
         let messages = BTreeMap::from_iter(messages);
@@ -190,10 +216,11 @@ impl PartitionScan<'_> {
         });
         let rows = history::rows(deps, name, topic, tasks, &messages, Detail::Summary, memory);
         let mut matches = BTreeMap::new();
-        for Row { mut task, is_forgotten } in rows.await? {
-            if (is_forgotten && query.filter.state.is_outcome()) || !query.accepts(&task) {
+        for row in rows.await? {
+            if (row.is_forgotten && query.filter.state.is_outcome()) || !query.accepts(&row) {
                 continue;
             }
+            let mut task = row.task;
             if query.accepts_signals(&task) {
                 query.present(&mut task);
                 matches.insert(Position::of(&task, query.filter.includes_finished)?, task);

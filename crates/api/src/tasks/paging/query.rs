@@ -1,14 +1,16 @@
 //! The filters of a listing, as they apply to the row of a task.
 
+use crate::tasks::row::Row;
 use danube_catalog::Catalog;
 use danube_core::Fault;
 use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{InputFilter, TaskFilter};
-use danube_core::task::{KEY_LEN_MAX, StateFilter, TaskId, TaskState};
+use danube_core::task::{KEY_LEN_MAX, StateFilter, TaskId, TaskName, TaskState};
 use danube_wire::proto::task::{ListTasksRequest, Task};
 
 pub(in crate::tasks) struct TaskQuery {
     pub(in crate::tasks) filter: TaskFilter,
+    pub(in crate::tasks) name: Option<TaskName>,
     /// Empty if the request has no key.
     key: String,
     /// The requested root and its former ids, if there is one.
@@ -21,7 +23,8 @@ pub(in crate::tasks) fn is_by_input(request: &ListTasksRequest) -> bool {
 }
 
 pub(super) fn includes_finished(request: &ListTasksRequest) -> bool {
-    let is_search = !request.key.is_empty() || !request.root.is_empty();
+    let is_search =
+        !request.key.is_empty() || !request.root.is_empty() || !request.task_name.is_empty();
     match StateFilter::parse(&request.state) {
         Ok(StateFilter::Any) => is_search && !is_by_input(request),
         state => state.is_ok_and(StateFilter::is_outcome),
@@ -47,6 +50,10 @@ impl TaskQuery {
         if !request.task.is_empty() && (is_by_input(request) || !request.cursor.is_empty()) {
             return Err(Fault::invalid("`task` excludes `cursor`, `signal` and `needs_input`"));
         }
+        let name = Some(&request.task_name).filter(|name| !name.is_empty());
+        if name.is_some() && !request.task.is_empty() {
+            return Err(Fault::invalid("`task` excludes `task_name`"));
+        }
         let input = match request.signal.as_str() {
             "" => request.needs_input.then_some(InputFilter::Any),
             name => Some(InputFilter::Signal(name.to_owned())),
@@ -58,21 +65,27 @@ impl TaskQuery {
         Ok(TaskQuery {
             filter: TaskFilter { state, input, includes_finished: includes_finished(request) },
             key: request.key[..request.key.floor_char_boundary(KEY_LEN_MAX)].to_owned(),
+            name: name.map(|name| TaskName::parse(name)).transpose()?,
             roots,
         })
     }
 
     /// Returns whether the task `id` has the key and is in the tree. Its message alone shows that.
     pub(super) fn accepts_message(&self, id: &str, task: &Task) -> bool {
+        self.accepts_lineage(id, task, &task.ancestors)
+    }
+
+    fn accepts_lineage(&self, id: &str, task: &Task, ancestors: &[String]) -> bool {
         let keys = [&task.key, &task.routing_key, &task.dedup_key];
-        let mut lineage = [&task.root, &task.parent].into_iter().chain(&task.ancestors);
+        let mut lineage = [&task.root, &task.parent].into_iter().chain(ancestors);
         let is_in_tree = self.roots.first().is_none_or(|root| root == id)
             || lineage.any(|name| self.roots.contains(name));
         is_in_tree && (self.key.is_empty() || keys.contains(&&self.key))
     }
 
     /// Applies all filters but the name of the signal.
-    pub(super) fn accepts(&self, task: &Task) -> bool {
+    pub(super) fn accepts(&self, row: &Row) -> bool {
+        let Row { task, recorded_ancestors, .. } = row;
         let TaskFilter { state, input, includes_finished } = &self.filter;
         let needs_input = task.state() == TaskState::Parked
             && (task.awaits.is_empty() || task.awaits == Awaited::Signal.as_str());
@@ -81,7 +94,8 @@ impl TaskQuery {
             && (*state != StateFilter::Held || task.held_since > 0)
             && !(state.is_outcome() && task.is_retried)
             && (input.is_none() || needs_input)
-            && self.accepts_message(&task.id, task)
+            && (self.accepts_message(&task.id, task)
+                || self.accepts_lineage(&task.id, task, recorded_ancestors))
     }
 
     pub(super) fn accepts_signals(&self, task: &Task) -> bool {

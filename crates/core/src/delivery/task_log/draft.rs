@@ -87,6 +87,8 @@ pub struct LogDraft {
     confirmed: Option<SpawnId>,
     is_acceptance: bool,
     keeps_output: bool,
+    tracks_signals: bool,
+    has_successor: bool,
     /// Who has sent the signal, and which, for the task's events.
     pub(in crate::delivery) principal: Arc<str>,
     pub(in crate::delivery) detail: Arc<str>,
@@ -111,6 +113,8 @@ impl LogDraft {
             confirmed: None,
             is_acceptance: false,
             keeps_output: log.keeps_output,
+            tracks_signals: log.tracks_signals,
+            has_successor: false,
             principal: Arc::default(),
             detail: Arc::default(),
         }
@@ -270,6 +274,29 @@ impl LogDraft {
         self.keeps_output
     }
 
+    /// Makes the task's end begin a handover. Brokers before level 21 cannot read one.
+    pub fn track_signals(&mut self) {
+        self.tracks_signals = true;
+    }
+
+    /// Adds the worker's entry that names the task's successor. A full log takes it too, since that
+    /// is the way out.
+    ///
+    /// # Errors
+    /// `IndexGap`, also for an index that another entry has: the ack alone would end the chain.
+    pub fn add_successor(&mut self, index: u32, bytes: u32) -> Result<(), LogRefusal> {
+        if !is_next(index, self.counts.recorded)? {
+            let message = format!("its index is {index}, which an earlier entry has");
+            return Err(LogRefusal::new(RefusalKind::IndexGap, message));
+        }
+        if self.base.is_some_and(|log| log.has_successor) {
+            self.check_step_room(1, bytes)?;
+        }
+        self.push(EntryRole::Step, bytes);
+        self.has_successor = true;
+        Ok(())
+    }
+
     /// Adds the signal `name` of the principal `by`.
     ///
     /// # Errors
@@ -350,7 +377,9 @@ impl LogDraft {
             log.steps =
                 Some(Chain::extended(log.steps.as_ref(), record, steps.entries, steps.bytes));
             log.counts = self.counts;
+            log.tracks_signals = self.tracks_signals;
             if let Some(author) = self.author {
+                log.has_successor = self.has_successor;
                 log.retry_base = author.number.saturating_sub(1);
             }
             for &NewSpawn { id, index, position } in &self.spawns {

@@ -11,6 +11,7 @@ mod awaited;
 mod chain;
 mod deferral;
 mod draft;
+mod handover;
 mod output_copy;
 mod rewrite;
 mod signal_names;
@@ -19,6 +20,7 @@ pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
 pub use deferral::{Deferral, DeferralId, DeferralTerms, Deferrals, EndSet, ParentEnd};
 pub use draft::{LogDraft, LogRefusal, RefusalKind};
+pub use handover::{FirstLog, Handover, HandoverKind, Predecessor};
 pub use output_copy::OutputCopy;
 pub use rewrite::LogRewrite;
 pub use signal_names::SignalNames;
@@ -204,6 +206,10 @@ pub struct TaskLog {
     pub is_rewritten: bool,
     /// Whether the output is a workflow's, which does not expire while the task is unfinished.
     pub keeps_output: bool,
+    /// Whether the log has signals for which the task's end begins a [`Handover`].
+    pub tracks_signals: bool,
+    /// Whether the last entries of a worker name a task that an ack publishes.
+    pub has_successor: bool,
 }
 
 impl TaskLog {
@@ -306,6 +312,8 @@ pub struct LogTable {
     log_bytes: usize,
     spawns: BTreeMap<SpawnId, PendingSpawn>,
     cancellations: BTreeMap<Offset, CancelledLog>,
+    handovers: BTreeMap<Offset, Handover>,
+    first_logs: BTreeMap<Offset, FirstLog>,
     pub deferrals: Deferrals,
 }
 
@@ -316,6 +324,8 @@ impl SharedDefault for LogTable {
             log_bytes: 0,
             spawns: BTreeMap::new(),
             cancellations: BTreeMap::new(),
+            handovers: BTreeMap::new(),
+            first_logs: BTreeMap::new(),
             deferrals: Deferrals::EMPTY,
         };
         &EMPTY
@@ -369,14 +379,17 @@ impl LogTable {
         spawn.is_detached || self.get(spawn.task).is_none()
     }
 
-    /// Returns the lowest record of the steps topic that a task, a deferral, or a pending spawn or
-    /// cancellation, needs.
+    /// Returns the lowest record of the steps topic that a task, a deferral, or a pending spawn,
+    /// cancellation or handover, needs.
     pub fn oldest_record(&self) -> Option<Offset> {
         let logs = self.by_task.values().filter_map(|log| Some(log.steps?.oldest));
         let spawns = self.spawns.values().map(|spawn| spawn.record);
         let deferrals = self.deferrals.iter().map(|(_, deferral)| deferral.spawn.record);
         let cancellations = self.cancellations.values().map(|log| log.oldest);
-        logs.chain(spawns).chain(deferrals).chain(cancellations).min()
+        let handovers = self.handovers.values().map(|handover| handover.oldest);
+        let first_logs = self.first_logs.values().filter_map(|first| Some(first.log.steps?.oldest));
+        let pending = spawns.chain(cancellations).chain(handovers);
+        logs.chain(first_logs).chain(deferrals).chain(pending).min()
     }
 
     /// Returns the lowest record of the output topic that a workflow needs.
@@ -389,6 +402,8 @@ impl LogTable {
         self.log_bytes
             + SPAWN_BYTES * self.spawns.len()
             + CANCELLED_BYTES * self.cancellations.len()
+            + handover::HANDOVER_BYTES * self.handovers.len()
+            + self.first_logs.values().map(FirstLog::bytes).sum::<usize>()
             + self.deferrals.bytes()
     }
 
@@ -412,10 +427,11 @@ impl LogTable {
     }
 
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
+        // Only a gap in the log, or the frame of a dead letter, finishes a task without the engine.
+        let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
+        self.handovers.extend(self.missing_handovers(first, end, lost));
         take_range(&mut self.by_task, first, end, |log| self.log_bytes -= log.bytes());
         if !self.deferrals.is_empty() {
-            // Only a gap in the log finishes a task without saying how.
-            let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
             self.deferrals.end(first, end, lost);
         }
     }
@@ -423,7 +439,11 @@ impl LogTable {
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
         let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(*log)));
         let spawns = self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn)));
-        self.deferrals.snapshot_steps().chain(logs).chain(spawns).chain(self.cancellation_steps())
+        let first_logs = self
+            .first_logs(Offset(0))
+            .map(|(task, log)| TaskStep::Beginning(task, Some(Box::new(log.clone()))));
+        let pending = spawns.chain(self.cancellation_steps()).chain(self.handover_steps());
+        self.deferrals.snapshot_steps().chain(logs).chain(pending).chain(first_logs)
     }
 
     pub(super) fn cancellation_steps(&self) -> impl Iterator<Item = TaskStep> {

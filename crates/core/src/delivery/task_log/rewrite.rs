@@ -2,7 +2,10 @@
 //! over from its failed task.
 
 use super::deferral::{Deferral, DeferralId, DeferralTerms};
-use super::{Chain, EntryRole, LogHead, PendingSpawn, RecordLinks, SpawnId, StepCounts, TaskLog};
+use super::{
+    Chain, EntryRole, FirstLog, LogHead, PendingSpawn, Predecessor, RecordLinks, SpawnId,
+    StepCounts, TaskLog,
+};
 use crate::delivery::records::TaskStep;
 use crate::ids::Offset;
 use crate::task::KeyHash;
@@ -21,6 +24,7 @@ pub struct LogRewrite {
     deferrals: BTreeMap<DeferralId, Deferral>,
     /// Those of `deferrals` that are detached, by their digest.
     detached: BTreeMap<KeyHash, DeferralId>,
+    tracks_signals: bool,
 }
 
 impl LogRewrite {
@@ -33,6 +37,30 @@ impl LogRewrite {
             unconfirmed: BTreeMap::new(),
             deferrals: BTreeMap::new(),
             detached: BTreeMap::new(),
+            tracks_signals: false,
+        }
+    }
+
+    /// As [`LogDraft::track_signals`](super::LogDraft::track_signals), if the log has signals.
+    pub fn track_signals(&mut self) {
+        self.tracks_signals = true;
+    }
+
+    /// Returns the log as that of a task which has no offset yet.
+    pub fn into_first(self, predecessor: Option<Predecessor>) -> FirstLog {
+        let deferrals = self.deferrals.iter().map(|(id, deferral)| (id.entry, *deferral)).collect();
+        FirstLog { log: self.replacing(TaskLog::default()), deferrals, predecessor }
+    }
+
+    fn replacing(&self, before: TaskLog) -> TaskLog {
+        TaskLog {
+            steps: self.chain,
+            counts: self.counts,
+            is_rewritten: true,
+            tracks_signals: (before.tracks_signals || self.tracks_signals)
+                && self.counts.signals > 0,
+            has_successor: false,
+            ..before
         }
     }
 
@@ -128,7 +156,7 @@ impl LogRewrite {
         {
             return None;
         }
-        let log = TaskLog { steps: self.chain, counts: self.counts, is_rewritten: true, ..before };
+        let log = self.replacing(before);
         let spawns =
             self.unconfirmed.values().map(|(id, spawn)| TaskStep::Spawning(*id, Some(*spawn)));
         let deferrals =

@@ -1,15 +1,20 @@
 //! Encodes the state of a task's step log and output, its pending spawns and its cancellation.
 
-use super::{ending_code, endings, offset, optional, put_numbers, put_optional};
+use super::{ending_code, endings, offset, optional, put_numbers, put_optional, spawn_id};
 use crate::format::input::ByteReader;
+use danube_core::SubscriptionId;
 use danube_core::delivery::task_log::{
-    CancelledLog, Chain, Deferral, DeferralTerms, Emitted, EndSet, Link, LogHead, LogWait,
-    ParentEnd, PendingSpawn, StepCounts, TaskLog,
+    CancelledLog, Chain, Deferral, DeferralTerms, Emitted, EndSet, FirstLog, Handover,
+    HandoverKind, Link, LogHead, LogWait, ParentEnd, PendingSpawn, Predecessor, StepCounts,
+    TaskLog,
 };
 use danube_core::task::KeyHash;
 
 const IS_REWRITTEN: u8 = 1;
 const KEEPS_OUTPUT: u8 = 2;
+const TRACKS_SIGNALS: u8 = 4;
+const HAS_SUCCESSOR: u8 = 8;
+const ALL_FLAGS: u8 = 15;
 
 fn put_counts<const N: usize>(out: &mut Vec<u8>, counts: [u32; N]) {
     out.extend(counts.map(u32::to_le_bytes).as_flattened());
@@ -43,8 +48,18 @@ fn chain(input: &mut ByteReader<'_>) -> Option<Chain> {
 }
 
 pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
-    let TaskLog { steps, output, counts, emitted, retry_base, wait, is_rewritten, keeps_output } =
-        *log;
+    let TaskLog {
+        steps,
+        output,
+        counts,
+        emitted,
+        retry_base,
+        wait,
+        is_rewritten,
+        keeps_output,
+        tracks_signals,
+        has_successor,
+    } = *log;
     let StepCounts {
         recorded,
         signals,
@@ -62,7 +77,12 @@ pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
     );
     put_counts(out, [emitted.attempt, emitted.epoch, emitted.records, retry_base]);
     put_optional(out, wait.map(|wait| [wait.outcomes]), put_counts);
-    out.push(u8::from(is_rewritten) * IS_REWRITTEN + u8::from(keeps_output) * KEEPS_OUTPUT);
+    out.push(
+        u8::from(is_rewritten) * IS_REWRITTEN
+            + u8::from(keeps_output) * KEEPS_OUTPUT
+            + u8::from(tracks_signals) * TRACKS_SIGNALS
+            + u8::from(has_successor) * HAS_SUCCESSOR,
+    );
 }
 
 pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
@@ -83,10 +103,12 @@ pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
         wait: optional(input, |input| Some(LogWait { outcomes: input.u32()? }))?,
         ..TaskLog::default()
     };
-    let flags = input.u8().filter(|flags| flags & !(IS_REWRITTEN | KEEPS_OUTPUT) == 0)?;
+    let flags = input.u8().filter(|flags| flags & !ALL_FLAGS == 0)?;
     Some(TaskLog {
         is_rewritten: flags & IS_REWRITTEN != 0,
         keeps_output: flags & KEEPS_OUTPUT != 0,
+        tracks_signals: flags & TRACKS_SIGNALS != 0,
+        has_successor: flags & HAS_SUCCESSOR != 0,
         ..log
     })
 }
@@ -157,6 +179,43 @@ pub(super) fn cancelled(input: &mut ByteReader<'_>) -> Option<CancelledLog> {
     })
 }
 
+pub(super) fn put_handover(out: &mut Vec<u8>, Handover { oldest, head, kind, next }: Handover) {
+    put_cancelled(out, CancelledLog { oldest, head });
+    out.push(kind as u8);
+    put_optional(out, next.map(|next| [next.0]), put_numbers);
+}
+
+pub(super) fn handover(input: &mut ByteReader<'_>) -> Option<Handover> {
+    let CancelledLog { oldest, head } = cancelled(input)?;
+    let kind = *HandoverKind::ALL.get(usize::from(input.u8()?))?;
+    Some(Handover { oldest, head, kind, next: optional(input, offset)? })
+}
+
+pub(super) fn put_first_log(out: &mut Vec<u8>, first: &FirstLog) {
+    put_log(out, &first.log);
+    put_optional(out, first.predecessor, |out, Predecessor { subscription, task }| {
+        put_counts(out, [subscription.0]);
+        put_numbers(out, [task.0]);
+    });
+    put_counts(out, [first.deferrals.len() as u32]);
+    for (id, deferral) in &first.deferrals {
+        put_numbers(out, [id.producer, id.first_sequence]);
+        put_deferral(out, deferral);
+    }
+}
+
+pub(super) fn first_log(input: &mut ByteReader<'_>) -> Option<FirstLog> {
+    let log = task_log(input)?;
+    let predecessor = optional(input, |input| {
+        Some(Predecessor { subscription: SubscriptionId(input.u32()?), task: offset(input)? })
+    })?;
+    let mut deferrals = Vec::new();
+    for _ in 0..input.u32()? {
+        deferrals.push((spawn_id(input)?, deferral(input)?));
+    }
+    Some(FirstLog { log, deferrals, predecessor })
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{decode, encode};
@@ -187,7 +246,7 @@ mod tests {
             retry_base: 21,
             wait: Some(LogWait { outcomes: 22 }),
             is_rewritten: true,
-            keeps_output: false,
+            ..TaskLog::default()
         };
         let id = SpawnId { producer: 1, first_sequence: 2 };
         let task = Offset(3);
@@ -202,6 +261,17 @@ mod tests {
         let deferral_id = DeferralId { task, entry: id };
         let terms = DeferralTerms { on: EndSet(7), count: 8, digest: KeyHash([9; 16]) };
         let ended = |end| PendingSpawn { parent_end: Some(end), ..spawn };
+        let handover = Handover {
+            oldest: Offset(1),
+            head: chain.head(),
+            kind: HandoverKind::Continued,
+            next: Some(Offset(9)),
+        };
+        let first = FirstLog {
+            log: TaskLog { tracks_signals: true, has_successor: true, ..log },
+            deferrals: vec![(id, Deferral { terms, spawn })],
+            predecessor: Some(Predecessor { subscription: SubscriptionId(1), task: Offset(2) }),
+        };
         let steps = [
             TaskStep::Logged(task, Box::new(log)),
             TaskStep::Logged(task, Box::default()),
@@ -220,6 +290,10 @@ mod tests {
             TaskStep::deferring(deferral_id, None),
             TaskStep::Spawning(id, Some(ended(ParentEnd::Unacked(EndReason::Dropped)))),
             TaskStep::Logged(task, Box::new(TaskLog { keeps_output: true, ..TaskLog::default() })),
+            TaskStep::HandingOver(task, Some(handover)),
+            TaskStep::HandingOver(task, None),
+            TaskStep::Beginning(task, Some(Box::new(first))),
+            TaskStep::Beginning(task, None),
         ];
         let mut golden = String::new();
         for step in steps {
@@ -233,6 +307,8 @@ mod tests {
                 TaskStep::Spawning(_, None)
                     | TaskStep::Cancelling(_, None)
                     | TaskStep::Deferring(_, None)
+                    | TaskStep::HandingOver(_, None)
+                    | TaskStep::Beginning(_, None)
             );
             // The subscription's id comes before each step.
             assert!(4 + bytes.len() <= counted || forgets);

@@ -6,6 +6,7 @@ use super::idempotence::{Skipped, check_sequence, complete_skipped, origin_of};
 use super::{Writer, frame_len};
 use crate::error::AppendError;
 use crate::format::extent::BatchLocation;
+use crate::format::extras::AttachedProgress;
 use crate::format::frame::JournalTip;
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind};
 use crate::journal::{FramePayload, UnsyncedFrame};
@@ -141,6 +142,7 @@ impl Writer {
         let Placement { first, offset_gap, time } = placement;
         let WriteRequest { topic, epoch, sync, is_staged, mut work } = write;
         drop_unclaimed_progress(&mut work, first);
+        place_progress(&mut work, Offset(first));
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
@@ -195,6 +197,22 @@ fn drop_unclaimed_progress(work: &mut WritePayload, first: u64) {
             *batch = plain;
             attached.clear();
         }
+    }
+}
+
+/// Makes the placed progress of an append for the offset `first`.
+fn place_progress(work: &mut WritePayload, first: Offset) {
+    if let WritePayload::Append { batch, attached, .. } = work
+        && let Some(own) = attached.first_mut()
+        && let Some(records) = own.placed.as_ref().map(|placed| placed(first))
+        && records != own.records
+    {
+        own.records.clone_from(&records);
+        *batch = batch.with_progress(AttachedProgress {
+            topic: own.topic.id,
+            epoch: own.epoch.0,
+            records,
+        });
     }
 }
 

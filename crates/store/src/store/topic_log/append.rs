@@ -12,8 +12,8 @@ use crate::shared::Appended;
 use crate::shared::completion::{CompletionSink, WriteCallback};
 use crate::shared::queue::{LoneTicket, Refused};
 use crate::shared::{
-    AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, ProgressCondition, SharedLog,
-    WritePayload, WriteRequest, WriterCommand,
+    AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, PlacedProgress, ProgressCondition,
+    SharedLog, WritePayload, WriteRequest, WriterCommand,
 };
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
@@ -111,6 +111,34 @@ impl TopicLog {
         }
     }
 
+    /// Like [`append_batch`](Self::append_batch), and stores progress of this topic that depends on
+    /// the batch's offset in the same frame. Readers see both at once, and before `done` is called.
+    pub fn append_placed(
+        &self,
+        batch: RecordBatch,
+        progress: PlacedProgress,
+        sync: WalSyncMode,
+        appends: &mut PendingAppends,
+        done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
+    ) {
+        let records = progress(self.end());
+        let own =
+            AttachedProgress { topic: self.id(), epoch: self.epoch.0, records: records.clone() };
+        let batch = batch.with_progress(own);
+        let attached = vec![AttachedProgressWrite {
+            topic: Arc::clone(&self.topic),
+            epoch: self.epoch,
+            records,
+            condition: None,
+            placed: Some(progress),
+        }];
+        let done = Some(self.callback(done));
+        let work = WritePayload::Append { batch, imported: None, attached, done };
+        if let Some(write) = self.command(work, sync.max(WalSyncMode::OsCacheFlush)) {
+            self.queue(write, appends);
+        }
+    }
+
     /// Replaces `batch` with one that has `progress`, unless that would be too large.
     fn attach(
         &self,
@@ -126,7 +154,7 @@ impl TopicLog {
         let plain = std::mem::replace(batch, encoded);
         let condition = Some(Box::new(ProgressCondition { first, claim, plain }));
         let topic = Arc::clone(&self.topic);
-        Some(AttachedProgressWrite { topic, epoch: self.epoch, records, condition })
+        Some(AttachedProgressWrite { topic, epoch: self.epoch, records, condition, placed: None })
     }
 
     /// Like [`append_batch`](Self::append_batch), but completes as soon as the records are written
@@ -268,6 +296,7 @@ impl TopicLog {
                 epoch: log.epoch,
                 records,
                 condition: None,
+                placed: None,
             })
             .collect();
         let done = Some(self.callback(done));

@@ -65,7 +65,7 @@ impl TopicLog {
 fn difference(mut stored: Progress, wanted: &Progress) -> Option<Vec<ProgressStep>> {
     let mut steps = Vec::new();
     // A failure ends a lease, so leases follow. How a message ended precedes its end.
-    for stage in [changed_attempts, changed_tasks, newly_finished] {
+    for stage in [changed_attempts, changed_tasks, newly_finished, changed_handovers] {
         for step in stage(&stored, wanted) {
             stored.apply(&step);
             steps.push(step);
@@ -142,5 +142,14 @@ fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     ranges
         .filter(|(first, end)| stored.first_unfinished(*first) < *end)
         .map(|(first, end)| ProgressStep::Finished { first, end })
+        .collect()
+}
+
+/// Finishing a task begins a handover if the stored log of that task has none.
+fn changed_handovers(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
+    let new = &wanted.tasks().logs;
+    let all = stored.tasks().logs.handovers();
+    all.filter(|(task, old)| new.handover(*task) != Some(*old))
+        .map(|(task, _)| TaskStep::HandingOver(task, new.handover(task)).into())
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use super::ReliableTopic;
 use super::history::SettleRequest;
-use super::logs::DyingLog;
+use super::logs::{DyingLog, HandoverResult};
 use crate::step_retry::DeadCopy;
 use crate::topic::stream::ActorSignals;
 use danube_core::delivery::LeaseReceipt;
@@ -65,6 +65,8 @@ pub(super) enum Completion {
         log: Box<DyingLog>,
         result: Result<DeadCopy, Fault>,
     },
+    /// The job of a handover has ended.
+    HandedOver(Box<HandoverResult>),
     /// The messages of a pull have not reached its client.
     PullAbandoned {
         subscription: SubscriptionId,
@@ -145,6 +147,7 @@ impl ReliableTopic {
                 self.logs.get_or_insert_default().on_written(kind, result)
             }
             Completion::DeadLogCopied { log, result } => self.on_dead_log_copied(*log, result),
+            Completion::HandedOver(result) => self.on_handed_over(now, *result),
             Completion::PullAbandoned { subscription, receipts } => {
                 self.with_id(now, subscription, |sub, turn| sub.release_pulled(turn, &receipts));
             }

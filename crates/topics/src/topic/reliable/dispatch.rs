@@ -11,6 +11,7 @@ use crate::topic::dispatch::{AttachRefusal, Dispatch, ReadableRange};
 use crate::topic::gauges::SubscriptionTotals;
 use crate::topic::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use crate::topic::publish::append_fault;
+use crate::topic::sessions::check_seek;
 use crate::topic::settlement::{ClientSettlement, JournalWaiter, SettleCallback};
 use crate::topic::stream::{ConsumerProtocol, StreamEndReason};
 use crate::topic::tasks::TaskCall;
@@ -179,6 +180,14 @@ impl Dispatch for ReliableTopic {
         to: Offset,
         reply: Reply<()>,
     ) -> Option<Offset> {
+        if let Some((_, topic)) = self.deps.catalog.view().topic_by_id(self.topic.id)
+            && let Some(sub) = self.subscriptions.get(subscription)
+            && let Err(fault) =
+                check_seek(topic, &self.log, subscription, sub.engine.progress(), to)
+        {
+            let _ = reply.send(Err(fault));
+            return None;
+        }
         self.sync_outcome_records(now);
         let uses_receipts = self.deps.uses_receipts();
         let old = self.with_subscription(now, subscription, |sub, turn| {
@@ -318,6 +327,7 @@ impl Dispatch for ReliableTopic {
             self.with_each(now, ReliableSubscription::withdraw_at_stop);
         }
         self.number_deferrals(now);
+        self.start_handovers();
         self.with_each(now, |sub, turn| sub.check_stall(turn));
         Vec::new()
     }
@@ -341,6 +351,7 @@ impl Dispatch for ReliableTopic {
                 .flat_map(ReliableSubscription::restate)
                 .chain(seek_records(log, &self.subscriptions))
                 .chain(self.logs.iter().flat_map(|staging| staging.restate()))
+                .chain(self.logs.iter().flat_map(|staging| staging.restate_adoptions(log)))
                 .chain(mark)
                 .chain(features.map(FeatureMark::record))
                 .collect()

@@ -25,7 +25,7 @@ mod workers;
 
 use super::settlement::{ClientSettlement, JournalWaiter, SettleCallback};
 use super::stream::ActorSignals;
-use super::{FeatureMark, TopicIdentity};
+use super::{FeatureMark, TopicIdentity, sessions};
 use crate::topic::TopicDeps;
 use completions::{Completion, Completions};
 use danube_broker_telemetry::metrics::TopicMetrics;
@@ -44,6 +44,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn, outcome_records};
 use subscription_set::SubscriptionSet;
+pub(super) use tasks::check_saved_bytes;
 use watchers::TaskWatchers;
 
 /// A topic that delivers at least once.
@@ -122,6 +123,10 @@ impl ReliableTopic {
         }
         loaded.sync_log_subscriptions();
         loaded.load_unclaimed(now);
+        if sessions::has_work(&loaded.log) {
+            loaded.adopt_first_logs(now);
+            signals.wake();
+        }
         loaded.set_rate(now);
         loaded
     }
@@ -219,6 +224,7 @@ impl ReliableTopic {
         self.insert(now, name, record);
         self.sync_log_subscriptions();
         self.hand_over_unclaimed(now);
+        self.adopt_first_logs(now);
         let rate = self.dispatch_rate;
         self.with_subscription(now, name, |sub, turn| sub.set_rate(turn, rate));
     }
@@ -282,6 +288,9 @@ impl ReliableTopic {
     fn on_tail(&mut self, now: Tick) {
         let next = self.log.end();
         if next > self.tail {
+            if self.topic.sessions.get().is_some() {
+                self.adopt_first_logs(now);
+            }
             let before = std::mem::replace(&mut self.tail, next);
             self.with_each(now, |sub, turn| {
                 sub.report_gaps(turn, before);

@@ -2,7 +2,7 @@
 //! and the limit on saved task state.
 
 use super::super::dispatch::Dispatch;
-use super::super::kept_memory::{delayed_bytes, progress_bytes};
+use super::super::kept_memory::{delayed_bytes, name_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
@@ -17,7 +17,7 @@ use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::LOG_STATE_BYTES;
 use danube_core::delivery::{MissingOffsets, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId, TaskState};
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -249,7 +249,14 @@ impl ReliableTopic {
                 } else {
                     None
                 };
-                InspectedTask { offset, subscription: Some(subscription.clone()), status, worker }
+                let handover = self.pending_handover(sub, offset);
+                InspectedTask {
+                    offset,
+                    subscription: Some(subscription.clone()),
+                    status,
+                    worker,
+                    handover,
+                }
             }));
         }
         if self.subscriptions.all().is_empty() {
@@ -298,7 +305,7 @@ impl ReliableTopic {
                 if let Some(staging) = &self.logs {
                     staging.add_unclaimed(offset, &mut status);
                 }
-                InspectedTask { offset, subscription: None, status, worker: None }
+                InspectedTask { offset, subscription: None, status, worker: None, handover: None }
             };
             inspection.tasks.extend(offsets.into_iter().map(without_subscription));
         }
@@ -395,7 +402,7 @@ impl ReliableTopic {
         let Some(kept) = &self.deps.kept else { return };
         let may_delay = self.signals.has(FeatureMark::Reorders);
         let mut bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes()) as u64;
-        bytes += self.log.producer_bytes() as u64 + read_bytes;
+        bytes += self.log.producer_bytes() as u64 + name_bytes(&self.log) + read_bytes;
         for sub in self.subscriptions.all() {
             let progress = sub.engine.progress();
             bytes += progress_bytes(progress);
@@ -416,14 +423,19 @@ impl ReliableTopic {
         let saved_bytes = subscriptions.map(|sub| sub.engine.progress().tasks().limited_bytes());
         let unclaimed_bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes());
         let used_bytes = saved_bytes.sum::<usize>() + unclaimed_bytes + admitted_bytes;
-        if used_bytes + added_bytes > SAVED_BYTES_MAX {
-            return Err(Fault::exhausted(format!(
-                "topic `{}`: its unfinished tasks have reached the limit of {} MiB of checkpoints \
-                 and answers; make them smaller, or resume or cancel parked tasks",
-                self.topic.name,
-                SAVED_BYTES_MAX >> 20
-            )));
-        }
+        check_saved_bytes(&self.topic.name, used_bytes + added_bytes)?;
         self.deps.reserve_state(&self.topic, added_bytes)
     }
+}
+
+/// Fails if the saved state of a topic's tasks may not grow to `bytes`.
+pub(in crate::topic) fn check_saved_bytes(topic: &TopicName, bytes: usize) -> Result<(), Fault> {
+    if bytes <= SAVED_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Fault::exhausted(format!(
+        "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of checkpoints and \
+         answers; make them smaller, or resume or cancel parked tasks",
+        SAVED_BYTES_MAX >> 20
+    )))
 }

@@ -8,6 +8,7 @@
 mod commit;
 mod dead;
 mod deferrals;
+mod handovers;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ mod unclaimed;
 
 pub(super) use commit::StagedEntries;
 pub(super) use dead::DyingLog;
+pub(super) use handovers::HandoverResult;
 
 use super::history::SettleRequest;
 use super::{Completion, ReliableTopic};
@@ -106,6 +108,7 @@ pub(super) struct LogStaging {
     /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
     refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
     dead: dead::DeadCopies,
+    handovers: handovers::Handovers,
     /// The saved state of the topic limits their number.
     unconfirmed_deferrals: Vec<deferrals::UnconfirmedDeferrals>,
 }

@@ -54,7 +54,11 @@ impl Draft {
 
     fn add_step(&mut self, step: &StoredStep) -> Result<(), LogRefusal> {
         let (encoded, bytes) = encode(step);
-        let added = self.log.add_step(step.entry.index, step.role(), bytes);
+        let added = if step.is_successor {
+            self.log.add_successor(step.entry.index, bytes).map(|()| true)
+        } else {
+            self.log.add_step(step.entry.index, step.role(), bytes)
+        };
         if added.map_err(|refusal| of_step(&step.entry.name, refusal))? {
             if let Some(terms) = step.deferral() {
                 self.log.add_deferral(step.spawn_id(), terms);
@@ -314,6 +318,8 @@ impl ReliableTopic {
         }
         match entries {
             OutsideEntries::Signal { subscription, task, mut signal } => {
+                // The task may have been published since the turn began.
+                self.on_tail(now);
                 signal.entry.at = Clock::wall().0;
                 let drafts = self.plan_signal(subscription.as_ref(), task, &signal)?;
                 let added_bytes = drafts.iter().map(|draft| draft.log.state_bytes()).sum();
@@ -368,7 +374,11 @@ impl ReliableTopic {
                 SIGNAL_COPIES_BYTES_MAX >> 20
             )));
         }
+        let is_tracked = self.deps.catalog.check_workflows().is_ok();
         for draft in &mut drafts {
+            if is_tracked {
+                draft.log.track_signals();
+            }
             let added = draft.log.add_signal(&signal.entry.name, &signal.entry.principal, bytes);
             added.map_err(|refusal| Fault::precondition(format!("`{id}`: {}", refusal.message)))?;
             draft.push(LogKind::Steps, encoded.clone());

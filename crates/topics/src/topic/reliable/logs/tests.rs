@@ -4,6 +4,7 @@ use crate::spawn_board::SpawnNews;
 use crate::step_retry::DeadLog;
 use crate::task_logs::{Follow, LogQuery, TaskLogs};
 use crate::topic::reliable::history::UNWRITTEN_BYTES_MAX;
+use crate::topic::sessions::Signal;
 use crate::topic::{
     ClientDisposition, ClientSettlement, PullOrigin, PulledMessage, SettlementOutcome, TopicHandle,
     emit, park, record,
@@ -235,7 +236,9 @@ impl Broker {
 
     async fn signal(&self, task: u64, name: &str) -> Result<(), FaultKind> {
         let signal = StepEntry { name: name.into(), ..StepEntry::default() };
-        self.queue.signal(Offset(task), None, signal, false).await.map_err(|fault| fault.kind)
+        let signal = Signal::new(signal, false).map_err(|fault| fault.kind)?;
+        let is_accepted = self.queue.try_signal(Offset(task), None, signal).await;
+        is_accepted.map_err(|fault| fault.kind)?.then_some(()).ok_or(FaultKind::Precondition)
     }
 
     /// Returns the journaled pending spawns of the subscription that has delivered `task`.
@@ -274,7 +277,7 @@ fn step(index: u32, name: &str) -> ClientDisposition {
 
 fn spawn(children: usize) -> ClientDisposition {
     let messages = vec![Message::default(); children];
-    let spawn = Some(Spawn { topic: "/default/jobs".into(), messages, on: Vec::new() });
+    let spawn = Some(Spawn { topic: "/default/jobs".into(), messages, ..Spawn::default() });
     record(Step { name: "ask".into(), spawn, ..Step::default() }, "")
 }
 

@@ -56,7 +56,7 @@ impl ReliableTopic {
         }
     }
 
-    fn record_unclaimed(&mut self, step: ProgressStep) {
+    pub(super) fn record_unclaimed(&mut self, step: ProgressStep) {
         let staging = self.staging();
         staging.unclaimed.apply(&step);
         staging.has_had_unclaimed = true;
@@ -106,10 +106,12 @@ impl ReliableTopic {
             log: Box::new(*log),
         };
         let events: Vec<_> = logs.map(inherit).collect();
+        let handovers = Vec::from_iter(staging.unclaimed.tasks().logs.handover_steps());
         for id in receivers {
             self.with_id(now, id, |sub, turn| sub.step_all(turn, events.iter().cloned()));
         }
         self.record_unclaimed(ProgressStep::Moved { cursor: Offset(0) });
+        handovers.into_iter().for_each(|step| self.record_unclaimed(step.into()));
         // While the topic loads, nothing else leads to the turn that journals this.
         self.signals.wake();
     }

@@ -60,6 +60,7 @@ impl ReliableSubscription {
         // A read can pass a gap before the actor has seen the message after it.
         if result.as_ref().is_ok_and(|batch| batch.next > self.engine.tail()) {
             self.report_gaps(turn, self.engine.tail());
+            self.adopt_ahead(turn);
         }
         let event = match self.load_batch(turn, result) {
             Some((items, next)) => EngineEvent::Fetched { items, next },

@@ -6,9 +6,10 @@
 use super::{ReliableSubscription, Turn};
 use danube_core::Offset;
 use danube_core::delivery::{DeliveryEngine, StateLimit};
-use danube_core::task::{KEY_LEN_MAX, attribute};
+use danube_core::task::{KEY_LEN_MAX, attribute, lineage};
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::record::Record;
+use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 use danube_wire::unary::Message;
 
 /// The number of summaries from which on only leased and parked tasks get one.
@@ -32,8 +33,18 @@ fn summarize(body: &Record) -> TaskEvent {
         routing_key: body.other_routing_key().to_owned(),
         dedup_key: body.dedup_key().to_owned(),
         published: body.publish_time().0,
+        task_name: short(body.attribute(TASK_NAME)),
+        first_task: body.attribute(FIRST_TASK).and_then(|offset| offset.parse().ok()),
+        other_ancestors: other_ancestors(body),
         ..TaskEvent::default()
     }
+}
+
+fn other_ancestors(body: &Record) -> String {
+    let listed = body.attribute(attribute::ANCESTORS).and_then(|_| body.task()?.ancestors);
+    let Some(listed) = listed else { return String::new() };
+    let named = [body.attribute(attribute::ROOT), body.attribute(attribute::PARENT)];
+    Vec::from_iter(lineage::ids(&listed).filter(|id| !named.contains(&Some(id)))).join(" ")
 }
 
 /// Encodes the summary of a message, which makes it several times smaller.

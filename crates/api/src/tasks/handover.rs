@@ -1,0 +1,96 @@
+//! Completes the row of a finished task with its handover.
+//!
+//! Invariant: a task that continues is `done` only with its successor in its row. The actor reports
+//! a pending handover together with the task's state, and the end of one only once the history has
+//! its record.
+
+use crate::tasks::deps::TaskDeps;
+use danube_broker_topics::history_search::Detail;
+use danube_broker_topics::topic::{InspectedTask, PendingHandover, TaskSelector};
+use danube_core::task::{TaskId, TaskState};
+use danube_core::{Fault, Offset, TopicName};
+use danube_wire::proto::task::{HandoverRecord, Task};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// How long a read waits for pending handovers.
+const WAIT: Duration = Duration::from_secs(1);
+/// A listing may wait once for each partition.
+const LISTING_WAIT: Duration = Duration::from_millis(100);
+
+/// Waits briefly for the pending handovers of `tasks`, and updates their states.
+pub(super) async fn await_pending(
+    deps: &TaskDeps,
+    partition: &TopicName,
+    tasks: &mut [InspectedTask],
+    detail: Detail,
+) -> Result<(), Fault> {
+    let is_awaited = |pending: &PendingHandover| {
+        pending.obstacle.is_none() || (pending.continues && detail == Detail::Full)
+    };
+    let awaited = tasks.iter().filter(|task| task.handover.as_ref().is_some_and(is_awaited));
+    let offsets = Vec::from_iter(awaited.map(|task| task.offset));
+    let queue = deps.topics.get(partition).await?;
+    let deadline = Instant::now() + if detail == Detail::Full { WAIT } else { LISTING_WAIT };
+    for offset in &offsets {
+        if !matches!(timeout_at(deadline, queue.await_handover(*offset)).await, Ok(Ok(()))) {
+            // A caller that waits for the successor asks again at once.
+            sleep_until(deadline).await;
+            break;
+        }
+    }
+    for newer in queue.inspect_tasks(TaskSelector::At(offsets)).await?.tasks {
+        let is_same = |task: &&mut InspectedTask| {
+            task.offset == newer.offset && task.subscription == newer.subscription
+        };
+        if let Some(task) = tasks.iter_mut().find(is_same) {
+            *task = newer;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn show_pending(task: &mut Task, pending: PendingHandover) {
+    if pending.continues {
+        task.set_state(TaskState::Waiting);
+        task.detail = "for its successor to be published".to_owned();
+        task.is_expired = false;
+    }
+    if let Some(obstacle) = pending.obstacle {
+        let separator = if task.detail.is_empty() { "" } else { "; " };
+        task.detail = format!("{}{separator}its handover is failing: {obstacle}", task.detail);
+    }
+}
+
+/// Adds what the handover of the finished task `id` has done.
+pub(super) fn show_ended(task: &mut Task, id: &TaskId, record: HandoverRecord) {
+    task.untaken_signals = record.untaken_signals;
+    let Some(successor) = record.successor else { return };
+    let id_at = |offset| TaskId { offset: Offset(offset), ..id.clone() }.to_string();
+    // Only an ack continues a task, even if the subscription has forgotten it.
+    if task.unknown_outcome().is_some() {
+        task.set_state(TaskState::Done);
+        task.error = None;
+    }
+    task.continued_as = id_at(successor);
+    task.detail = format!("continued as {}", task.continued_as);
+    if record.first_task != id.offset.0 {
+        task.first_task = id_at(record.first_task);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stuck_handover_says_why_and_keeps_a_continuing_task_unfinished() {
+        for (continues, state) in [(true, TaskState::Waiting), (false, TaskState::Done)] {
+            let mut task = Task { state: TaskState::Done.to_string(), ..Task::default() };
+            let obstacle = Some("the disk is full".to_owned());
+            show_pending(&mut task, PendingHandover { continues, obstacle });
+            assert_eq!(task.state(), state);
+            assert!(task.detail.ends_with("its handover is failing: the disk is full"));
+        }
+    }
+}

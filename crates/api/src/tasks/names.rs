@@ -1,0 +1,169 @@
+//! Finds the partition of a name, and the task that has it.
+
+use super::retries;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
+use danube_catalog::{Catalog, finished_kept_ms};
+use danube_core::session::{NameEntry, NameHolder};
+use danube_core::task::{NamedTask, QueuePolicy, TaskId, TaskName, TaskRef};
+use danube_core::{Fault, Offset, TopicName, WallMs, ids};
+use danube_wire::proto::task::{GetResultsRequest, ResolveTaskRequest, ResolveTaskResponse, Task};
+
+/// How often a request looks a task up again, because it has just ended or been replaced.
+pub(super) const LOOKUPS_MAX: usize = 64;
+
+pub(super) fn changes_too_fast() -> Fault {
+    Fault::retry("the task is just ending or being replaced; try again")
+}
+
+/// Returns the partition that has the entry of a name, or its queue if that does not exist.
+pub(super) fn partition_of(view: &Catalog, named: &NamedTask) -> TopicName {
+    let partitions = view.partitions(&named.queue.base());
+    // A topic may be called like a partition of another.
+    if view.topic(&named.queue).is_some() && !partitions.contains(&named.queue) {
+        return named.queue.clone();
+    }
+    let index = ids::partition_of(named.name.as_str(), partitions.len());
+    partitions.get(index).unwrap_or(&named.queue).clone()
+}
+
+/// Puts the partition in the place of the queue, if `task` is a name, so that its request is routed
+/// there. Returns whether it is one.
+pub(super) async fn route(deps: &TaskDeps, task: &mut String) -> bool {
+    let Ok(TaskRef::Name(mut named)) = task.parse() else { return false };
+    deps.catalog.catch_up_if_missing(&named.queue).await;
+    named.queue = partition_of(&deps.catalog.view(), &named);
+    *task = named.to_string();
+    true
+}
+
+/// What the table and the queue say of a name.
+pub(crate) struct NameState {
+    /// The task to which its entry leads, even if that is no longer kept.
+    pub(crate) latest: Option<Offset>,
+    pub(crate) holder: Option<NameHolder>,
+}
+
+/// Looks a name up at the owner of its `partition`.
+pub(crate) async fn look_up(
+    deps: &TaskDeps,
+    caller: &Caller,
+    partition: &TopicName,
+    name: &TaskName,
+) -> Result<NameState, Fault> {
+    let queue = deps.topics.get(partition).await?;
+    for _ in 0..LOOKUPS_MAX {
+        let Some(entry) = queue.name_entry(name) else {
+            return Ok(NameState { latest: None, holder: None });
+        };
+        let NameEntry { task, request, .. } = entry;
+        // Only this lookup knows that a task is cancelled or expired before it has been read.
+        let lookup = GetResultsRequest {
+            topic: partition.to_string(),
+            offsets: vec![task.0],
+            subscription: queue.runner().map(|(name, _)| name.to_string()).unwrap_or_default(),
+            ignores_retries: true,
+            ..GetResultsRequest::default()
+        };
+        let found = retries::results(deps, caller.clone(), lookup).await?;
+        let is_finished = match found.tasks.first() {
+            Some(row) => row.state().has_ended(),
+            None if found.unknown.is_empty() => continue,
+            None => true,
+        };
+        let mut holder = Some(NameHolder { task, is_finished, request });
+        if is_finished {
+            queue.await_handover(task).await?;
+            if queue.name_entry(name).is_none_or(|entry| entry.task != task) {
+                continue;
+            }
+            holder = holder.filter(|_| is_kept(deps, partition, entry, found.tasks.first()));
+        }
+        return Ok(NameState { latest: Some(task), holder });
+    }
+    Err(changes_too_fast())
+}
+
+/// Returns whether the finished task of `entry` still has its name.
+fn is_kept(deps: &TaskDeps, partition: &TopicName, entry: NameEntry, row: Option<&Task>) -> bool {
+    let view = deps.catalog.view();
+    let policy = view.topic(partition).map(|topic| QueuePolicy::parse(&topic.overrides.queue));
+    let kept_ms = finished_kept_ms(&policy.and_then(Result::ok).unwrap_or_default());
+    let recorded_end = row.map(|row| WallMs(row.since)).filter(|at| at.0 > 0);
+    let entry = NameEntry { ended_at: recorded_end.or(entry.ended_at), ..entry };
+    entry.aged(true, Clock::wall(), kept_ms).is_some()
+}
+
+/// Returns the task that has a name, if any does. Call it at the owner of the name's `partition`.
+pub(super) async fn holder(
+    deps: &TaskDeps,
+    caller: &Caller,
+    partition: &TopicName,
+    name: &TaskName,
+) -> Result<Option<NameHolder>, Fault> {
+    let found = look_up(deps, caller, partition, name).await?;
+    confirm(deps, partition).await?;
+    Ok(found.holder)
+}
+
+/// Waits until what was read from the table is durable. A former owner lacks later entries.
+pub(super) async fn confirm(deps: &TaskDeps, partition: &TopicName) -> Result<(), Fault> {
+    deps.topics.get(partition).await?.barrier().await?;
+    deps.topics.confirm_ownership(partition).await
+}
+
+pub(super) fn unknown(NamedTask { queue, name }: &NamedTask) -> Fault {
+    Fault::not_found(format!(
+        "queue `{}` has no task named {:?}: none was started, or it has expired",
+        queue.base(),
+        name.as_str()
+    ))
+}
+
+/// Returns the state of a task, or of its last retry or successor.
+///
+/// # Errors
+/// `NotFound` if there is no such task.
+pub(super) async fn follow(
+    deps: &TaskDeps,
+    caller: &Caller,
+    task: &TaskId,
+    subscription: &str,
+) -> Result<Option<Task>, Fault> {
+    let request = GetResultsRequest {
+        topic: task.topic.to_string(),
+        offsets: vec![task.offset.0],
+        subscription: subscription.to_owned(),
+        ..GetResultsRequest::default()
+    };
+    let mut found = retries::results(deps, caller.clone(), request).await?;
+    if !found.unknown.is_empty() {
+        return Err(Fault::not_found(format!("task `{task}` does not exist")));
+    }
+    Ok(found.tasks.pop())
+}
+
+/// Returns the last retry or successor in a result of [`follow`], if there is any.
+pub(super) fn last_of(row: &Task) -> Option<Offset> {
+    let ids = [&row.retried_as, &row.continued_as].into_iter().flat_map(|id| id.parse::<TaskId>());
+    ids.map(|id| id.offset).max()
+}
+
+pub(super) async fn resolve(
+    deps: &TaskDeps,
+    caller: Caller,
+    request: ResolveTaskRequest,
+) -> Result<ResolveTaskResponse, Fault> {
+    let task: TaskRef = request.task.parse()?;
+    let offset = match &task {
+        TaskRef::Name(named) => {
+            let found = holder(deps, &caller, &named.queue, &named.name).await?;
+            found.ok_or_else(|| unknown(named))?.task
+        }
+        TaskRef::Id(id) => {
+            follow(deps, &caller, id, "").await?.as_ref().and_then(last_of).unwrap_or(id.offset)
+        }
+    };
+    Ok(ResolveTaskResponse { task: TaskId { topic: task.topic().clone(), offset }.to_string() })
+}

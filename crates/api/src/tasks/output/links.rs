@@ -1,0 +1,164 @@
+//! Leads a reader of output from a task through its successors.
+
+use super::events::{self, Cursor, EventId};
+use super::{Progress, Read, end_of};
+use crate::tasks::chain::{self, offset_of};
+use crate::tasks::token;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::scan;
+use danube_broker_topics::task_logs::{LogQuery, TaskLogs};
+use danube_catalog::Companion;
+use danube_core::task::TaskId;
+use danube_core::{Fault, Offset};
+use danube_wire::proto::task::{OutputEvent, ReadOutputResponse, Task};
+use danube_wire::task_log::kind;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of finished links whose output follows a gap.
+const LINKS_AFTER_GAP_MAX: usize = 256;
+/// How long after its deadline a call goes on passing links without output.
+const OVERTIME: Duration = Duration::from_secs(2);
+
+/// One call in progress. Its `read` moves from link to link.
+pub(super) struct ChainRead<'a> {
+    pub(super) read: Read<'a>,
+    pub(super) requested: TaskId,
+    /// Whether the request has a name, which may stand for another task in the next call.
+    pub(super) is_by_name: bool,
+}
+
+/// Where a reader goes on after a link.
+enum NextLink {
+    Adjacent(Offset),
+    AfterGap(Offset),
+}
+
+impl ChainRead<'_> {
+    pub(super) async fn run(mut self, after: Cursor) -> Result<ReadOutputResponse, Fault> {
+        if let Some(link) = after.link.filter(|link| *link != self.requested.offset) {
+            if !Box::pin(self.can_resume_in(link)).await? {
+                return self.gap().await;
+            }
+            self.read.task.offset = link;
+        }
+        loop {
+            let (row, logs) = match self.read.follow().await? {
+                Progress::Events(events) => return Ok(self.response(events)),
+                Progress::TimedOut => break,
+                Progress::Ended { row, logs } => (row, logs),
+            };
+            match Box::pin(self.next_link(&row, &logs)).await? {
+                None => return Ok(end_of(*row)),
+                Some(NextLink::AfterGap(link)) => {
+                    self.read.task.offset = link;
+                    return self.gap().await;
+                }
+                Some(NextLink::Adjacent(link)) => {
+                    self.read.task.offset = link;
+                    self.read.after = EventId::Start;
+                }
+            }
+            if self.read.deadline + OVERTIME <= Instant::now() {
+                break;
+            }
+        }
+        let reached = self.cursor(self.read.after);
+        let next_after = if reached == after { String::new() } else { reached.to_string() };
+        Ok(ReadOutputResponse { next_after, ..ReadOutputResponse::default() })
+    }
+
+    fn cursor(&self, event: EventId) -> Cursor {
+        let names_link = self.is_by_name || self.read.task != self.requested;
+        Cursor { link: names_link.then_some(self.read.task.offset), event }
+    }
+
+    fn response(&self, mut events: Vec<OutputEvent>) -> ReadOutputResponse {
+        if let Some(link) = self.cursor(EventId::Start).link {
+            events.iter_mut().for_each(|event| events::add_link(event, link));
+        }
+        ReadOutputResponse { events, ..ReadOutputResponse::default() }
+    }
+
+    /// Returns a `gap`, after which the reader begins with the current link.
+    async fn gap(&self) -> Result<ReadOutputResponse, Fault> {
+        Box::pin(self.read.deps.topics.confirm_ownership(&self.requested.topic)).await?;
+        Ok(self.response(vec![events::lost()]))
+    }
+
+    /// Returns whether the link of an event's id has outlasted any failover, and may be read.
+    async fn can_resume_in(&self, link: Offset) -> Result<bool, Fault> {
+        let Read { deps, caller, .. } = &self.read;
+        deps.topics.get(&self.requested.topic).await?;
+        let log = chain::log_of(deps, &self.requested.topic)?;
+        let exists = link < scan::issued_end(&log)
+            && !scan::lossy_gaps(&log).iter().any(|gap| gap.contains(&link));
+        let link = TaskId { offset: link, ..self.requested.clone() };
+        Ok(exists && token::covers(deps, caller, &link).await?)
+    }
+
+    /// Decides what follows the current link, which has ended as `row`.
+    async fn next_link(&self, row: &Task, logs: &TaskLogs) -> Result<Option<NextLink>, Fault> {
+        let Read { deps, caller, task, after, .. } = &self.read;
+        // The stream of a task that has never continued ends with its failure.
+        let retry = offset_of(&row.retried_as).filter(|_| !row.first_task.is_empty());
+        let next = offset_of(&row.continued_as).max(retry);
+        if next.is_none() && !logs.is_expired {
+            return Ok(None);
+        }
+        let first = match offset_of(&row.first_task) {
+            Some(first) => first,
+            None if next.is_some() => task.offset,
+            None => token::first_of(deps, caller, &self.requested).await?,
+        };
+        let last = deps.topics.get(&task.topic).await?.last_link(first).max(next);
+        let Some(last) = last.filter(|last| task.offset < *last) else { return Ok(None) };
+        let view = deps.catalog.view();
+        let queue = deps.topics.id_of(&task.topic)?;
+        let Some(output) = view.companion(queue, Companion::Output) else {
+            return Ok(Some(NextLink::Adjacent(last)));
+        };
+        let keep_ms = output.overrides.retention_time_ms.unwrap_or(u64::MAX);
+        if matches!(after, EventId::Record { .. }) || is_kept(logs, keep_ms) {
+            return Ok(next.map(NextLink::Adjacent));
+        }
+        let earliest = self.earliest_kept(last, keep_ms).await?;
+        if next == Some(earliest) && !logs.is_expired {
+            return Ok(Some(NextLink::Adjacent(earliest)));
+        }
+        Ok(Some(NextLink::AfterGap(earliest)))
+    }
+
+    /// Goes back from the link `last` to the earliest one after the current whose output is kept.
+    async fn earliest_kept(&self, last: Offset, keep_ms: u64) -> Result<Offset, Fault> {
+        let Read { deps, caller, task, subscription, .. } = &self.read;
+        let queue = deps.topics.get(&task.topic).await?;
+        let mut earliest = last;
+        let mut link = last;
+        for _ in 0..=LINKS_AFTER_GAP_MAX {
+            let budget = deps.access.shares().read_budget(caller.holder());
+            let query = LogQuery { task: link, subscription: subscription.clone(), follow: None };
+            let logs = deps.topics.task_logs(&queue, query, &budget).await?;
+            if !is_kept(&logs, keep_ms) {
+                break;
+            }
+            earliest = link;
+            let Some(head) = logs.heads.steps else { break };
+            let page = deps.topics.read_steps(queue.identity().id, head, 0, &budget).await?;
+            // The first entry of a successor's log names its predecessor.
+            let origin = page.entries.first().map(|first| &first.entry.entry);
+            let origin = origin.filter(|entry| entry.kind == kind::SIGNAL);
+            match origin.and_then(|origin| offset_of(&origin.task)) {
+                Some(earlier) if task.offset < earlier && earlier < link => link = earlier,
+                _ => break,
+            }
+        }
+        Ok(earliest)
+    }
+}
+
+/// Returns whether a task is unfinished, or has ended within the last `keep_ms`.
+fn is_kept(logs: &TaskLogs, keep_ms: u64) -> bool {
+    let kept_from = Clock::wall().0.saturating_sub(keep_ms);
+    !logs.is_expired && logs.ended_at().is_none_or(|at| kept_from <= at.0)
+}

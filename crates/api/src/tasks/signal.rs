@@ -1,0 +1,148 @@
+//! Appends a signal to the step log of the task that an id or a name leads to.
+
+use super::names::{self, LOOKUPS_MAX};
+use super::{deleted, steps};
+use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_access::shares::Resource;
+use danube_broker_topics::topic::TopicHandle;
+use danube_broker_topics::topic::sessions::Signal;
+use danube_core::task::{NamedTask, TaskId, TaskRef, TaskState};
+use danube_core::{Fault, FaultKind, Offset, SubscriptionName};
+use danube_wire::proto::task::{SignalTaskRequest, SignalTaskResponse, StepEntry};
+
+/// Returns the signal of a request.
+pub(super) fn parse(caller: &Caller, request: SignalTaskRequest) -> Result<Signal, Fault> {
+    let SignalTaskRequest { name, value, content_type, id, allow_large, .. } = request;
+    let principal = caller.principal();
+    let entry = StepEntry { name, value, content_type, id, principal, ..StepEntry::default() };
+    Signal::new(entry, allow_large)
+}
+
+/// A signal at the owner of its task.
+pub(super) struct Sending<'a> {
+    pub(super) deps: &'a TaskDeps,
+    pub(super) caller: &'a Caller,
+    pub(super) queue: &'a TopicHandle,
+    pub(super) only: Option<SubscriptionName>,
+    pub(super) signal: Signal,
+}
+
+pub(super) async fn call(
+    deps: &TaskDeps,
+    caller: Caller,
+    request: SignalTaskRequest,
+) -> Result<SignalTaskResponse, Fault> {
+    if request.allow_large {
+        deps.catalog.check_workflows()?;
+    }
+    let task: TaskRef = request.task.parse()?;
+    let only = steps::parse_subscription(&request.subscription)?;
+    deps.catalog.view().check_publishable(task.topic())?;
+    if let TaskRef::Id(id) = &task {
+        deleted::check_not_expired(deps, id).await?;
+    }
+    let len = request.value.len() as u64;
+    let _memory = deps.access.shares().try_take(Resource::PublishBytes, &caller.holder(), len)?;
+    caller.clone().into_stream_authorization().publish(&deps.access, 1)?;
+    let queue = deps.topics.get(task.topic()).await?;
+    queue.admit_signal()?;
+    let signal = parse(&caller, request)?;
+    let sending = Sending { deps, caller: &caller, queue: &queue, only, signal };
+    match &task {
+        TaskRef::Id(id) => sending.send_to_id(id).await?,
+        TaskRef::Name(named) => sending.send_to_name(named).await?,
+    }
+    Ok(SignalTaskResponse {})
+}
+
+impl Sending<'_> {
+    /// Signals exactly this task. Returns false if it has ended, once any successor can be found.
+    pub(super) async fn send(&self, task: Offset) -> Result<bool, Fault> {
+        let budget = self.deps.access.shares().read_budget(self.caller.holder());
+        self.deps.topics.inherit_steps(self.queue, task, &budget).await?;
+        drop(budget);
+        if self.queue.try_signal(task, self.only.clone(), self.signal.clone()).await? {
+            return Ok(true);
+        }
+        self.queue.await_handover(task).await?;
+        Ok(false)
+    }
+
+    fn has_ended(&self, task: Offset) -> Fault {
+        let queue = &self.queue.identity().name;
+        Fault::precondition(format!("task `{queue}@{task}` has ended, and takes no signal"))
+    }
+
+    async fn send_to_name(&self, named: &NamedTask) -> Result<(), Fault> {
+        let mut refused_by = None;
+        for _ in 0..LOOKUPS_MAX {
+            let found = names::look_up(self.deps, self.caller, &named.queue, &named.name).await?;
+            let Some(holder) = found.holder else {
+                names::confirm(self.deps, &named.queue).await?;
+                return Err(names::unknown(named));
+            };
+            if holder.is_finished || refused_by == Some(holder.task) {
+                names::confirm(self.deps, &named.queue).await?;
+                // The sender may be repeating the signal that has ended the task.
+                let recent = self.deps.topics.recent_signals(self.queue, holder.task).await?;
+                let is_taken = self.signal.is_among(&recent);
+                return if is_taken { Ok(()) } else { Err(self.has_ended(holder.task)) };
+            }
+            let only = self.only.clone().or_else(|| self.queue.worker_subscription());
+            if (Sending { only, signal: self.signal.clone(), ..*self }).send(holder.task).await? {
+                return Ok(());
+            }
+            refused_by = Some(holder.task);
+        }
+        Err(names::changes_too_fast())
+    }
+
+    async fn send_to_id(&self, task: &TaskId) -> Result<(), Fault> {
+        let subscription = self.only.as_ref().map_or("", SubscriptionName::as_str);
+        let mut refused_by = None;
+        for _ in 0..LOOKUPS_MAX {
+            let row = names::follow(self.deps, self.caller, task, subscription).await?;
+            // Its topic does not know this until a subscription has read the task.
+            if row.as_ref().is_some_and(|row| row.state() == TaskState::Cancelled) {
+                let why = format!("task `{task}` has ended: it was cancelled");
+                return Err(Fault::precondition(why));
+            }
+            let last = row.as_ref().and_then(names::last_of).unwrap_or(task.offset);
+            if refused_by == Some(last) {
+                return Err(self.has_ended(last));
+            }
+            let is_accepted = if row.is_some_and(|row| !row.continued_as.is_empty()) {
+                let only = self.only.clone().or_else(|| self.queue.worker_subscription());
+                Sending { only, signal: self.signal.clone(), ..*self }.send(last).await?
+            } else if last == task.offset {
+                self.send(last).await?
+            } else {
+                self.send_with_retry(task.offset, last).await?
+            };
+            if is_accepted {
+                return Ok(());
+            }
+            // The task may have continued since it was looked up.
+            refused_by = Some(last);
+        }
+        Err(names::changes_too_fast())
+    }
+
+    /// A retry continues its task in one subscription. Others may still run the task itself.
+    async fn send_with_retry(&self, task: Offset, retry: Offset) -> Result<bool, Fault> {
+        let is_refused = |result: &Result<bool, Fault>| match result {
+            Ok(is_accepted) => !is_accepted,
+            Err(fault) => fault.kind == FaultKind::Precondition,
+        };
+        let original = self.send(task).await;
+        let retried = self.send(retry).await;
+        if is_refused(&original) {
+            retried
+        } else if is_refused(&retried) {
+            original
+        } else {
+            original.and(retried)
+        }
+    }
+}

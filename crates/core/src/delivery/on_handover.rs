@@ -1,0 +1,111 @@
+//! Begins and ends the [handovers](super::task_log::Handover) of finished tasks, and gives new tasks
+//! their first logs.
+//!
+//! Invariant: no log with signals ends without a handover in the same journal frame.
+
+use super::event::EventOutcome;
+use super::records::TaskStep;
+use super::task_log::{DeferralId, FirstLog, Handover, HandoverKind, LogHead, ParentEnd, TaskLog};
+use super::{DeliveryEngine, EngineEffect};
+use crate::ids::Offset;
+use crate::task::DiscardReason;
+
+impl DeliveryEngine {
+    /// Journals what the tasks in `first..end` leave behind. Only the first call for a task counts.
+    #[inline]
+    pub(super) fn end_logs(
+        &mut self,
+        first: Offset,
+        end: Offset,
+        how: ParentEnd,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        self.begin_handovers(first, end, how, out);
+        self.end_deferrals(first, end, how, out);
+    }
+
+    #[inline]
+    pub(super) fn begin_handovers(
+        &mut self,
+        first: Offset,
+        end: Offset,
+        how: ParentEnd,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        for (task, handover) in self.progress.tasks().logs.missing_handovers(first, end, how) {
+            self.record(TaskStep::HandingOver(task, Some(handover)).into(), out);
+            if handover.kind == HandoverKind::Continued {
+                // The successor's first log arms them again.
+                for (id, _) in Vec::from_iter(self.deferrals().armed_in(task, task.next())) {
+                    self.record(TaskStep::deferring(id, None).into(), out);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_handed_over(
+        &mut self,
+        task: Offset,
+        head: LogHead,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        if self.progress.tasks().logs.handover(task).is_none_or(|pending| pending.head != head) {
+            return EventOutcome::Unchanged;
+        }
+        self.record(TaskStep::HandingOver(task, None).into(), out);
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_first_log(
+        &mut self,
+        task: Offset,
+        first: FirstLog,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        if let Some(predecessor) = first.predecessor {
+            let pending = self.progress.tasks().logs.handover(predecessor.task);
+            if let Some(pending) = pending.filter(|pending| pending.next.is_none()) {
+                let published = Handover { next: Some(task), ..pending };
+                self.record(TaskStep::HandingOver(predecessor.task, Some(published)).into(), out);
+            } else if self.progress.is_finished(task) {
+                // An unfinished task may lack its log although the handover is over, if only the
+                // write of its adoption has failed.
+                return;
+            }
+        }
+        if self.task_log(task).is_some() {
+            return;
+        }
+        // A purge or a cancellation can end a task that the subscription has never seen.
+        let end = self.progress.is_finished(task).then(|| self.end_of_unseen(task));
+        self.on_log_inherited(task, first.log, out);
+        for (entry, mut deferral) in first.deferrals {
+            deferral.spawn.task = task;
+            let deferral = end.map_or(Some(deferral), |end| deferral.after(end));
+            self.record(TaskStep::deferring(DeferralId { task, entry }, deferral).into(), out);
+        }
+    }
+
+    /// Gives a task a log that was written without this subscription.
+    pub(super) fn on_log_inherited(
+        &mut self,
+        task: Offset,
+        log: TaskLog,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        if !self.progress.is_finished(task) {
+            if self.task_log(task).is_none() {
+                self.record_log(task, log, out);
+            }
+        } else if self.progress.tasks().logs.handover(task).is_none()
+            && let Some(handover) = log.handover(self.end_of_unseen(task))
+        {
+            self.record(TaskStep::HandingOver(task, Some(handover)).into(), out);
+        }
+    }
+
+    fn end_of_unseen(&self, task: Offset) -> ParentEnd {
+        let reason = self.progress.tasks().end_reason(task);
+        ParentEnd::Unacked(reason.unwrap_or(DiscardReason::NotSubscribed.into()))
+    }
+}

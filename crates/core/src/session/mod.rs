@@ -1,0 +1,7 @@
+//! The rules for named tasks, signals with start and successors. See `docs/design/sessions.md`.
+
+mod names;
+mod signals;
+
+pub use names::{Ask, Decision, NAMES_MAX, NameEntry, NameHolder, runner};
+pub use signals::{RECENT_SIGNALS_MAX, SentSignal, SignalFates, SignalLedger};

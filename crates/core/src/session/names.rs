@@ -1,0 +1,137 @@
+//! Decides what a request does with a name, and when a name is free again.
+//!
+//! Invariant: a name passes to a new task only from one that has finished.
+
+use crate::delivery::ProgressRecord;
+use crate::delivery::records::{DedupEntry, TaskStep};
+use crate::ids::{Offset, SubscriptionId, WallMs};
+use crate::task::KeyHash;
+
+/// Maximum number of names and chains of one partition.
+pub const NAMES_MAX: usize = 2_000_000;
+
+/// An entry of a partition's name table: the latest task of a name, or the last one of a chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NameEntry {
+    pub task: Offset,
+    /// A hash of the id of the request that has started the task or its chain.
+    pub request: Option<u64>,
+    /// When a sweep first found the task finished.
+    pub ended_at: Option<WallMs>,
+}
+
+impl NameEntry {
+    pub fn from_stored(stored: &DedupEntry) -> NameEntry {
+        NameEntry {
+            task: stored.offset,
+            request: stored.after.map(|hash| hash.0),
+            ended_at: Some(stored.until).filter(|at| at.0 > 0),
+        }
+    }
+
+    /// Returns the journal record that stores `entry` under `key`, or forgets the key.
+    pub fn record(key: KeyHash, entry: Option<NameEntry>) -> ProgressRecord {
+        let stored = entry.map(|entry| DedupEntry {
+            offset: entry.task,
+            after: entry.request.map(Offset),
+            until: entry.ended_at.unwrap_or_default(),
+        });
+        let step = TaskStep::Dedup(key, stored).into();
+        ProgressRecord { subscription: SubscriptionId::NAMES, step }
+    }
+
+    /// Returns the entry at the time `now`, or `None` once its task has been kept for `kept_ms`.
+    pub fn aged(self, is_finished: bool, now: WallMs, kept_ms: u64) -> Option<NameEntry> {
+        let ended_at = is_finished.then(|| self.ended_at.unwrap_or(now));
+        let is_kept = ended_at.is_none_or(|at| now.0 < at.0.saturating_add(kept_ms));
+        is_kept.then_some(NameEntry { ended_at, ..self })
+    }
+}
+
+/// The task that has a name. If it is finished, its handover is over too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NameHolder {
+    pub task: Offset,
+    pub is_finished: bool,
+    /// As in [`NameEntry`].
+    pub request: Option<u64>,
+}
+
+/// What a request wants of a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ask {
+    Submit { restart: bool },
+    SignalWithStart,
+    Retry { failed: Offset },
+}
+
+/// What a request gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// A new task takes the name.
+    Start,
+    /// An earlier copy of the request has started this task, or its chain.
+    Repeated(Offset),
+    /// This task keeps the name. A submit gets its id, a signal goes to it, and a retry is refused.
+    Held(Offset),
+}
+
+impl Ask {
+    /// Decides a request, whose id has the hash `request`.
+    pub fn decide(self, request: Option<u64>, holder: Option<NameHolder>) -> Decision {
+        let Some(holder) = holder else { return Decision::Start };
+        let may_replace = match self {
+            Ask::Submit { restart } => restart,
+            Ask::SignalWithStart => true,
+            Ask::Retry { failed } => failed == holder.task,
+        };
+        if request.is_some() && request == holder.request {
+            Decision::Repeated(holder.task)
+        } else if may_replace && holder.is_finished {
+            Decision::Start
+        } else {
+            Decision::Held(holder.task)
+        }
+    }
+}
+
+/// Returns the subscription that runs a queue's sessions: the oldest that has had a worker, or else
+/// the oldest.
+pub fn runner(
+    subscriptions: impl IntoIterator<Item = SubscriptionId>,
+    has_had_worker: impl Fn(SubscriptionId) -> bool,
+) -> Option<SubscriptionId> {
+    subscriptions.into_iter().min_by_key(|id| (!has_had_worker(*id), *id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_finished_task_is_replaced_and_never_by_its_own_request() {
+        let task = Offset(3);
+        let holder = |is_finished| Some(NameHolder { task, is_finished, request: Some(1) });
+        for (ask, when_finished) in [
+            (Ask::Submit { restart: false }, Decision::Held(task)),
+            (Ask::Submit { restart: true }, Decision::Start),
+            (Ask::SignalWithStart, Decision::Start),
+            (Ask::Retry { failed: task }, Decision::Start),
+            (Ask::Retry { failed: Offset(2) }, Decision::Held(task)),
+        ] {
+            assert_eq!(ask.decide(None, None), Decision::Start);
+            assert_eq!(ask.decide(Some(2), holder(false)), Decision::Held(task));
+            assert_eq!(ask.decide(Some(2), holder(true)), when_finished);
+            assert_eq!(ask.decide(Some(1), holder(true)), Decision::Repeated(task));
+        }
+    }
+
+    #[test]
+    fn a_name_ages_only_from_the_end_of_its_task() {
+        let entry = NameEntry { task: Offset(3), request: None, ended_at: None };
+        assert_eq!(entry.aged(false, WallMs(u64::MAX), 10), Some(entry));
+        let ended = entry.aged(true, WallMs(100), 10).unwrap();
+        assert_eq!(ended.aged(true, WallMs(109), 10), Some(ended));
+        assert_eq!(ended.aged(true, WallMs(110), 10), None);
+    }
+}

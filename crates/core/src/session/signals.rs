@@ -1,0 +1,119 @@
+//! Finds the signals that a finished task has not taken, and decides where they go.
+//!
+//! Invariant: each signal is taken, passed on or reported, unless it repeats an earlier one.
+
+use crate::delivery::task_log::HandoverKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of taken signals whose ids a task passes on to the next.
+pub const RECENT_SIGNALS_MAX: usize = 1_000;
+
+/// A signal in a step log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentSignal {
+    pub position: u32,
+    pub name: String,
+    /// A hash of its name and its id, if it has an id.
+    pub id: Option<u64>,
+    /// Whether it came with the message of a task, and has not started one yet.
+    pub can_start: bool,
+}
+
+/// Where the signals go that a finished task has not taken. Both lists are in the order of the log.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct SignalFates<'a> {
+    /// Those for the next task. After a success, the first of them starts it.
+    pub passed_on: Vec<&'a SentSignal>,
+    pub untaken: Vec<&'a SentSignal>,
+}
+
+/// The signals of one step log, and the waits that have taken them.
+#[derive(Debug, Clone, Default)]
+pub struct SignalLedger {
+    signals: Vec<SentSignal>,
+    /// The indexes in `signals` of those with each name.
+    by_name: BTreeMap<String, Vec<usize>>,
+    ids: BTreeSet<u64>,
+    /// The index of the signal that each wait has taken, in the order of the log.
+    waits: Vec<(String, usize)>,
+    inherited_ids: Vec<u64>,
+}
+
+impl SignalLedger {
+    /// Sets the ids of the signals that earlier tasks have taken, oldest first.
+    pub fn inherit(&mut self, ids: Vec<u64>) {
+        self.inherited_ids = ids;
+    }
+
+    /// Adds the log's next signal. One that repeats an id gets no number.
+    pub fn add(&mut self, signal: SentSignal) {
+        if signal.id.is_none_or(|id| self.ids.insert(id)) {
+            self.by_name.entry(signal.name.clone()).or_default().push(self.signals.len());
+            self.signals.push(signal);
+        }
+    }
+
+    /// Notes that `wait` has taken the signal with this `number`, from 1, among those of its name.
+    pub fn take(&mut self, wait: &str, name: &str, number: usize) {
+        let found = self.by_name.get(name).and_then(|all| all.get(number.checked_sub(1)?));
+        self.waits.extend(found.map(|index| (wait.to_owned(), *index)));
+    }
+
+    /// Notes that the signal of `wait` has not reached its handler.
+    pub fn give_back(&mut self, wait: &str) {
+        self.waits.retain(|(name, _)| name != wait);
+    }
+
+    /// Returns the ids that the next task must ignore, oldest first. Those of untaken signals are
+    /// not among them, so that their senders can send them again.
+    pub fn recent_ids(&self) -> Vec<u64> {
+        let mut ids = self.inherited_ids.clone();
+        ids.extend(self.waits.iter().filter_map(|(_, index)| self.signals[*index].id));
+        ids.split_off(ids.len().saturating_sub(RECENT_SIGNALS_MAX))
+    }
+
+    pub fn fates(&self, kind: HandoverKind) -> SignalFates<'_> {
+        let taken: BTreeSet<usize> = self.waits.iter().map(|(_, index)| *index).collect();
+        let left = self.signals.iter().enumerate().filter(|(index, _)| !taken.contains(index));
+        let (passed_on, untaken) = left.map(|(_, signal)| signal).partition(|signal| match kind {
+            HandoverKind::Continued => true,
+            HandoverKind::Succeeded => signal.can_start,
+            HandoverKind::Unacked => false,
+        });
+        SignalFates { passed_on, untaken }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn positions(signals: &[&SentSignal]) -> Vec<u32> {
+        signals.iter().map(|signal| signal.position).collect()
+    }
+
+    #[test]
+    fn each_signal_that_is_left_is_passed_on_or_reported_once() {
+        let mut ledger = SignalLedger::default();
+        ledger.inherit((100..100 + RECENT_SIGNALS_MAX as u64).collect());
+        for (position, id) in (1..).zip([7, 7, 8, 9, 10]) {
+            let can_start = id != 9;
+            ledger.add(SentSignal { position, name: "m".to_owned(), id: Some(id), can_start });
+        }
+        ledger.take("first", "m", 1);
+        ledger.take("loser", "m", 2);
+        ledger.take("mistaken", "m", 0);
+        ledger.give_back("loser");
+        for (kind, passed_on, untaken) in [
+            (HandoverKind::Continued, vec![3, 4, 5], vec![]),
+            (HandoverKind::Succeeded, vec![3, 5], vec![4]),
+            (HandoverKind::Unacked, vec![], vec![3, 4, 5]),
+        ] {
+            let fates = ledger.fates(kind);
+            assert_eq!(positions(&fates.passed_on), passed_on);
+            assert_eq!(positions(&fates.untaken), untaken);
+        }
+        let recent = ledger.recent_ids();
+        assert_eq!((recent.len(), recent[0], recent.last()), (RECENT_SIGNALS_MAX, 101, Some(&7)));
+    }
+}

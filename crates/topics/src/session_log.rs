@@ -1,0 +1,88 @@
+//! Finds in the step log of a finished task what the next task of its session begins with.
+
+use danube_core::session::{SentSignal, SignalLedger};
+use danube_core::task::KeyHash;
+use danube_wire::session::signal_hash;
+use danube_wire::task_log::{StoredStep, kind, tag};
+use danube_wire::unary::Message;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of signal names that a finished task lists.
+const UNTAKEN_NAMES_MAX: usize = 20;
+
+/// A step log without its values.
+#[derive(Default)]
+pub(crate) struct LogSummary {
+    pub(crate) signals: SignalLedger,
+    /// The positions of the entries with deferred tasks or with a successor.
+    pub(crate) for_successor: BTreeSet<u32>,
+    pub(crate) bytes: usize,
+}
+
+impl LogSummary {
+    pub(crate) fn add(&mut self, position: u32, step: StoredStep) {
+        self.bytes += step.encoded_len();
+        let entry = &step.entry;
+        if step.defers() || step.is_successor {
+            self.for_successor.insert(position);
+        }
+        match (entry.kind.as_str(), entry.tag.as_str()) {
+            (kind::SIGNAL, tag::ORIGIN) => self.signals.inherit(step.recent_signals),
+            (kind::SIGNAL, "") => self.signals.add(SentSignal {
+                position,
+                name: entry.name.clone(),
+                id: signal_hash(entry),
+                can_start: step.start.is_some(),
+            }),
+            (kind::STEP, tag::WAIT) => {
+                let value: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
+                if let Some((name, number)) = value["signal"].as_str().zip(value["number"].as_u64())
+                {
+                    self.signals.take(&entry.name, name, number as usize);
+                }
+            }
+            (kind::STEP, tag::UNWAIT) => self.signals.give_back(&entry.name),
+            _ => {}
+        }
+    }
+}
+
+/// The message of a task that a handover publishes, and the entries that follow its `origin`.
+pub(crate) struct NextTask {
+    pub(crate) message: danube_wire::proto::stream::Message,
+    pub(crate) log: Vec<StoredStep>,
+}
+
+impl NextTask {
+    /// Builds the task from the `entries` that are passed on. Without a successor among them, the
+    /// first signal starts it, and can then start no other.
+    pub(crate) fn of(entries: Vec<StoredStep>) -> Option<NextTask> {
+        let (mut signals, mut others): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|step| step.entry.kind == kind::SIGNAL);
+        let Some(successor) = others.iter().rposition(|step| step.is_successor) else {
+            let message = signals.first_mut()?.start.take()?;
+            return Some(NextTask { message: Message::decode(message).ok()?, log: signals });
+        };
+        let StoredStep { mut messages, detached, .. } = others.remove(successor);
+        // A deferral replaces an earlier equal, so that a session may repeat it in each task.
+        let by_digest: BTreeMap<KeyHash, StoredStep> = detached
+            .into_iter()
+            .chain(others)
+            .filter_map(|step| Some((step.deferral()?.digest, step)))
+            .collect();
+        let deferrals = (0..).zip(by_digest.into_values());
+        let log = deferrals.map(|(index, step)| step.inherited_at(index)).chain(signals).collect();
+        Some(NextTask { message: Message::decode(messages.pop()?).ok()?, log })
+    }
+}
+
+/// Counts signals as `Task.untaken_signals` shows them.
+pub(crate) fn count_by_name(signals: &[&SentSignal]) -> BTreeMap<String, u32> {
+    let mut counts = BTreeMap::new();
+    for SentSignal { name, .. } in signals {
+        let is_listed = counts.len() < UNTAKEN_NAMES_MAX || counts.contains_key(name);
+        *counts.entry(if is_listed { name.clone() } else { String::new() }).or_default() += 1;
+    }
+    counts
+}

@@ -1,0 +1,69 @@
+//! Lets one write at a time change each entry of a name table.
+
+use danube_core::Offset;
+use danube_core::task::KeyHash;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// What the actor of a queue shares with the requests about its sessions.
+#[derive(Debug, Default)]
+pub(in crate::topic) struct SessionState {
+    /// The claimed keys, each with the lowest record of the steps topic that its write may need.
+    /// The requests in progress bound their number.
+    claimed: Mutex<BTreeMap<KeyHash, Option<Offset>>>,
+    released: Notify,
+    /// Notified when the end of a handover is journaled.
+    pub(in crate::topic) handed_over: Notify,
+}
+
+/// The right to change some entries. Keep it until the log has completed the write.
+pub(super) struct Claim {
+    state: Arc<SessionState>,
+    keys: Vec<KeyHash>,
+}
+
+impl SessionState {
+    pub(super) fn try_claim(
+        self: &Arc<Self>,
+        keys: &[KeyHash],
+        steps_from: Option<Offset>,
+    ) -> Option<Claim> {
+        let mut claimed = self.claimed.lock();
+        if keys.iter().any(|key| claimed.contains_key(key)) {
+            return None;
+        }
+        claimed.extend(keys.iter().map(|key| (*key, steps_from)));
+        Some(Claim { state: Arc::clone(self), keys: keys.to_vec() })
+    }
+
+    pub(super) async fn claim(
+        self: &Arc<Self>,
+        keys: &[KeyHash],
+        steps_from: Option<Offset>,
+    ) -> Claim {
+        loop {
+            let released = self.released.notified();
+            if let Some(claim) = self.try_claim(keys, steps_from) {
+                return claim;
+            }
+            released.await;
+        }
+    }
+
+    pub(super) fn oldest_record(&self) -> Option<Offset> {
+        self.claimed.lock().values().flatten().copied().min()
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut claimed = self.state.claimed.lock();
+        for key in &self.keys {
+            claimed.remove(key);
+        }
+        drop(claimed);
+        self.state.released.notify_waiters();
+    }
+}

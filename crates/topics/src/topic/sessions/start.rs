@@ -1,0 +1,191 @@
+//! Publishes a task in one journal frame with its entries of the name table and its first log.
+
+use super::claims::Claim;
+use super::table::entry;
+use crate::serving_thread::submit_appends;
+use crate::topic::TopicHandle;
+use crate::topic::kept_memory::KEY_BYTES;
+use crate::topic::message::{BatchFault, PublishBatch};
+use crate::topic::producers::{ANONYMOUS, ANONYMOUS_NAME};
+use crate::topic::publish::append_fault;
+use crate::topic::reliable::check_saved_bytes;
+use bytes::{BufMut, Bytes};
+use danube_broker_access::shares::{Holder, Resource};
+use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::records::TaskStep;
+use danube_core::delivery::task_log::{FirstLog, LogKind, LogRewrite, Predecessor};
+use danube_core::session::{NAMES_MAX, NameEntry};
+use danube_core::task::KeyHash;
+use danube_core::{Fault, Offset, ProducerId, SubscriptionId};
+use danube_store::{Appended, PendingAppends, PlacedProgress, RecordBatchBuilder, TopicLog};
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::encode_trusted;
+use danube_wire::record::header::TASK_NAME;
+use danube_wire::session::{chain_key, first_task, name_key};
+use danube_wire::task_log::StoredStep;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// How long a start waits for an earlier write of the same name.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// On whose behalf a task is published.
+#[derive(Clone, Copy)]
+pub enum Starter<'a> {
+    /// All limits of a publish apply.
+    Client(&'a Holder),
+    /// The task was admitted with its entry, and cannot be refused any longer.
+    Handover(Predecessor),
+}
+
+/// A task that has a name, or belongs to a chain. Its attributes say which.
+pub struct Start<'a> {
+    pub by: Starter<'a>,
+    /// The topic's message rules must have admitted it. Its reserved attributes are stored.
+    pub message: StreamMessage,
+    /// The task to which the entry of the name must still lead. The caller has seen it finished,
+    /// and has then [awaited its handover](TopicHandle::await_handover) or is that handover.
+    pub replaces: Option<Offset>,
+    /// As in [`NameEntry`].
+    pub request: Option<u64>,
+    /// The entries with which its step log begins.
+    pub log: Vec<StoredStep>,
+}
+
+fn placed(keys: Vec<KeyHash>, request: Option<u64>, first: Option<FirstLog>) -> PlacedProgress {
+    Box::new(move |task| {
+        let entry = Some(NameEntry { task, request, ended_at: None });
+        let first = first.iter().map(|first| ProgressRecord {
+            subscription: SubscriptionId::NAMES,
+            step: TaskStep::Beginning(task, Some(Box::new(first.clone()))).into(),
+        });
+        keys.iter().map(|key| NameEntry::record(*key, entry)).chain(first).collect()
+    })
+}
+
+impl TopicHandle {
+    /// Publishes a task, and returns its offset. Returns `None`, and publishes nothing, if its name
+    /// has passed to another task meanwhile, or if its handover has published one.
+    ///
+    /// # Errors
+    /// Those of a publish, or `Exhausted` if the table or the saved task state is full.
+    pub async fn start_task(&self, start: Start<'_>) -> Result<Option<Offset>, Fault> {
+        let Start { by, message, replaces, request, log: entries } = start;
+        let topic = &self.0.topic;
+        let log = self.session_log()?;
+        let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
+        let chain = first_task(&message.attributes).map(chain_key);
+        let keys: Vec<_> = name.into_iter().chain(chain).collect();
+        // The sweep that frees names visits the queues that have a steps topic.
+        let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;
+        let claim = topic.sessions().claim(&keys, steps.0.log.as_ref().map(TopicLog::end));
+        let claim = timeout(CLAIM_TIMEOUT, claim).await.map_err(|_| {
+            Fault::retry("an earlier task of this name is still being stored; try again")
+        })?;
+        if name.is_some_and(|key| entry(log, key).map(|entry| entry.task) != replaces) {
+            return Ok(None);
+        }
+        let mut rewrite = LogRewrite::new(log.end(), None);
+        rewrite.track_signals();
+        let predecessor = match by {
+            Starter::Client(_) => {
+                self.check_room(log, &keys, !entries.is_empty())?;
+                None
+            }
+            Starter::Handover(predecessor) => {
+                if self.handover_of(predecessor).is_none_or(|pending| pending.next.is_some()) {
+                    return Ok(None);
+                }
+                Some(predecessor)
+            }
+        };
+        let has_log = steps.write_steps(&mut rewrite, entries).await?.is_some();
+        let first = (has_log || predecessor.is_some()).then(|| rewrite.into_first(predecessor));
+        let record = encode_trusted(ProducerId::derive(topic.id, ""), &message);
+        self.append_claimed(by, record, placed(keys, request, first), claim).await.map(Some)
+    }
+
+    fn session_log(&self) -> Result<&TopicLog, Fault> {
+        self.0.log.as_ref().ok_or_else(|| {
+            Fault::precondition(format!(
+                "topic `{}` stores no messages, because it is NonReliable; use a task_queue",
+                self.0.topic.name
+            ))
+        })
+    }
+
+    fn check_room(&self, log: &TopicLog, keys: &[KeyHash], has_log: bool) -> Result<(), Fault> {
+        let topic = &self.0.topic;
+        // The first log is written before its task is admitted, and may pass the watermark.
+        self.0.deps.storage.space().admit_publish(0)?;
+        let new_keys = keys.iter().filter(|key| entry(log, **key).is_none()).count();
+        let len = log.read_entries(SubscriptionId::NAMES, |all| all.len());
+        if new_keys > 0 && len + new_keys > NAMES_MAX {
+            return Err(Fault::exhausted(format!(
+                "topic `{}` has reached the limit of {NAMES_MAX} task names; finish tasks, lower \
+                 its keep_finished, or use a queue with more partitions",
+                topic.name
+            )));
+        }
+        let mut added_bytes = new_keys * KEY_BYTES;
+        if has_log {
+            let mut bytes = FirstLog::SMALLEST_BYTES;
+            log.visit_subscriptions(|_, progress| bytes += progress.tasks().limited_bytes());
+            check_saved_bytes(&topic.name, bytes)?;
+            added_bytes += FirstLog::SMALLEST_BYTES;
+        }
+        // Nothing would release a reservation that follows the topic's deletion.
+        let _write = self.write_token()?;
+        self.0.deps.reserve_state(topic, added_bytes)
+    }
+
+    async fn append_claimed(
+        &self,
+        by: Starter<'_>,
+        record: Bytes,
+        progress: PlacedProgress,
+        claim: Claim,
+    ) -> Result<Offset, Fault> {
+        let deps = &self.0.deps;
+        let log = self.session_log()?;
+        let len = record.len();
+        if self.must_pace(len) {
+            Box::pin(self.pace_unary(len)).await?;
+        }
+        let mut batch = RecordBatchBuilder::with_capacity(1, len);
+        batch.push(|out| out.put_slice(&record));
+        let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
+        let arrived = deps.clock.elapsed();
+        let (reply, response) = oneshot::channel();
+        let handle = self.clone();
+        let respond = move |result: Result<Appended, Fault>| {
+            drop(claim);
+            // Without a subscription, an append does not wake the actor, which adopts first logs.
+            handle.0.signals.wake();
+            drop(reply.send(result.map(|appended| appended.first)));
+        };
+        let mut appends = PendingAppends::default();
+        if let Starter::Client(holder) = by {
+            let shares = deps.access.shares();
+            let permit = shares.try_take(Resource::PublishBytes, holder, len as u64)?;
+            let done = |result: Result<_, BatchFault>| respond(result.map_err(Fault::from));
+            let batch = PublishBatch { producer: ANONYMOUS, batch, arrived, permit, done };
+            self.append(log, &ANONYMOUS_NAME, batch, Some(progress), &mut appends)
+                .map_err(|_| Fault::retry("the queue is being unloaded; try again"))?;
+        } else {
+            deps.storage.check(self.0.topic.persistence())?;
+            deps.storage.space().admit_copy(len as u64)?;
+            let token = self.write_token()?;
+            let handle = self.clone();
+            let sync = self.0.topic.wal_sync_mode();
+            log.append_placed(batch, progress, sync, &mut appends, move |result| {
+                let stored = result.clone().map_err(|error| append_fault(&handle.0.topic, &error));
+                respond(handle.on_copies_appended(result, 1, len, arrived).and(stored));
+                drop(token);
+            });
+        }
+        submit_appends(appends);
+        self.await_response(async { Ok(()) }, response).await
+    }
+}

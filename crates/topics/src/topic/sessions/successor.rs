@@ -1,0 +1,93 @@
+//! Checks and completes the entry with which a worker continues its task, before it reaches the
+//! actor. The task's message may be deleted before its successor is published.
+
+use crate::topic::settlement::{ClientDisposition, ClientSettlement};
+use crate::topic::{TopicHandle, refuse};
+use danube_core::delivery::task_log::RefusalKind;
+use danube_core::task::TaskId;
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_wire::proto::stream;
+use danube_wire::session::complete_successor;
+use danube_wire::task_log::StoredStep;
+use danube_wire::unary::Message;
+use std::collections::BTreeSet;
+
+impl TopicHandle {
+    /// Completes the successors among `settlements`, or replaces them with refusals.
+    pub(in crate::topic) async fn prepare_successors(
+        &self,
+        subscription: &SubscriptionName,
+        settlements: &mut [ClientSettlement],
+    ) -> Result<(), Fault> {
+        let acks = settlements.iter().filter(|one| one.disposition == ClientDisposition::Ack);
+        let mut acked: BTreeSet<_> = acks
+            .flat_map(|ack| (ack.first.0..ack.end.0).map(|task| (Offset(task), ack.attempt)))
+            .collect();
+        for settlement in settlements {
+            let task = settlement.first;
+            let ClientDisposition::Record(step) = &mut settlement.disposition else { continue };
+            if !step.is_successor {
+                continue;
+            }
+            let is_acked = acked.remove(&(task, settlement.attempt));
+            if let Some(why) = self.why_not_continue(subscription, step, is_acked) {
+                let message = format!("the task cannot continue: {why}");
+                settlement.disposition = refuse(RefusalKind::Invalid, message);
+            } else {
+                self.complete_entry(task, step).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn why_not_continue(
+        &self,
+        subscription: &SubscriptionName,
+        step: &StoredStep,
+        is_acked: bool,
+    ) -> Option<String> {
+        let queue = self.0.topic.name.base();
+        if !is_acked {
+            return Some("record one successor together with an ack that has no result".to_owned());
+        }
+        if !TopicName::parse(&step.entry.topic).is_ok_and(|target| target.base() == queue) {
+            return Some(format!("its successor must go to its own queue `{queue}`"));
+        }
+        // Each subscription would get the successors of all, and continue those too.
+        let (runner, _) = self.runner().filter(|(runner, _)| runner != subscription)?;
+        Some(format!(
+            "the subscription `{runner}` runs the sessions of `{queue}`; use that one, or delete it"
+        ))
+    }
+
+    async fn complete_entry(&self, task: Offset, step: &mut StoredStep) -> Result<(), Fault> {
+        // Without its message the task has ended, and the actor refuses its entries.
+        let Some(record) = self.read_message(task).await? else { return Ok(()) };
+        let id = TaskId { topic: self.0.topic.name.clone(), offset: task };
+        let inherited = step.inherited.take();
+        for encoded in &mut step.messages {
+            let mut message = stream::Message::decode(encoded.clone())
+                .map_err(|error| Fault::internal(error.to_string()))?;
+            complete_successor(&mut message, &id, &record);
+            if let Some(inherited) = &inherited {
+                inherited.add_to(0, &mut message);
+            }
+            *encoded = message.encode_to_vec().into();
+        }
+        // A seek ends a task's log, but leaves its deferrals armed.
+        let mut detached = Vec::new();
+        if let Some((log, (_, runner))) = self.0.log.as_ref().zip(self.runner()) {
+            log.visit_subscriptions(|id, progress| {
+                let tasks = progress.tasks();
+                if id == runner && tasks.outcome_scope().lowest_seek.is_some() {
+                    let armed = tasks.logs.deferrals.armed_in(task, task.next());
+                    detached.extend(armed.map(|(_, one)| one.spawn).filter(|one| one.is_detached));
+                }
+            });
+        }
+        for spawn in detached {
+            step.detached.push(self.read_entry(spawn.head()).await?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! Reads the name table, the first logs and the pending handovers from a queue's log.
+
+use crate::topic::TopicHandle;
+use crate::topic::publish::append_fault;
+use danube_catalog::{Subscription, Topic};
+use danube_core::delivery::task_log::{FirstLog, Handover, Predecessor};
+use danube_core::session::{self, NameEntry};
+use danube_core::task::{KeyHash, TaskName};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WalSyncMode};
+use danube_store::TopicLog;
+use danube_wire::record::Record;
+use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
+use danube_wire::session::{chain_key, name_key};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+/// How long a request waits for a handover.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A rewrite of the queue's progress, or the next actor, ends a handover without a notification.
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn entry(log: &TopicLog, key: KeyHash) -> Option<NameEntry> {
+    log.read_entries(SubscriptionId::NAMES, |all| all.get(&key).map(NameEntry::from_stored))
+}
+
+/// Returns the entry of a name. Its task may have ended longer ago than `keep_finished`.
+pub fn name_entry(log: &TopicLog, name: &TaskName) -> Option<NameEntry> {
+    entry(log, name_key(name.as_str()))
+}
+
+/// Returns the last successor of the task `first`, while that successor is unfinished or kept.
+pub fn last_link(log: &TopicLog, first: Offset) -> Option<Offset> {
+    entry(log, chain_key(first)).map(|entry| entry.task)
+}
+
+/// Returns the latest task of the name or the chain of the message `task`, which is at `offset`.
+pub fn latest_of(log: &TopicLog, offset: Offset, task: &Record) -> Option<Offset> {
+    let first = task.attribute(FIRST_TASK).and_then(|text| text.parse().ok());
+    let chain = || chain_key(first.map_or(offset, Offset));
+    entry(log, task.attribute(TASK_NAME).map_or_else(chain, name_key)).map(|entry| entry.task)
+}
+
+/// Returns whether the table has any name or chain.
+pub fn has_names(log: &TopicLog) -> bool {
+    log.read_entries(SubscriptionId::NAMES, |all| !all.is_empty())
+}
+
+/// Returns the first logs of the tasks from `first` on that are not journaled as adopted.
+pub(crate) fn first_logs(log: &TopicLog, first: Offset) -> Vec<(Offset, FirstLog)> {
+    log.read_logs(SubscriptionId::NAMES, |logs| {
+        logs.first_logs(first).map(|(task, first)| (task, first.clone())).collect()
+    })
+}
+
+/// Returns whether the queue has a handover or a first log, for which it needs its actor.
+pub(crate) fn has_work(log: &TopicLog) -> bool {
+    let mut has_any = !first_logs(log, Offset(0)).is_empty();
+    log.visit_subscriptions(|_, progress| has_any |= progress.tasks().logs.has_handovers());
+    has_any
+}
+
+/// Returns the subscription that [runs](session::runner) the sessions of a queue.
+pub fn runner<'a>(
+    topic: &'a Topic,
+    log: &TopicLog,
+) -> Option<(&'a SubscriptionName, &'a Subscription)> {
+    let receivers = || topic.subscriptions.iter().filter(|(name, _)| !name.is_export());
+    let with_workers = with_workers(log);
+    let ids = receivers().map(|(_, record)| record.id);
+    let id = session::runner(ids, |id| with_workers.contains(&id))?;
+    receivers().find(|(_, record)| record.id == id)
+}
+
+fn with_workers(log: &TopicLog) -> Vec<SubscriptionId> {
+    let mut ids = Vec::new();
+    log.visit_subscriptions(|id, progress| {
+        ids.extend(progress.tasks().outcome_scope().has_workers.then_some(id));
+    });
+    ids
+}
+
+/// A change that applies only if the entry is still `before`.
+pub(crate) struct EntryChange {
+    pub(crate) key: KeyHash,
+    pub(crate) before: NameEntry,
+    pub(crate) after: Option<NameEntry>,
+}
+
+impl TopicHandle {
+    /// See [`name_entry`].
+    pub fn name_entry(&self, name: &TaskName) -> Option<NameEntry> {
+        name_entry(self.0.log.as_ref()?, name)
+    }
+
+    /// See [`last_link`].
+    pub fn last_link(&self, first: Offset) -> Option<Offset> {
+        last_link(self.0.log.as_ref()?, first)
+    }
+
+    /// Returns the subscription that [runs](session::runner) the queue's sessions.
+    pub fn runner(&self) -> Option<(SubscriptionName, SubscriptionId)> {
+        let view = self.0.deps.catalog.view();
+        let (_, topic) = view.topic_by_id(self.0.topic.id)?;
+        runner(topic, self.0.log.as_ref()?).map(|(name, record)| (name.clone(), record.id))
+    }
+
+    /// Returns the runner once it has had a worker. Other subscriptions must not accept the signals
+    /// of a session in its place.
+    pub fn worker_subscription(&self) -> Option<SubscriptionName> {
+        let (name, id) = self.runner()?;
+        with_workers(self.0.log.as_ref()?).contains(&id).then_some(name)
+    }
+
+    /// Returns the journaled handover of a task. Of several subscriptions, one that continues wins.
+    pub fn pending_handover(&self, task: Offset) -> Option<Handover> {
+        let mut found = Vec::new();
+        self.0.log.as_ref()?.visit_subscriptions(|_, progress| {
+            found.extend(progress.tasks().logs.handover(task));
+        });
+        found.into_iter().max_by_key(|handover| handover.kind as u8)
+    }
+
+    /// Returns a journaled handover, with the task that it has published even if that is not
+    /// adopted yet.
+    pub(crate) fn handover_of(&self, predecessor: Predecessor) -> Option<Handover> {
+        let log = self.0.log.as_ref()?;
+        // An adoption moves the task from here to the handover, so this is read first.
+        let unadopted = log.read_logs(SubscriptionId::NAMES, |logs| {
+            let mut all = logs.first_logs(Offset(0));
+            all.find(|(_, first)| first.predecessor == Some(predecessor)).map(|(task, _)| task)
+        });
+        let found =
+            log.read_logs(predecessor.subscription, |logs| logs.handover(predecessor.task))?;
+        Some(Handover { next: found.next.or(unadopted), ..found })
+    }
+
+    /// Waits until the end of a finished task is durable, and its handover, if any, is over.
+    ///
+    /// # Errors
+    /// `Retry` if that takes too long.
+    pub async fn await_handover(&self, task: Offset) -> Result<(), Fault> {
+        self.barrier().await?;
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        while Instant::now() < deadline {
+            let handed_over = self.0.topic.sessions().handed_over.notified();
+            if self.pending_handover(task).is_none() {
+                return Ok(());
+            }
+            let _ = timeout(HANDOVER_POLL_INTERVAL, handed_over).await;
+        }
+        Err(Fault::retry(format!(
+            "task `{}@{task}` has ended, and has not yet handed over to the next; try again",
+            self.0.topic.name
+        )))
+    }
+
+    /// Returns the lowest record of the steps topic that a task which is being published may need.
+    pub(crate) fn oldest_claimed_record(&self) -> Option<Offset> {
+        self.0.topic.sessions.get()?.oldest_record()
+    }
+
+    /// Journals those of `changes` whose entries no other write has changed or is changing.
+    pub(crate) async fn change_entries(&self, changes: Vec<EntryChange>) -> Result<(), Fault> {
+        let Some(log) = &self.0.log else { return Ok(()) };
+        let token = self.write_token()?;
+        let mut claims = Vec::new();
+        let mut records = Vec::new();
+        for EntryChange { key, before, after } in changes {
+            if let Some(claim) = self.0.topic.sessions().try_claim(&[key], None)
+                && entry(log, key) == Some(before)
+            {
+                claims.push(claim);
+                records.push(NameEntry::record(key, after));
+            }
+        }
+        let (reply, response) = oneshot::channel();
+        log.record(records, WalSyncMode::OsCacheFlush, move |result| {
+            drop((claims, token));
+            drop(reply.send(Ok(result)));
+        });
+        let written = self.await_response(async { Ok(()) }, response).await?;
+        written.map_err(|error| append_fault(&self.0.topic, &error))
+    }
+}

@@ -1,0 +1,137 @@
+//! Checks that a queue can keep its sessions: before a name is given, and before a deletion.
+
+use super::Topics;
+use crate::topic::{TopicHandle, sessions};
+use danube_catalog::change::UpdateQueue;
+use danube_catalog::settings::UnsubscribedOutcome;
+use danube_catalog::{Subscription, Topic};
+use danube_core::delivery::Progress;
+use danube_core::task::TaskName;
+use danube_core::{Fault, SubscriptionId, SubscriptionName, TopicName};
+use danube_store::TopicLog;
+
+/// Counts the unfinished tasks that have been sent signals, in one subscription or in all.
+fn count_signalled(log: &TopicLog, only: Option<SubscriptionId>) -> usize {
+    let mut count = 0;
+    log.visit_subscriptions(|id, progress| {
+        if only.is_none_or(|only| only == id) {
+            count += progress.tasks().logs.iter().filter(|(_, log)| log.tracks_signals).count();
+        }
+    });
+    count
+}
+
+/// Returns another subscription that may have yet to run a task which `runner` has finished.
+fn behind<'a>(
+    topic: &'a Topic,
+    log: &TopicLog,
+    runner: &Subscription,
+) -> Option<&'a SubscriptionName> {
+    let end = log.read_subscription(runner.id, runner.start, sessions::finished_end);
+    let mut others = topic
+        .subscriptions
+        .iter()
+        .filter(|(name, other)| other.id != runner.id && !name.is_export());
+    let found = others
+        .find(|(_, other)| log.read_subscription(other.id, other.start, Progress::cursor) < end);
+    found.map(|(name, _)| name)
+}
+
+impl Topics {
+    /// Prepares `queue` for a task with this name.
+    ///
+    /// # Errors
+    /// `Precondition` if its workers would not get the task with its name and its signals, and
+    /// `Retry` if the name now selects another partition.
+    pub async fn admit_name(&self, queue: &TopicHandle, name: &TaskName) -> Result<(), Fault> {
+        let partition = &queue.identity().name;
+        if self.deps.publish_limit.get().is_some_and(|edge| edge.is_forwarded(partition)) {
+            return Err(Fault::precondition(format!(
+                "this edge forwards `{partition}` without task names and signals; start the task \
+                 in the cluster, or in a queue outside the edge's namespace"
+            )));
+        }
+        let view = self.deps.catalog.view();
+        let topic = view.topic(partition).filter(|topic| !topic.is_stateless());
+        // The publish reports a topic that is gone or stores nothing.
+        let Some(topic) = topic else { return Ok(()) };
+        if UnsubscribedOutcome::of(&view, partition, topic) == Some(UnsubscribedOutcome::Skipped) {
+            return Err(Fault::precondition(format!(
+                "topic `{partition}` has no subscription, and the next one would skip this task; \
+                 subscribe first, or use a task_queue"
+            )));
+        }
+        if self.fix_partition(queue, name).await? {
+            return Ok(());
+        }
+        let base = partition.base();
+        Err(Fault::retry(format!("the partitions of `{base}` have just changed; try again")))
+    }
+
+    /// Ensures that the partitions of a queue no longer change, and returns whether `name` then
+    /// selects this one.
+    pub(super) async fn fix_partition(
+        &self,
+        queue: &TopicHandle,
+        name: &TaskName,
+    ) -> Result<bool, Fault> {
+        let identity = queue.identity();
+        let catalog = &self.deps.catalog;
+        let is_marked =
+            || catalog.view().topic_by_id(identity.id).is_some_and(|(_, topic)| topic.has_names);
+        if !is_marked() {
+            catalog.commit_and_wait(UpdateQueue::KeepNames { topic: identity.id }).await?;
+            if !is_marked() {
+                return Err(Fault::retry("this broker's catalog is behind; try again"));
+            }
+        }
+        let selected = catalog.view().partition_for(&identity.name.base(), Some(name.as_str()), 0);
+        Ok(selected.is_none_or(|selected| selected == identity.name))
+    }
+
+    /// Checks that a partition, or one of its subscriptions, may be deleted. Warns of the signals
+    /// that go with it.
+    ///
+    /// # Errors
+    /// `Precondition` if the queue's sessions would go on without their signals, or run again.
+    pub fn check_session_deletion(
+        &self,
+        name: &TopicName,
+        only: Option<&SubscriptionName>,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let Some(topic) = view.topic(name) else { return Ok(()) };
+        let log = self.deps.store.topic(topic.id, topic.epoch);
+        let deleted = only.and_then(|only| topic.subscriptions.get(only));
+        if log.damage().is_some() || deleted.is_some() != only.is_some() {
+            return Ok(());
+        }
+        let signalled = count_signalled(&log, deleted.map(|record| record.id));
+        if let Some((runner, record)) = sessions::runner(topic, &log)
+            && only == Some(runner)
+            && sessions::is_used(topic, &log)
+        {
+            if signalled > 0 {
+                return Err(Fault::precondition(format!(
+                    "`{runner}` runs the sessions of `{name}`, and the signals of its unfinished \
+                     tasks ({signalled}) would be lost; seek the subscription to its end first, \
+                     which reports those that were not taken"
+                )));
+            }
+            if let Some(other) = behind(topic, &log, record) {
+                return Err(Fault::precondition(format!(
+                    "`{runner}` runs the sessions of `{name}`, and `{other}` would then run their \
+                     finished tasks again; seek `{other}` to its end first, or delete it"
+                )));
+            }
+        }
+        if signalled > 0 {
+            tracing::warn!(
+                topic = %name, tasks = signalled,
+                "a requested deletion covers unfinished tasks, with any signals that they have not \
+                 taken"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! Publishes the copies of tasks that have a name or are successors: retries, and the tasks that a
+//! former owner republishes.
+//!
+//! Invariant: such a copy takes its entries of the name table, loses its session's attributes, or
+//! is refused.
+
+use super::Topics;
+use crate::topic::sessions::{Start, Starter};
+use crate::topic::{TaskSelector, TopicHandle};
+use danube_broker_access::shares::Holder;
+use danube_core::delivery::TaskPhase;
+use danube_core::session::{Ask, Decision, NameHolder};
+use danube_core::task::TaskName;
+use danube_core::{Fault, Offset};
+use danube_wire::record::header::{FIRST_TASK, RECOVERED_FROM, TASK_NAME};
+use danube_wire::record::{Record, encode_trusted};
+use danube_wire::retry_options::RetryOptions;
+
+/// What becomes of a copy that is not refused.
+pub(super) enum Placement {
+    /// Its session is in another partition, so it becomes a plain task.
+    Outside,
+    /// It continues its session after this finished task.
+    After(Option<NameHolder>),
+    /// An earlier attempt has stored it.
+    Stored(Offset),
+}
+
+/// Why a task is copied.
+#[derive(Clone, Copy)]
+pub(super) enum CopyKind {
+    Retry,
+    Recovery,
+}
+
+fn name_of(copy: &Record) -> Option<TaskName> {
+    TaskName::parse(copy.attribute(TASK_NAME)?).ok()
+}
+
+fn changed_hands() -> Fault {
+    Fault::retry("the task's name or chain has just passed to another task; try again")
+}
+
+/// Returns the latest task of the name of `copy`, or else of its chain.
+async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>, Fault> {
+    let name = name_of(copy);
+    let first = copy.attribute(FIRST_TASK).and_then(|text| text.parse().ok()).map(Offset);
+    let latest = || match &name {
+        Some(name) => queue.name_entry(name).map(|entry| (entry.task, entry.request)),
+        None => first.map(|first| (queue.last_link(first).unwrap_or(first), None)),
+    };
+    let Some((task, request)) = latest() else { return Ok(None) };
+    let runner = queue.runner().map(|(name, _)| name);
+    let rows = queue.inspect_tasks(TaskSelector::At(vec![task])).await?.tasks;
+    let row = rows.iter().find(|row| runner.is_none() || row.subscription == runner);
+    let is_finished = matches!(row.ok_or_else(changed_hands)?.status.phase, TaskPhase::Finished(_))
+        || queue.read_message(task).await?.is_none();
+    if is_finished {
+        queue.await_handover(task).await?;
+        if latest() != Some((task, request)) {
+            return Err(changed_hands());
+        }
+    }
+    // The first task of a chain stands in for its entry only until it ends.
+    let is_free = is_finished && name.is_none() && first == Some(task);
+    Ok((!is_free).then_some(NameHolder { task, is_finished, request }))
+}
+
+fn refusal(queue: &TopicHandle, copy: &Record, holder: NameHolder) -> Fault {
+    let id = format!("{}@{}", queue.identity().name, holder.task);
+    let state = if holder.is_finished { "later" } else { "unfinished" };
+    let why = match name_of(copy) {
+        Some(name) => format!("the {state} task `{id}` has its name {:?}", name.as_str()),
+        None => format!("the {state} task `{id}` continues its chain"),
+    };
+    Fault::precondition(format!(
+        "{why}; discard it, or retry it once that task has been finished for keep_finished"
+    ))
+}
+
+impl Topics {
+    /// Returns the offset of the task that `copy` stands for, if its session is in `queue`.
+    fn copied_task(&self, queue: &TopicHandle, copy: &Record, kind: CopyKind) -> Option<Offset> {
+        match kind {
+            CopyKind::Retry => {
+                let failed = copy.retry_of()?.id;
+                let is_own = failed.topic == queue.identity().name
+                    && !self.deps.catalog.view().is_of_deleted_queue(&failed);
+                is_own.then_some(failed.offset)
+            }
+            CopyKind::Recovery => {
+                let (_, offset) = copy.attribute(RECOVERED_FROM)?.split_once(':')?;
+                offset.parse().ok().map(Offset)
+            }
+        }
+    }
+
+    /// # Errors
+    /// `Precondition` if another task has the name of `copy`, or continues its chain.
+    pub(super) async fn place_copy(
+        &self,
+        queue: &TopicHandle,
+        copy: &Record,
+        kind: CopyKind,
+    ) -> Result<Placement, Fault> {
+        let Some(copied) = self.copied_task(queue, copy, kind) else {
+            return Ok(Placement::Outside);
+        };
+        let Some(holder) = holder(queue, copy).await? else { return Ok(Placement::After(None)) };
+        // After a failover or a restore, the table can be older than the copied task.
+        let ask = Ask::Retry { failed: copied.min(holder.task) };
+        if ask.decide(None, Some(holder)) == Decision::Start {
+            return Ok(Placement::After(Some(holder)));
+        }
+        let stored = queue.read_message(holder.task).await?;
+        let is_same =
+            stored.is_some_and(|stored| self.copied_task(queue, &stored, kind) == Some(copied));
+        if is_same && !RetryOptions::of(copy).is_repeat {
+            return Ok(Placement::Stored(holder.task));
+        }
+        Err(refusal(queue, copy, holder))
+    }
+
+    /// Publishes a copy that [is in a session](Record::is_in_session), and returns its offset.
+    ///
+    /// # Errors
+    /// Those of a publish, or `Precondition` if another task has its name or continues its chain.
+    pub(super) async fn publish_session_copy(
+        &self,
+        queue: &TopicHandle,
+        payer: &Holder,
+        copy: &Record,
+        kind: CopyKind,
+    ) -> Result<Offset, Fault> {
+        let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
+        let mut placement = self.place_copy(queue, copy, kind).await?;
+        // A branch has the named tasks of its source without the mark, and may have grown.
+        if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
+            && !self.fix_partition(queue, &name).await?
+        {
+            placement = Placement::Outside;
+        }
+        match placement {
+            Placement::Outside => {
+                message.attributes.remove(TASK_NAME);
+                message.attributes.remove(FIRST_TASK);
+                let plain = encode_trusted(copy.producer_id(), &message);
+                queue.publish_anonymously(payer, &[plain]).await
+            }
+            Placement::After(previous) => {
+                let start = Start {
+                    by: Starter::Client(payer),
+                    message,
+                    replaces: previous.map(|holder| holder.task),
+                    request: previous.and_then(|holder| holder.request),
+                    log: Vec::new(),
+                };
+                queue.start_task(start).await?.ok_or_else(changed_hands)
+            }
+            Placement::Stored(task) => queue.barrier().await.map(|()| task),
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Carries out the handover of a finished task: publishes the next task of its session, forwards the
+//! signals of a duplicate, and counts the signals that are left.
+//!
+//! Invariant: repeating a job publishes no second task and no second signal.
+
+use super::Topics;
+use crate::session_log::{LogSummary, NextTask, count_by_name};
+use crate::task_logs::LogQuery;
+use crate::topic::sessions::{Signal, Start, Starter};
+use crate::topic::{Candidate, TopicHandle};
+use danube_broker_telemetry::Clock;
+use danube_catalog::Companion;
+use danube_core::delivery::task_log::{Handover, HandoverKind, LogHead, Predecessor};
+use danube_core::session::SentSignal;
+use danube_core::task::{TaskId, TaskName};
+use danube_core::{Fault, FaultKind, Offset, TopicId};
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::proto::task::HandoverRecord;
+use danube_wire::record::header::TASK_NAME;
+use danube_wire::session::first_task;
+use danube_wire::task_log::StoredStep;
+use std::collections::BTreeSet;
+
+/// The size of a log from which its handover takes turns with the other copies of whole logs.
+const LARGE_LOG_BYTES: usize = 256 << 10;
+/// How many replaced duplicates a forwarded signal passes before it counts as untaken.
+const FORWARDING_HOPS: usize = 16_384;
+
+fn log_lost() -> Fault {
+    Fault::internal("records of the task's step log are missing")
+}
+
+/// One handover, whose log has been read.
+struct Job<'a> {
+    topics: &'a Topics,
+    queue: &'a TopicHandle,
+    of: Predecessor,
+    handover: Handover,
+    summary: &'a LogSummary,
+}
+
+impl Topics {
+    /// Does the work of a pending handover, and returns what the history should say of it.
+    pub(super) async fn run_handover(
+        &self,
+        queue: TopicId,
+        of: Predecessor,
+    ) -> Result<HandoverRecord, Fault> {
+        let gone = || Fault::retry("the queue or the subscription has changed");
+        let queue = self.get_by_id(queue).await?.ok_or_else(gone)?;
+        // The next task must not outlast the end of this one.
+        queue.barrier().await?;
+        self.serve_companion(queue.identity().id, Companion::History).await?;
+        let handover = queue.handover_of(of).ok_or_else(gone)?;
+        let Some(summary) = self.summarize(&queue, handover.head).await? else {
+            return self.give_up_handover(&queue, of, handover);
+        };
+        let mut _turn = None;
+        if summary.bytes > LARGE_LOG_BYTES {
+            _turn = Some(self.rewrite_turns.take(queue.identity().name.namespace()).await);
+        }
+        Job { topics: self, queue: &queue, of, handover, summary: &summary }.run().await
+    }
+
+    /// Ends a handover whose log was lost with a disk. It would hold its name for ever.
+    fn give_up_handover(
+        &self,
+        queue: &TopicHandle,
+        of: Predecessor,
+        handover: Handover,
+    ) -> Result<HandoverRecord, Fault> {
+        let view = self.deps.catalog.view();
+        let steps = view.companion(queue.identity().id, Companion::Steps);
+        if steps.is_none_or(|steps| steps.first_offset <= handover.oldest) {
+            return Err(log_lost());
+        }
+        tracing::error!(
+            topic = %queue.identity().name, offset = %of.task,
+            "the step log of a finished task is lost, with its signals and any successor"
+        );
+        // Neither their names nor their number are known.
+        let untaken_signals = [(String::new(), 1)].into();
+        Ok(HandoverRecord { untaken_signals, ..HandoverRecord::default() })
+    }
+
+    /// Returns the ids of the signals that a finished task and those before it have taken, as far
+    /// as its log is kept.
+    pub async fn recent_signals(
+        &self,
+        queue: &TopicHandle,
+        task: Offset,
+    ) -> Result<Vec<u64>, Fault> {
+        let subscription = queue.runner().map(|(name, _)| name);
+        let query = LogQuery { task, subscription, follow: None };
+        let logs = self.task_logs(queue, query, &queue.namespace_budget()).await?;
+        let Some(head) = logs.heads.steps else { return Ok(Vec::new()) };
+        Ok(self.summarize(queue, head).await?.unwrap_or_default().signals.recent_ids())
+    }
+
+    async fn summarize(
+        &self,
+        queue: &TopicHandle,
+        head: LogHead,
+    ) -> Result<Option<LogSummary>, Fault> {
+        let mut summary = LogSummary::default();
+        let add = |step: StoredStep| summary.add(step.entry.position, step);
+        Ok(self.visit_steps(queue, head, 0, add).await?.then_some(summary))
+    }
+
+    /// Visits the entries of a log after the position `after`. Returns false if any is missing.
+    async fn visit_steps(
+        &self,
+        queue: &TopicHandle,
+        head: LogHead,
+        mut after: u32,
+        mut visit: impl FnMut(StoredStep),
+    ) -> Result<bool, Fault> {
+        let identity = queue.identity();
+        while after < head.len {
+            let budget = queue.namespace_budget();
+            let page = self.read_steps(identity.id, head, after, &budget).await?;
+            let Some(last) = page.entries.last().filter(|_| !page.has_gap) else {
+                return Ok(false);
+            };
+            after = last.position;
+            page.entries.into_iter().for_each(|paged| visit(paged.entry));
+        }
+        Ok(true)
+    }
+}
+
+impl Job<'_> {
+    async fn run(&self) -> Result<HandoverRecord, Fault> {
+        let kind = self.handover.kind;
+        let mut fates = self.summary.signals.fates(kind);
+        let mut positions: BTreeSet<_> = fates.passed_on.iter().map(|one| one.position).collect();
+        if kind == HandoverKind::Continued {
+            positions.extend(&self.summary.for_successor);
+        }
+        let mut record = HandoverRecord::default();
+        if !positions.is_empty() {
+            let next = NextTask::of(self.entries(&positions).await?).ok_or_else(log_lost)?;
+            let first = first_task(&next.message.attributes);
+            match self.publish(next).await? {
+                Some(successor) if kind == HandoverKind::Continued => {
+                    record.successor = Some(successor.0);
+                    record.first_task = first.unwrap_or(self.of.task).0;
+                }
+                Some(_) => {}
+                None => fates.untaken.append(&mut fates.passed_on),
+            }
+        }
+        let forwarded = self.forward(&fates.untaken).await?;
+        record.untaken_signals = count_by_name(&fates.untaken[forwarded..]);
+        Ok(record)
+    }
+
+    async fn entries(&self, positions: &BTreeSet<u32>) -> Result<Vec<StoredStep>, Fault> {
+        let mut entries = Vec::new();
+        let head = self.handover.head;
+        let after = positions.first().map_or(head.len, |first| first - 1);
+        let keep = |step: StoredStep| {
+            if positions.contains(&step.entry.position) {
+                entries.push(step);
+            }
+        };
+        let is_whole = self.topics.visit_steps(self.queue, head, after, keep).await?;
+        is_whole.then_some(entries).ok_or_else(log_lost)
+    }
+
+    /// Returns the offset of the next task, or `None` if a signal may not start one.
+    async fn publish(&self, next: NextTask) -> Result<Option<Offset>, Fault> {
+        if self.handover.next.is_some() {
+            return Ok(self.handover.next);
+        }
+        let NextTask { mut message, mut log } = next;
+        let id = TaskId { topic: self.queue.identity().name.clone(), offset: self.of.task };
+        let name = message.attributes.get(TASK_NAME).and_then(|name| TaskName::parse(name).ok());
+        let entry = name.and_then(|name| self.queue.name_entry(&name));
+        // A task that a branch shares with its source has the attribute, but no entry.
+        let has_name = entry
+            .map_or(!message.attributes.contains_key(TASK_NAME), |entry| entry.task == id.offset);
+        let is_runner = self.queue.runner().is_some_and(|(_, id)| id == self.of.subscription);
+        if self.handover.kind != HandoverKind::Continued && !(has_name && is_runner) {
+            return Ok(None);
+        }
+        if !has_name {
+            tracing::warn!(task = %id, "its name does not lead to it, so its successor has none");
+            message.attributes.remove(TASK_NAME);
+        }
+        let now = Clock::wall().0;
+        let message = StreamMessage {
+            payload: message.payload,
+            publish_time: now,
+            attributes: message.attributes,
+            schema_id: message.schema_id,
+            schema_version: message.schema_version,
+            routing_key: message.routing_key,
+            ..StreamMessage::default()
+        };
+        self.queue.message_rules().admit(Candidate::Deferred(&message))?;
+        log.insert(0, StoredStep::origin(&id, now, self.summary.signals.recent_ids()));
+        let start = Start {
+            by: Starter::Handover(self.of),
+            message,
+            replaces: entry.map(|entry| entry.task),
+            request: entry.and_then(|entry| entry.request),
+            log,
+        };
+        let started = self.queue.start_task(start).await?;
+        started.map(Some).ok_or_else(|| Fault::retry("the task's name has just changed hands"))
+    }
+
+    /// Returns the task that runs instead of `task`, if that is a duplicate.
+    fn original_of(&self, task: Offset) -> Option<Offset> {
+        let identity = self.queue.identity();
+        let mut original = None;
+        let log = self.topics.deps.store.topic(identity.id, identity.epoch);
+        log.visit_subscriptions(|id, progress| {
+            if id == self.of.subscription {
+                original = progress.tasks().outcomes.original_of(task);
+            }
+        });
+        original
+    }
+
+    /// Sends the signals of a duplicate to the task that runs in its place. Returns how many of
+    /// them, from the first on, it has accepted.
+    async fn forward(&self, signals: &[&SentSignal]) -> Result<usize, Fault> {
+        let Some(original) = self.original_of(self.of.task) else { return Ok(0) };
+        let positions = signals.iter().map(|signal| signal.position).collect();
+        let mut forwarded = 0;
+        for mut step in self.entries(&positions).await? {
+            let position = std::mem::take(&mut step.entry.position);
+            if step.entry.id.is_empty() {
+                step.entry.id = format!("duplicate {} {position}", self.of.task);
+            }
+            match self.forward_one(original, Signal(Box::new(step))).await {
+                Ok(true) => forwarded += 1,
+                Err(fault) if fault.kind != FaultKind::Precondition => return Err(fault),
+                Ok(false) | Err(_) => break,
+            }
+        }
+        Ok(forwarded)
+    }
+
+    async fn forward_one(&self, mut original: Offset, signal: Signal) -> Result<bool, Fault> {
+        let view = self.topics.deps.catalog.view();
+        let subscription = view.topic(&self.queue.identity().name).and_then(|topic| {
+            let mut all = topic.subscriptions.iter();
+            all.find(|(_, record)| record.id == self.of.subscription).map(|(name, _)| name.clone())
+        });
+        for _ in 0..FORWARDING_HOPS {
+            if let Some(replacement) = self.original_of(original) {
+                original = replacement;
+                continue;
+            }
+            let last_link = || self.queue.last_link(original).unwrap_or(original);
+            let target = last_link();
+            if self.queue.try_signal(target, subscription.clone(), signal.clone()).await? {
+                return Ok(true);
+            }
+            if self.original_of(original).is_none() {
+                self.queue.await_handover(target).await?;
+                if last_link() == target {
+                    break;
+                }
+            }
+        }
+        Ok(false)
+    }
+}

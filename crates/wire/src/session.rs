@@ -1,0 +1,147 @@
+//! The stored forms of sessions: the keys of the name table, the message of a successor, and the
+//! entries with which its log begins. See `docs/formats/task-log.md`.
+
+use crate::proto::stream::Message;
+use crate::proto::task::StepEntry;
+use crate::record::Record;
+use crate::record::header::{FIRST_TASK, TASK_NAME, is_reserved};
+use crate::record::idempotency::hash_fields;
+use crate::task_log::{StoredStep, kind, tag};
+use crate::trace_context::{TRACEPARENT, TRACESTATE};
+use danube_core::Offset;
+use danube_core::task::attribute::{
+    ANCESTORS, DEDUP_KEEP, DEDUP_KEY, DEDUP_WINDOW, DELIVER_AT, EXPIRES_AT, PARENT, ROOT,
+};
+use danube_core::task::{KeyHash, TaskId, lineage};
+use std::collections::BTreeMap;
+
+/// The name of an `origin` entry. A library that ignores the tag must not mistake it for an
+/// application's signal.
+const ORIGIN_NAME: &str = "x-danube-origin";
+/// The attributes that describe one message or its start, and so stay behind.
+const NOT_INHERITED: [&str; 8] = [
+    "content-type",
+    TRACEPARENT,
+    TRACESTATE,
+    DELIVER_AT,
+    EXPIRES_AT,
+    DEDUP_KEY,
+    DEDUP_KEEP,
+    DEDUP_WINDOW,
+];
+
+/// Returns the key of a name. Users choose names, so the hash must resist collisions.
+pub fn name_key(name: &str) -> KeyHash {
+    KeyHash(hash_fields(["name", name]))
+}
+
+/// Returns the key of the chain that begins with the task `first`.
+pub fn chain_key(first: Offset) -> KeyHash {
+    KeyHash(hash_fields(["chain", &first.to_string()]))
+}
+
+fn short_hash(fields: [&str; 2]) -> u64 {
+    (u128::from_be_bytes(hash_fields(fields)) >> 64) as u64
+}
+
+/// Returns the hash of the id of a request, unless that is empty.
+pub fn request_hash(id: &str) -> Option<u64> {
+    (!id.is_empty()).then(|| short_hash(["request", id]))
+}
+
+/// Returns the hash of a signal's name and id, if it has an id.
+pub fn signal_hash(signal: &StepEntry) -> Option<u64> {
+    (!signal.id.is_empty()).then(|| short_hash([&signal.name, &signal.id]))
+}
+
+/// Returns the first task of the chain of a successor that has these attributes.
+pub fn first_task(attributes: &BTreeMap<String, String>) -> Option<Offset> {
+    attributes.get(FIRST_TASK)?.parse().ok().map(Offset)
+}
+
+/// Adds to a worker's `successor` what it keeps of the task `id`, whose message is `task`.
+pub fn complete_successor(successor: &mut Message, id: &TaskId, task: &Record) {
+    let attributes = &mut successor.attributes;
+    attributes
+        .retain(|name, _| !is_reserved(name) && ![PARENT, ROOT, ANCESTORS].contains(&&**name));
+    for (name, value) in task.entries() {
+        let is_session = (name == TASK_NAME || name == FIRST_TASK) && task.is_in_session();
+        if is_session || !(is_reserved(name) || NOT_INHERITED.contains(&name)) {
+            attributes.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+    // One cancellation of the first task thus reaches a chain of any length.
+    if !attributes.contains_key(FIRST_TASK) {
+        attributes.insert(FIRST_TASK.to_owned(), id.offset.to_string());
+        let ancestors = attributes.entry(ANCESTORS.to_owned()).or_default();
+        *ancestors = lineage::of_child(&id.to_string(), ancestors);
+        attributes.entry(ROOT.to_owned()).or_insert_with(|| id.to_string());
+    }
+    if successor.routing_key.is_none() {
+        successor.routing_key = task.routing_key().map(str::to_owned);
+    }
+}
+
+impl StoredStep {
+    /// Returns the first entry of a task that follows `previous` in a session.
+    pub fn origin(previous: &TaskId, at: u64, recent_signals: Vec<u64>) -> StoredStep {
+        let entry = StepEntry {
+            kind: kind::SIGNAL.to_owned(),
+            tag: tag::ORIGIN.to_owned(),
+            name: ORIGIN_NAME.to_owned(),
+            task: previous.to_string(),
+            at,
+            ..StepEntry::default()
+        };
+        StoredStep { recent_signals, ..StoredStep::of(entry) }
+    }
+
+    /// Returns a deferral as its task's successor has it, at `index`. No call matches it.
+    #[must_use]
+    pub fn inherited_at(self, index: u32) -> StoredStep {
+        let tag = tag::VOID.to_owned();
+        let entry = StepEntry { index, tag, attempt: 0, is_inserted: false, ..self.entry };
+        StoredStep { entry, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::danube::StreamMessage;
+    use crate::record::encode_trusted;
+    use danube_core::ProducerId;
+    use danube_core::task::attribute::PRIORITY;
+    use expect_test::expect;
+
+    #[test]
+    fn the_stored_hashes_do_not_change() {
+        let signal = StepEntry { name: "m".into(), id: "1".into(), ..StepEntry::default() };
+        let keys = [name_key("7"), chain_key(Offset(7))].map(|key| u128::from_be_bytes(key.0));
+        let hashes = [request_hash("7").unwrap(), signal_hash(&signal).unwrap()];
+        expect!["[cc3973c654cf6fe4d45969c915717757, cacb0c1c39b197f626e8526bb7583777]"]
+            .assert_eq(&format!("{keys:032x?}"));
+        expect!["[a681c5755da389ef, 6bccfdafa7727ef5]"].assert_eq(&format!("{hashes:016x?}"));
+    }
+
+    #[test]
+    fn the_attributes_of_a_chain_do_not_grow_and_cannot_be_forged() {
+        let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        };
+        let mut attributes = map(&[(TASK_NAME, "a"), (PRIORITY, "high"), (EXPIRES_AT, "1")]);
+        for offset in 3..6 {
+            let message = StreamMessage { attributes, ..StreamMessage::default() };
+            let task = Record::parse(encode_trusted(ProducerId(1), &message)).unwrap();
+            let forged = map(&[(TASK_NAME, "b"), (FIRST_TASK, "0"), (ANCESTORS, "x")]);
+            let mut next = Message { attributes: forged, ..Message::default() };
+            complete_successor(&mut next, &format!("/a/b@{offset}").parse().unwrap(), &task);
+            attributes = next.attributes;
+        }
+        let lineage = [(FIRST_TASK, "3"), (ROOT, "/a/b@3"), (ANCESTORS, "/a/b@3")];
+        assert_eq!(
+            attributes,
+            map(&[&lineage[..], &[(TASK_NAME, "a"), (PRIORITY, "high")]].concat())
+        );
+    }
+}
