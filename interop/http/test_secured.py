@@ -85,6 +85,7 @@ class SecuredCluster(unittest.TestCase):
         path, topic = f"/topics{self.topic}", {"topic": self.topic}
         schedule = {"name": "yearly", "schedule": {"every": "365d"}}
         attach = {"subscription": "k", "consumer": "c", "type": "key_shared", "position": "earliest"}
+        named = {"task_name": "order-42"}
         routes = [
             ("Produce", f"{path}:publish", {}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
             ("Produce", f"{path}:batch", {"messages": [{"text": ""}]}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
@@ -103,6 +104,13 @@ class SecuredCluster(unittest.TestCase):
             ("Produce", f"/tasks{task}", None, f"{TASKS}/GetResults", topic | {"offsets": [0]}),
             ("Produce", f"{path}:results", {"offsets": [0]}, f"{TASKS}/GetResults", topic | {"offsets": [0]}),
             ("Consume", f"{path}:cancel", {"root": "tree"}, f"{TASKS}/CancelTasks", topic | {"root": "tree"}),
+            (
+                "Produce",
+                f"{path}:start",
+                named | {"message": {"text": ""}},
+                f"{TASKS}/StartTask",
+                topic | named | {"message": {}},
+            ),
             ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
             ("Produce", f"/tasks{task}:signal", {"name": "go"}, f"{TASKS}/SignalTask", {"task": task, "name": "go"}),
             ("Consume|ReadPayload", f"/tasks{task}:steps", None, f"{TASKS}/ReadSteps", {"task": task}),

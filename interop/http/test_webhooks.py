@@ -157,6 +157,9 @@ class Standalone(WebhookCase):
             call = self.endpoint.next().respond()
             self.assertEqual((call.body, call.headers["content-type"]), (payload, "image/png"))
             self.assertEqual((call.headers["content-length"], call.headers["content-encoding"]), (str(len(payload)), "br"))
+        self.api.call(f"/topics{TOPIC}:start", task_name="é: a, %0A", message={"text": ""})
+        name = self.endpoint.next().respond().headers["danube-attr-x-original-task-name"]
+        self.assertEqual(name.encode("latin-1").decode(), "é: a, %0A")
         self.until_drained()
 
     def test_a_replay_has_the_idempotency_key_of_its_task(self) -> None:

@@ -15,6 +15,7 @@ mod publish_entries;
 mod response;
 mod routes;
 mod schemas;
+mod sessions;
 mod settle;
 mod setup;
 mod steps;
@@ -47,7 +48,7 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
     let (request, body) = request.into_parts();
     let credentials = credentials_of(&request);
     let path = url::decode_path(request.uri.path());
-    let (target, name) = Target::parse(path.as_deref().unwrap_or_default());
+    let (target, name) = Target::parse(path.as_deref().unwrap_or_default(), request.uri.path());
     let route = ROUTES.iter().find(|route| route.target == target);
     let head = CallHead {
         call: route.and_then(|route| route.rpc).map_or("HTTP", |rpc| rpc.call),
@@ -58,6 +59,12 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
     let body = backend.read_body_of(head, &credentials, body).await?;
     let path = path.as_deref().map_err(Fault::clone)?;
     let route = route.ok_or_else(|| {
+        if url::task_name(name).is_some() {
+            // A 404 would read as "no task has this name".
+            return Fault::invalid(format!(
+                "`{path}` is not a route; write a colon in a task's name as `%3A`"
+            ));
+        }
         Fault::not_found(format!(
             "`{path}` is not a route; routes look like `/v1/topics/default/jobs:publish`, and \
              `/v1/openapi.json` lists them"

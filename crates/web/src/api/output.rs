@@ -68,7 +68,8 @@ impl Cursor for After {
             return Ok(Events { text: String::new(), next: None });
         }
         let Some(last) = page.events.last() else {
-            return Ok(Events { text: KEEPALIVE.to_owned(), next: Some(After(self.0.clone())) });
+            let after = if page.next_after.is_empty() { self.0.clone() } else { page.next_after };
+            return Ok(Events { text: KEEPALIVE.to_owned(), next: Some(After(after)) });
         };
         let next = (last.kind != "end").then(|| After(last.id.clone()));
         Ok(Events { text: encode(page.events)?, next })

@@ -199,14 +199,19 @@ fn attribute_name(header: &str) -> Result<&str, Fault> {
     })
 }
 
-/// Converts the JSON body of a `:batch` request to messages and publish options.
-pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Draft, Fault> {
+/// Refuses the headers of `:publish` on a route that would ignore them.
+pub(super) fn refuse_message_options(headers: &HeaderMap, remedy: &str) -> Result<(), Fault> {
     if let Some(name) = headers.keys().find(|name| is_message_option(name.as_str())) {
         return Err(Fault::invalid(format!(
-            "header `{name}` applies only to `:publish`; give each message of a batch its own \
-             `key` and `attributes`"
+            "header `{name}` applies only to `:publish`; {remedy}"
         )));
     }
+    Ok(())
+}
+
+/// Converts the JSON body of a `:batch` request to messages and publish options.
+pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Draft, Fault> {
+    refuse_message_options(headers, "give each message of a batch its own `key` and `attributes`")?;
     let messages = NewMessage::parse_all(batch.messages, "messages")?;
     let if_missing = match batch.create_as {
         _ if batch.must_exist == Some(true) => MissingTopic::Fail,

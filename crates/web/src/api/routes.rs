@@ -6,8 +6,8 @@ use super::json::{
 };
 use super::url::Target;
 use super::{
-    consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, settle,
-    setup, steps, task_admin, tasks, workflows,
+    consumers, depth, events, leases, openapi, output, publish, publish_entries, schemas, sessions,
+    settle, setup, steps, task_admin, tasks, workflows,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -240,6 +240,19 @@ pub(super) static ROUTES: &[Route] = &[
         handler: |call| Box::pin(tasks::get(call)),
     },
     Route {
+        id: "start",
+        target: Target::Topic("start"),
+        rpc: Some(of_method("Tasks", "start_task")),
+        description: "Publishes a task under a name, unless another has it, and can signal \
+                      whichever runs. In the path of a task, `name:` and the percent-encoded name \
+                      can then replace the offset. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<sessions::StartRequest>),
+        response: Content::Json(schema::<sessions::StartResponse>),
+        handler: |call| Box::pin(sessions::start(call)),
+    },
+    Route {
         id: "signal",
         target: Target::TaskVerb("signal"),
         rpc: Some(of_method("Tasks", "signal_task")),
@@ -365,7 +378,8 @@ pub(super) static ROUTES: &[Route] = &[
         description: "Lists tasks, by default the unfinished ones. Needs `ReadPayload`.",
         query: &[
             text("topic", "A topic or a pattern; by default all task queues."),
-            text("task", "Only the task with this id."),
+            text("task", "Only this task: an id, or `QUEUE@name:TEXT`."),
+            text("task_name", "Only the tasks that have this name, also finished ones."),
             text("root", "Only the tasks of this tree."),
             text("key", "Only the tasks with this fairness, routing or deduplication key."),
             text("state", "Only the tasks in this state, or the `failed` ones."),

@@ -145,13 +145,18 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
         return Err(Fault::invalid(format!("`{place}`: give `value` or `spawn`, not both")));
     }
     let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();
-    let children = |Spawn { topic, messages, on }| {
+    let children = |Spawn { topic, messages, on, is_successor }| {
         // An empty list would publish a compensation at once.
         if on.as_ref().is_some_and(Vec::is_empty) {
             return Err(Fault::invalid(format!("`{place}.spawn.on` is empty; name an end")));
         }
         let messages = NewMessage::parse_all(messages, format_args!("{place}.spawn.messages"));
-        messages.map(|messages| stream::Spawn { topic, messages, on: on.unwrap_or_default() })
+        messages.map(|messages| stream::Spawn {
+            topic,
+            messages,
+            on: on.unwrap_or_default(),
+            is_successor: is_successor.unwrap_or(false),
+        })
     };
     Ok(Step {
         index,

@@ -12,17 +12,8 @@ use std::ops::RangeInclusive;
 pub(super) const NUMBER: RangeInclusive<u64> = 0..=u32::MAX as u64;
 
 pub(super) async fn signal(call: Call) -> Result<Response, Fault> {
-    let SignalRequest { name, value, id, subscription } = call.body.json()?;
-    let value = value.map(|value| value.parse("value")).transpose()?.unwrap_or_default();
-    let request = proto::SignalTaskRequest {
-        task: call.name,
-        subscription: subscription.unwrap_or_default(),
-        name,
-        value: value.payload,
-        content_type: value.content_type,
-        allow_large: value.allow_large,
-        id: id.unwrap_or_default(),
-    };
+    let signal: SignalRequest = call.body.json()?;
+    let request = proto::SignalTaskRequest { task: call.name, ..signal.parse("value")? };
     call.backend.tasks.signal_task(&call.credentials, request).await?;
     Ok(json_response(&Empty {}))
 }

@@ -3,8 +3,9 @@
 use super::call::Call;
 use super::json::tasks as json;
 use super::response::json_response;
+use super::sessions::task_id;
 use axum::response::Response;
-use danube_core::task::{DiscardReason, TaskId, TaskState};
+use danube_core::task::{DiscardReason, TaskRef, TaskState};
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::task as proto;
 use std::ops::RangeInclusive;
@@ -17,9 +18,9 @@ pub(super) const LIMIT: RangeInclusive<u64> = 1..=1_000;
 /// Handles a request for one task: responds with the task's state when it has ended or `wait_ms`
 /// has elapsed. Repeats the `GetResults` RPC, because one call waits for only a few seconds.
 pub(super) async fn get(call: Call) -> Result<Response, Fault> {
-    let id: TaskId = call.name.parse()?;
     let wait = Duration::from_millis(call.query.number("wait_ms", WAIT_MS)?);
     let deadline = Instant::now() + wait;
+    let id = task_id(&call).await?;
     let subscription = call.query.text("subscription");
     loop {
         let wait_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
@@ -105,6 +106,7 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
         state: call.query.text("state"),
         limit: call.query.number("limit", LIMIT)? as u32,
         key: call.query.text("key"),
+        task_name: call.query.text("task_name"),
         cursor: call.query.text("cursor"),
         signal: call.query.text("signal"),
         needs_input: match call.query.get("needs_input") {
@@ -126,23 +128,37 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
 }
 
 pub(super) async fn cancel(call: Call) -> Result<Response, Fault> {
-    let json::CancelRequest { root, reason } = call.body.json()?;
-    cancel_tree(&call, call.name.clone(), root, reason).await
+    let json::CancelRequest { root, task_name, reason } = call.body.json()?;
+    if root.is_some() == task_name.is_some() {
+        return Err(Fault::invalid("give exactly one of `root` and `task_name`"));
+    }
+    let request = proto::CancelTasksRequest {
+        topic: call.name.clone(),
+        root: root.unwrap_or_default(),
+        task_name: task_name.unwrap_or_default(),
+        reason: reason.unwrap_or_default(),
+    };
+    cancel_tree(&call, request).await
 }
 
 pub(super) async fn cancel_one(call: Call) -> Result<Response, Fault> {
     let json::CancelTaskRequest { reason } = call.body.json()?;
-    let id: TaskId = call.name.parse()?;
-    cancel_tree(&call, id.topic.to_string(), id.to_string(), reason).await
+    let mut request =
+        proto::CancelTasksRequest { reason: reason.unwrap_or_default(), ..Default::default() };
+    match call.name.parse()? {
+        TaskRef::Id(id) => {
+            request.topic = id.topic.to_string();
+            request.root = id.to_string();
+        }
+        TaskRef::Name(named) => {
+            request.topic = named.queue.to_string();
+            request.task_name = named.name.to_string();
+        }
+    }
+    cancel_tree(&call, request).await
 }
 
-async fn cancel_tree(
-    call: &Call,
-    topic: String,
-    root: String,
-    reason: Option<String>,
-) -> Result<Response, Fault> {
-    let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
+async fn cancel_tree(call: &Call, request: proto::CancelTasksRequest) -> Result<Response, Fault> {
     let proto::CancelTasksResponse { interrupted, is_incomplete } =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::CancelResponse { interrupted, is_incomplete }))
@@ -156,9 +172,9 @@ pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
         (answer, None) => answer.unwrap_or_default().0,
     };
     let topic = TopicName::parse(&call.name)?;
-    let id = task.parse::<TaskId>()?;
-    if id.topic != topic && id.topic.base() != topic {
-        return Err(Fault::invalid(format!("task `{id}` is not in topic `{topic}`")));
+    let target: TaskRef = task.parse()?;
+    if *target.topic() != topic && target.topic().base() != topic {
+        return Err(Fault::invalid(format!("task `{task}` is not in topic `{topic}`")));
     }
     let request =
         proto::ResumeTaskRequest { task, subscription: subscription.unwrap_or_default(), answer };

@@ -40,12 +40,25 @@ proptest! {
         let encoded = utf8_percent_encode(&name, NON_ALPHANUMERIC);
         for joined in [name.clone(), format!("/{name}"), format!("/{encoded}")] {
             let path = decode_path(&format!("/v1/topics{joined}:pull"))?.into_owned();
-            prop_assert_eq!(Target::parse(&path), (Target::Topic("pull"), name.as_str()));
+            prop_assert_eq!(Target::parse(&path, &path), (Target::Topic("pull"), name.as_str()));
             let path = decode_path(&format!("/v1/tasks{joined}"))?.into_owned();
-            prop_assert_eq!(Target::parse(&path), (Target::Task, name.as_str()));
+            prop_assert_eq!(Target::parse(&path, &path), (Target::Task, name.as_str()));
             let path = decode_path(&format!("/v1/tasks{joined}@1:steps"))?.into_owned();
             let id = format!("{name}@1");
-            prop_assert_eq!(Target::parse(&path), (Target::TaskVerb("steps"), id.as_str()));
+            prop_assert_eq!(Target::parse(&path, &path), (Target::TaskVerb("steps"), id.as_str()));
+        }
+    }
+
+    #[test]
+    fn a_task_name_is_never_taken_for_a_verb(text in "(steps|name|[:@/%é 1]){1,6}") {
+        let task = format!("/a/b@name:{text}");
+        let text = utf8_percent_encode(&text, NON_ALPHANUMERIC);
+        for marker in ["@name:", "%40name%3A"] {
+            for (suffix, target) in [("", Target::Task), (":steps", Target::TaskVerb("steps"))] {
+                let encoded = format!("/v1/tasks/a/b{marker}{text}{suffix}");
+                let path = decode_path(&encoded)?;
+                prop_assert_eq!(Target::parse(&path, &encoded), (target, task.as_str()));
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use axum::http::HeaderMap;
 use danube_core::Fault;
+use danube_core::task::TaskName;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,19 +22,29 @@ pub(super) enum Target<'a> {
 
 impl Target<'_> {
     /// Splits a percent-decoded URL path into the part that selects the route, and the topic name
-    /// or task id, which is empty if the path has none.
-    pub(super) fn parse(path: &str) -> (Target<'_>, &str) {
+    /// or task id, which is empty if the path has none. After a task's name, only a colon that is
+    /// literal in the `encoded` path begins a verb.
+    pub(super) fn parse<'a>(path: &'a str, encoded: &str) -> (Target<'a>, &'a str) {
         if let Some((name, verb)) =
             name_after(path, "/v1/topics").and_then(|rest| rest.rsplit_once(':'))
         {
             return (Target::Topic(verb), name);
         }
         let Some(rest) = name_after(path, "/v1/tasks") else { return (Target::Fixed(path), "") };
+        let is_verb = |verb: &str| match task_name(rest) {
+            Some(name) => name != verb && encoded.rsplit(':').next() == Some(verb),
+            None => true,
+        };
         match rest.rsplit_once(':') {
-            Some((id, verb)) if id.contains('@') => (Target::TaskVerb(verb), id),
+            Some((id, verb)) if id.contains('@') && is_verb(verb) => (Target::TaskVerb(verb), id),
             _ => (Target::Task, rest),
         }
     }
+}
+
+/// Returns the text of `QUEUE@name:TEXT`, which need not be a valid name.
+pub(super) fn task_name(task: &str) -> Option<&str> {
+    task.split_once('@')?.1.strip_prefix(TaskName::PREFIX)
 }
 
 /// Returns the topic name or task id that follows `prefix` in `path`. A name begins with a slash,

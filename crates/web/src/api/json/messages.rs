@@ -62,18 +62,22 @@ impl NewMessage {
     ) -> Result<Vec<stream::Message>, Fault> {
         let mut parsed = Vec::with_capacity(messages.len());
         for (index, message) in messages.into_iter().enumerate() {
-            let NewMessage { text, base64, key, attributes, schema_id, schema_version } = message;
-            let payload = Payload { text, base64 }.into_bytes(format_args!("{list}[{index}]"))?;
-            parsed.push(stream::Message {
-                payload: payload.into(),
-                routing_key: key,
-                attributes: attributes.unwrap_or_default(),
-                schema_id,
-                schema_version,
-                ..stream::Message::default()
-            });
+            parsed.push(message.parse(format_args!("{list}[{index}]"))?);
         }
         Ok(parsed)
+    }
+
+    /// Decodes the message. An error names it as `place`.
+    pub(crate) fn parse(self, place: impl Display) -> Result<stream::Message, Fault> {
+        let NewMessage { text, base64, key, attributes, schema_id, schema_version } = self;
+        Ok(stream::Message {
+            payload: Payload { text, base64 }.into_bytes(place)?.into(),
+            routing_key: key,
+            attributes: attributes.unwrap_or_default(),
+            schema_id,
+            schema_version,
+            ..stream::Message::default()
+        })
     }
 }
 

@@ -91,6 +91,8 @@ pub(crate) struct Spawn {
     /// these ways: `done`, `failed`, `cancelled`, `expired` or `purged`.
     #[schemars(length(min = 1))]
     pub on: Option<Vec<String>>,
+    /// The one message continues the task in its own queue. The request must also ack the task.
+    pub is_successor: Option<bool>,
 }
 
 /// An acknowledgement, which finishes a leased message: either the delivery's receipt, or an object

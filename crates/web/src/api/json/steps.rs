@@ -3,6 +3,7 @@
 
 use super::settle::NewResult;
 use super::tasks::{TaskError, TaskResult};
+use danube_core::Fault;
 use danube_wire::proto::task as proto;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,23 @@ pub(crate) struct SignalRequest {
     pub id: Option<String>,
     /// The subscription in which to signal the task; by default all subscriptions.
     pub subscription: Option<String>,
+}
+
+impl SignalRequest {
+    /// Decodes the signal, and leaves its task empty. An error names its value as `place`.
+    pub(crate) fn parse(self, place: &str) -> Result<proto::SignalTaskRequest, Fault> {
+        let SignalRequest { name, value, id, subscription } = self;
+        let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();
+        Ok(proto::SignalTaskRequest {
+            task: String::new(),
+            subscription: subscription.unwrap_or_default(),
+            name,
+            value: value.payload,
+            content_type: value.content_type,
+            allow_large: value.allow_large,
+            id: id.unwrap_or_default(),
+        })
+    }
 }
 
 /// A page of a task's step log.
@@ -103,7 +121,7 @@ pub(crate) struct StepEntry {
     /// For an `outcome`, the child's number in its `spawn`, from 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     child: Option<u32>,
-    /// For an `outcome`, the child's id.
+    /// For an `outcome`, the child's id. For the tag `origin`, that of the task's predecessor.
     #[serde(skip_serializing_if = "Option::is_none")]
     task: Option<String>,
     /// For an `outcome`, the child's finished state, or `refused`.
@@ -145,7 +163,7 @@ impl From<proto::StepEntry> for StepEntry {
             on: defers.then_some(entry.on),
             children: is_spawned.then_some(entry.children),
             child: is_outcome.then_some(entry.child),
-            task: is_outcome.then_some(entry.task),
+            task: (is_outcome || !entry.task.is_empty()).then_some(entry.task),
             state: is_outcome.then_some(entry.state),
             error: entry.error.map(TaskError::from),
         }

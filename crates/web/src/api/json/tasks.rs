@@ -95,6 +95,20 @@ pub(crate) struct Task {
     /// Since when the task is held, because its replay has left the recorded path.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_since: Option<u64>,
+    /// The name under which the task was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    task_name: Option<String>,
+    /// The id of the task's successor. In a result, it names the last one, whose state and result
+    /// are returned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    continued_as: Option<String>,
+    /// For a successor, the id of the first task of its chain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_task: Option<String>,
+    /// For a finished task, how many signals of each name it has neither taken nor passed on. Names
+    /// after the 20th count under the empty name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    untaken_signals: BTreeMap<String, u32>,
 }
 
 impl From<proto::Task> for Task {
@@ -138,6 +152,10 @@ impl From<proto::Task> for Task {
             signals: task.signals,
             has_unnamed_signals: task.has_unnamed_signals,
             held_since: Some(task.held_since).filter(|at| *at > 0),
+            task_name: Some(task.task_name).filter(|name| !name.is_empty()),
+            continued_as: Some(task.continued_as).filter(|id| !id.is_empty()),
+            first_task: Some(task.first_task).filter(|id| !id.is_empty()),
+            untaken_signals: task.untaken_signals,
         }
     }
 }
@@ -267,7 +285,9 @@ pub(crate) struct ResultsResponse {
 pub(crate) struct CancelRequest {
     /// The root id that the tasks to cancel share. If it is the id of a task of this topic, that
     /// task is cancelled too, and so are its descendants where the caller may consume.
-    pub root: String,
+    pub root: Option<String>,
+    /// Instead of `root`: the name of a task of this topic.
+    pub task_name: Option<String>,
     pub reason: Option<String>,
 }
 
@@ -289,7 +309,7 @@ pub(crate) struct CancelResponse {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ResumeRequest {
-    /// The id of the parked (suspended) task to resume. It must belong to the topic in the URL.
+    /// The parked task: its id, or `QUEUE@name:TEXT`. It must belong to the topic in the URL.
     #[schemars(extend("examples" = ["/default/jobs@0"]))]
     pub task: String,
     /// The subscription in which to resume the task; by default all subscriptions.

@@ -76,7 +76,7 @@ enum Step {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyOutcome {
     Stored,
-    /// An operator has to decide which of the task's steps run again.
+    /// An operator has to decide which of the task's steps run again, or its name is taken.
     Refused,
 }
 
