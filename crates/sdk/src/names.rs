@@ -36,6 +36,9 @@ fn host_name() -> Option<String> {
 pub(crate) fn qualified(name: &str) -> Cow<'_, str> {
     if name.is_empty() || name.starts_with('/') {
         name.into()
+    } else if let Some((topic, task)) = name.split_once('@') {
+        // A task's name may contain a slash.
+        format!("{}@{task}", qualified_topic(topic, "default")).into()
     } else {
         qualified_topic(name, "default").into()
     }

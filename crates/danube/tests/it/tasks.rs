@@ -5,6 +5,7 @@ mod admin;
 mod commands;
 mod reload;
 pub mod results;
+mod sessions;
 pub mod steps;
 mod workers;
 

@@ -1,6 +1,5 @@
 //! Retries tasks, pauses queues and lists schedules. These calls need `ManageTopic`.
 
-use super::lookup::parse_id;
 use super::proto;
 use crate::names::qualified;
 use crate::{Client, Error};
@@ -85,7 +84,7 @@ impl Client {
     /// Fails if the task has not failed, or was already retried. The request is sent only once,
     /// because a repeat could run the task again: after a transient error, check the task.
     pub async fn retry(&self, task: impl Display, how: TaskRetry) -> Result<Retried, Error> {
-        let id = parse_id(&task.to_string())?;
+        let id = self.resolve(task.to_string()).await?;
         let request = proto::RetryTaskRequest { task: id.to_string(), ..how.0 };
         let retried = self
             .call_once(id.topic.as_str(), request, |channel, request| async move {

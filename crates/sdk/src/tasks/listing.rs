@@ -27,6 +27,12 @@ impl TaskFilter {
         self
     }
 
+    /// Selects the tasks that have this [name](crate::TaskName) now, also finished ones.
+    pub fn task_name(mut self, name: impl Into<String>) -> TaskFilter {
+        self.0.task_name = name.into();
+        self
+    }
+
     /// Selects the tasks of a tree, also finished ones. A task id must be given in full.
     pub fn root(mut self, root: impl Into<String>) -> TaskFilter {
         self.0.root = root.into();

@@ -2,6 +2,7 @@
 //!
 //! Invariant: one of these commands is in flight at a time, so a refusal concerns that command.
 
+use super::signals::SeenSignals;
 use super::steps::Step;
 use crate::Error;
 use crate::session::consumer::{Entries, TaskCommand, TaskLease};
@@ -18,6 +19,7 @@ const LARGE_REQUEST_LEN: usize = 6 << 20;
 pub(super) struct LogWriter {
     /// Whether this delivery has sent a step.
     pub(super) has_recorded: bool,
+    pub(super) signals: SeenSignals,
     /// The steps to store with the ack, and their size.
     with_ack: Vec<proto::Step>,
     with_ack_len: usize,
@@ -38,8 +40,9 @@ impl LogWriter {
         let len = step.size();
         check_len(lease, len, step.is_large())?;
         self.has_recorded = true;
-        let entries =
-            Entries { steps: vec![step.into_proto(index)], len, acks: false, result: None };
+        let step = step.into_proto(index, lease.message.topic());
+        self.signals.recorded(&step);
+        let entries = Entries { steps: vec![step], len, acks: false, result: None };
         lease.send(&TaskCommand::Record(Box::new(entries))).await.map(drop)
     }
 
@@ -53,8 +56,15 @@ impl LogWriter {
         let is_large = step.is_large() || self.with_ack.iter().any(|step| step.allow_large);
         check_len(lease, len, is_large)?;
         self.with_ack_len = len;
-        self.with_ack.push(step.into_proto(index));
+        let step = step.into_proto(index, lease.message.topic());
+        self.signals.recorded(&step);
+        self.with_ack.push(step);
         Ok(())
+    }
+
+    /// Returns whether the ack will start a successor.
+    pub(super) fn continues(&self) -> bool {
+        self.with_ack.iter().filter_map(|step| step.spawn.as_ref()).any(|spawn| spawn.is_successor)
     }
 
     /// Returns `command`, with the waiting steps if it is an ack.

@@ -3,12 +3,12 @@
 use super::proto;
 use super::result::TaskResult;
 use crate::message::millis;
-use crate::names::qualified;
 use crate::session::consumer::Waiting;
 use crate::task_error::TaskError;
 use crate::{Client, Error, FaultKind};
 use danube_core::delivery::task_log::Awaited;
 use danube_core::task::{TaskId, TaskState};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -52,6 +52,14 @@ pub struct TaskInfo {
     pub retried_as: Option<String>,
     /// The id of the failed task that this one continues.
     pub retry_of: Option<String>,
+    /// The [name](crate::TaskName) under which it was started.
+    pub task_name: Option<String>,
+    /// The id of its [successor](crate::Step::continue_with).
+    pub continued_as: Option<String>,
+    /// For a successor, the id of the first task of its chain.
+    pub first_task: Option<String>,
+    /// For a finished task, how many signals of each name it has neither taken nor passed on.
+    pub untaken_signals: BTreeMap<String, u32>,
 }
 
 /// A delivery of a task that has ended.
@@ -125,6 +133,10 @@ impl TaskInfo {
             yes_or_no: task.yes_or_no,
             is_expired: task.is_expired,
             retried_as: Some(task.retried_as).filter(|id| !id.is_empty()),
+            task_name: Some(task.task_name).filter(|name| !name.is_empty()),
+            continued_as: Some(task.continued_as).filter(|id| !id.is_empty()),
+            first_task: Some(task.first_task).filter(|id| !id.is_empty()),
+            untaken_signals: task.untaken_signals,
             retry_of: Some(task.retry_of).filter(|id| !id.is_empty()),
         }
     }
@@ -162,13 +174,13 @@ impl Client {
     /// # Errors
     /// Fails if there is no such task, or if the caller may not produce to its topic.
     pub async fn task(&self, id: impl Display) -> Result<TaskInfo, Error> {
-        let id = parse_id(&id.to_string())?;
+        let id = self.resolve(id.to_string()).await?;
         self.fetch_task(&id, Duration::ZERO).await?.ok_or_else(|| no_such_task(&id))
     }
 
     /// Waits up to `timeout` for a task to finish, and returns its result, or `None` if it
     /// succeeded without one. The wait continues across broker restarts and failovers. A timeout of
-    /// zero asks the broker once. A task that was retried has the result of its last retry.
+    /// zero asks the broker once. A task has the result of its last retry or successor.
     ///
     /// # Errors
     /// Returns [`Error::TaskFailed`], [`Error::ResultExpired`], [`Error::ResultTimeout`], or an
@@ -178,7 +190,7 @@ impl Client {
         id: impl Display,
         timeout: Duration,
     ) -> Result<Option<TaskResult>, Error> {
-        let id = parse_id(&id.to_string())?;
+        let id = self.resolve(id.to_string()).await?;
         let ended = if timeout.is_zero() {
             self.fetch_task(&id, Duration::from_millis(1)).await?
         } else {
@@ -228,12 +240,6 @@ impl Client {
         }
         Ok(found.tasks.into_iter().next().map(TaskInfo::from_proto))
     }
-}
-
-pub(super) fn parse_id(text: &str) -> Result<TaskId, Error> {
-    qualified(text)
-        .parse::<TaskId>()
-        .map_err(|fault| Error::refused(fault.kind, "task id", fault.message))
 }
 
 fn no_such_task(id: &TaskId) -> Error {

@@ -9,19 +9,23 @@ mod finite;
 mod listing;
 mod log_writer;
 mod lookup;
+mod named;
 mod options;
 mod output;
 mod passed_on;
 mod request;
 mod result;
+mod signals;
 mod steps;
 mod worker;
 
 pub use admin::{Retried, ScheduleInfo, TaskRetry};
 pub use listing::{TaskFilter, TaskPage};
 pub use lookup::{TaskAttempt, TaskEvent, TaskInfo};
+pub use named::{Started, TaskName};
 pub use output::{OutputEvent, TaskToken};
 pub use result::TaskResult;
+pub use signals::Signal;
 pub use steps::{ParentEnd, Step, StepEntry, StepLog, TaskEnd};
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
@@ -122,7 +126,8 @@ impl Client {
 
     /// Cancels the tasks on `topic` that belong to the task tree `root`. A tree is the set of tasks
     /// that share a root name. If `root` is a task id, cancels that task, and its descendants on
-    /// the task queues from which this client may consume.
+    /// the task queues from which this client may consume. For a task's name, use
+    /// [`cancel_named`](Self::cancel_named).
     ///
     /// Once this returns, no task of the tree starts on that topic. Returns the number of running
     /// tasks that were interrupted.
@@ -139,6 +144,7 @@ impl Client {
         let request = proto::CancelTasksRequest {
             topic: topic.into(),
             root: id.map_or_else(|| root.to_owned(), |id| id.to_string()),
+            task_name: String::new(),
             reason: reason.unwrap_or_default().into(),
         };
         Ok(self

@@ -1,6 +1,6 @@
 //! Reads the output of a task, and issues the token with which a browser can.
 
-use super::lookup::parse_id;
+use super::named::parse_task;
 use super::proto;
 use crate::message::millis;
 use crate::session::consumer::Waiting;
@@ -65,9 +65,9 @@ impl Client {
         task: impl Display,
         after: Option<&str>,
     ) -> Result<Vec<OutputEvent>, Error> {
-        let id = parse_id(&task.to_string())?;
+        let id = parse_task(&task.to_string())?;
         let options = &self.cluster.options;
-        let request = proto::ReadOutputRequest {
+        let mut request = proto::ReadOutputRequest {
             task: id.to_string(),
             after: after.unwrap_or_default().to_owned(),
             wait_ms: millis((options.call_timeout / 2).min(LONGEST_POLL)).max(1),
@@ -75,13 +75,17 @@ impl Client {
         };
         let _waiting = Waiting::begin();
         loop {
-            let topic = id.topic.as_str();
+            let topic = id.topic().as_str();
             let response =
                 self.call_with_retry(topic, request.clone(), |mut tasks, request| async move {
                     tasks.read_output(request).await
                 });
             match response.await {
-                Ok(response) if response.events.is_empty() && !response.has_ended => {}
+                Ok(response) if response.events.is_empty() && !response.has_ended => {
+                    if !response.next_after.is_empty() {
+                        request.after = response.next_after;
+                    }
+                }
                 Ok(response) => {
                     return Ok(response.events.into_iter().map(OutputEvent::from_proto).collect());
                 }
@@ -105,7 +109,7 @@ impl Client {
         ttl: Duration,
         may_cancel: bool,
     ) -> Result<TaskToken, Error> {
-        let id = parse_id(&task.to_string())?;
+        let id = self.resolve(task.to_string()).await?;
         let ttl_ms = millis(ttl).max(1);
         let request = proto::IssueTaskTokenRequest { task: id.to_string(), ttl_ms, may_cancel };
         let issued = self

@@ -1,14 +1,16 @@
 //! The step log of a task: the entries that a worker records, reading them, and signals.
 
-use super::lookup::parse_id;
+use super::named::parse_task;
 use super::proto;
 use super::result::TaskResult;
 use crate::message::millis;
 use crate::names::{qualified, unique_name};
 use crate::task_error::TaskError;
 use crate::{Client, Error, NewMessage};
+use danube_core::TopicName;
 use danube_core::delivery::task_log::SIGNAL_REASON;
 use danube_wire::proto::stream;
+use danube_wire::task_log::tag;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -81,9 +83,9 @@ impl Step {
         topic: &str,
         children: impl IntoIterator<Item = NewMessage>,
     ) -> Step {
-        let messages = children.into_iter().map(child).collect();
+        let messages = children.into_iter().map(wire_message).collect();
         let spawn =
-            stream::Spawn { topic: qualified(topic).into_owned(), messages, on: Vec::new() };
+            stream::Spawn { topic: qualified(topic).into_owned(), messages, ..Default::default() };
         Step(stream::Step { name: name.into(), spawn: Some(spawn), ..Default::default() })
     }
 
@@ -95,10 +97,22 @@ impl Step {
     pub fn defer(name: impl Into<String>, topic: &str, task: NewMessage, on: &[TaskEnd]) -> Step {
         let spawn = (!on.is_empty()).then(|| stream::Spawn {
             topic: qualified(topic).into_owned(),
-            messages: vec![child(task)],
+            messages: vec![wire_message(task)],
             on: on.iter().map(|end| end.as_str().to_owned()).collect(),
+            is_successor: false,
         });
         Step(stream::Step { name: name.into(), spawn, ..Default::default() }).tag("defer")
+    }
+
+    /// Creates the step that continues a task as `next`, with an empty log. Record it
+    /// [with the ack](crate::Task::record_with_ack), and set no result.
+    ///
+    /// The successor gets the task's name, keys, priority, deferred tasks and untaken signals.
+    pub fn continue_with(next: NewMessage) -> Step {
+        let messages = vec![wire_message(next)];
+        let spawn = Some(stream::Spawn { messages, is_successor: true, ..Default::default() });
+        Step(stream::Step { name: tag::CONTINUE.into(), spawn, ..Default::default() })
+            .tag(tag::CONTINUE)
     }
 
     /// Marks the step as a failure. A retry of the task keeps only the steps before the first one.
@@ -139,12 +153,17 @@ impl Step {
         OVERHEAD + names + step.value.len() + children.sum::<usize>()
     }
 
-    pub(super) fn into_proto(self, index: u32) -> stream::Step {
+    pub(super) fn into_proto(mut self, index: u32, partition: &str) -> stream::Step {
+        if let Some(spawn) = self.0.spawn.as_mut().filter(|spawn| spawn.is_successor)
+            && let Ok(partition) = TopicName::parse(partition)
+        {
+            spawn.topic = partition.base().to_string();
+        }
         stream::Step { index, ..self.0 }
     }
 }
 
-fn child(mut message: NewMessage) -> stream::Message {
+pub(super) fn wire_message(mut message: NewMessage) -> stream::Message {
     message.join_current_trace();
     let publish_time = message.to_wire().publish_time.0;
     let (payload, routing_key, attributes) = message.into_parts();
@@ -265,7 +284,7 @@ impl Client {
         task: String,
         subscription: &str,
     ) -> Result<StepLog, Error> {
-        let id = parse_id(&task)?;
+        let id = self.resolve(task).await?;
         let mut log = StepLog::default();
         loop {
             let request = proto::ReadStepsRequest {
@@ -304,22 +323,31 @@ impl Client {
         value: TaskResult,
         id: Option<&str>,
     ) -> Result<(), Error> {
-        let task = parse_id(&task.to_string())?;
-        let stream::TaskResult { payload, content_type, allow_large } = value.into_proto();
-        let request = proto::SignalTaskRequest {
-            task: task.to_string(),
-            name: name.to_owned(),
-            value: payload,
-            content_type,
-            allow_large,
-            id: id.map_or_else(unique_name, str::to_owned),
-            ..Default::default()
-        };
-        self.call_with_retry(task.topic.as_str(), request, |mut tasks, request| async move {
+        let task = parse_task(&task.to_string())?;
+        let request =
+            proto::SignalTaskRequest { task: task.to_string(), ..signal_request(name, value, id) };
+        self.call_with_retry(task.topic().as_str(), request, |mut tasks, request| async move {
             tasks.signal_task(request).await
         })
         .await
         .map(drop)
+    }
+}
+
+/// Returns a signal without its task.
+pub(super) fn signal_request(
+    name: &str,
+    value: TaskResult,
+    id: Option<&str>,
+) -> proto::SignalTaskRequest {
+    let stream::TaskResult { payload, content_type, allow_large } = value.into_proto();
+    proto::SignalTaskRequest {
+        name: name.to_owned(),
+        value: payload,
+        content_type,
+        allow_large,
+        id: id.map_or_else(unique_name, str::to_owned),
+        ..Default::default()
     }
 }
 

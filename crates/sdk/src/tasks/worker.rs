@@ -19,6 +19,7 @@ use danube_core::task::{
 };
 use danube_core::text::truncate;
 use danube_wire::proto::stream as proto;
+use danube_wire::record::header;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -135,6 +136,11 @@ impl Task {
         format!("{}@{}", self.topic(), self.offset())
     }
 
+    /// Returns the [name](crate::TaskName) under which the task was started.
+    pub fn task_name(&self) -> Option<&str> {
+        self.attribute(header::TASK_NAME)
+    }
+
     /// Returns whether a failure now ends the task. It does for a request, which is never retried.
     /// For other stored tasks, a broker of an earlier release does not tell, and this is false.
     pub fn is_last_attempt(&self) -> bool {
@@ -191,7 +197,12 @@ impl Task {
         {
             return Ok(StepLog::default());
         }
-        self.client.read_steps(self.id(), &self.state.subscription).await
+        let log = self.client.read_steps(self.id(), &self.state.subscription).await?;
+        // Outside sessions, a handler may act on its signals without taking them.
+        if self.task_name().is_some() || self.attribute(header::FIRST_TASK).is_some() {
+            self.state.writer.lock().await.signals.read(&log);
+        }
+        Ok(log)
     }
 
     /// Appends `step` to the task's step log, and returns once it is as durable as the task.
@@ -297,11 +308,21 @@ impl Task {
     /// request-reply call. A failed request is acked rather than redelivered, because the
     /// requesting client decides whether to retry.
     async fn finish(&self, outcome: Result<Outcome, TaskError>) -> Result<(), Error> {
-        let caller = self.caller();
         let result = self.state.result.lock().take();
         let has_succeeded = outcome.is_ok();
         let allow_large = self.attribute(attribute::ALLOW_LARGE_RESULT) == Some("true");
         let mut writer = self.state.writer.lock().await;
+        let continues = has_succeeded && writer.continues();
+        // The last successor sends the reply.
+        let caller = self.caller().filter(|_| !continues);
+        let ends = match &outcome {
+            Ok(Outcome::Park(_)) => false,
+            Ok(_) => !continues,
+            Err(error) => error.is_permanent() || self.is_last_attempt(),
+        };
+        if ends {
+            writer.signals.warn();
+        }
         let command = match (outcome, caller) {
             (Ok(Outcome::Park(Park(park))), _)
                 if park.default_answer.len() > CHECKPOINT_LEN_MAX =>

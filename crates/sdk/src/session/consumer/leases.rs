@@ -80,8 +80,11 @@ pub(crate) struct Entries {
     pub(crate) result: Option<TaskResult>,
 }
 
-fn defers(steps: &[Step]) -> bool {
-    steps.iter().filter_map(|step| step.spawn.as_ref()).any(|spawn| !spawn.on.is_empty())
+fn defers_or_continues(steps: &[Step]) -> bool {
+    steps
+        .iter()
+        .filter_map(|step| step.spawn.as_ref())
+        .any(|spawn| !spawn.on.is_empty() || spawn.is_successor)
 }
 
 impl TaskCommand {
@@ -299,9 +302,12 @@ impl TaskLease {
                            `danube ctl cluster finalize-upgrade`";
                 return Err(self.refused("Unsupported", why));
             }
-            TaskCommand::Record(entries) if !queue.knows_workflows && defers(&entries.steps) => {
-                let why = "the broker has no deferred tasks; upgrade it, in a cluster run \
-                           `danube ctl cluster finalize-upgrade`, and restart this worker";
+            TaskCommand::Record(entries)
+                if !queue.knows_workflows && defers_or_continues(&entries.steps) =>
+            {
+                let why = "the broker has no deferred tasks or successors; upgrade it, in a \
+                           cluster run `danube ctl cluster finalize-upgrade`, and restart this \
+                           worker";
                 return Err(self.refused("Unsupported", why));
             }
             TaskCommand::Emit(output) => {
