@@ -5,7 +5,7 @@
 use super::{Audience, TokenClaims, TokenError, TokenKey};
 use super::{ISSUERS, IssuedToken, JwtPayload, NumericDate};
 use danube_core::task::TaskId;
-use danube_core::{TopicId, WallMs};
+use danube_core::{Offset, TopicId, WallMs};
 use jsonwebtoken::{Algorithm, Header};
 use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ const TASK_AUDIENCE: &str = "danube-task";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskScope {
     pub task: TaskId,
+    /// The first task of its chain, by which its successors are found after it has expired.
+    pub first: Offset,
     /// Tells the task's topic from a later one of the same name.
     pub topic_id: TopicId,
     pub may_cancel: bool,
@@ -28,7 +30,8 @@ impl TaskScope {
     /// Returns the scope of a new token.
     pub fn new(task: TaskId, topic_id: TopicId, may_cancel: bool) -> TaskScope {
         let random = generate(&SystemRandom::new()).expect("the system has random numbers");
-        TaskScope { task, topic_id, may_cancel, token_id: u64::from_be_bytes(random.expose()) }
+        let token_id = u64::from_be_bytes(random.expose());
+        TaskScope { first: task.offset, task, topic_id, may_cancel, token_id }
     }
 }
 
@@ -38,6 +41,8 @@ struct TaskPayload {
     issuer: JwtPayload,
     jti: String,
     task: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first: Option<u64>,
     topic_id: u32,
     may_cancel: bool,
 }
@@ -74,6 +79,7 @@ impl TokenKey {
             },
             jti: scope.token_id.to_string(),
             task: scope.task.to_string(),
+            first: (scope.first != scope.task.offset).then_some(scope.first.0),
             topic_id: scope.topic_id.0,
             may_cancel: scope.may_cancel,
         };
@@ -98,13 +104,15 @@ impl TokenKey {
 
     fn verify_task_token(&self, token: &str, now: WallMs) -> Result<TokenClaims, TokenError> {
         let decoded = jsonwebtoken::decode::<TaskPayload>(token, &self.decoding, &self.validation);
-        let TaskPayload { issuer, jti, task, topic_id, may_cancel } =
+        let TaskPayload { issuer, jti, task, first, topic_id, may_cancel } =
             decoded.map_err(|_| TokenError::Audience)?.claims;
         if !matches!(&issuer.aud, Some(Audience::One(name)) if name == TASK_AUDIENCE) {
             return Err(TokenError::Audience);
         }
+        let task: TaskId = task.parse().map_err(|_| TokenError::Malformed)?;
         let scope = TaskScope {
-            task: task.parse().map_err(|_| TokenError::Malformed)?,
+            first: first.map_or(task.offset, Offset),
+            task,
             topic_id: TopicId(topic_id),
             may_cancel,
             token_id: jti.parse().map_err(|_| TokenError::Malformed)?,
