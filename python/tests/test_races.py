@@ -55,6 +55,7 @@ class Races(unittest.IsolatedAsyncioTestCase):
 
         self.ctx = TestContext(signals={"reject": 1, "approve": 2})
         await self.deliver(handler)
+        self.assertEqual(self.ctx._store.entries.pop().tag, "unwait")
         self.assertEqual(self.ctx._store.entries.pop().tag, "race")
         self.assertEqual(await self.deliver(handler), 1)
 

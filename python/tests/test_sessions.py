@@ -125,6 +125,7 @@ class Sessions(Case):
 
         client = self.client
         name = ask.named(ODD)
+        await self.broker.ctl("topics", "create", JOBS, "--intent", "task_queue")
         for call in (client.get, client.result, client.steps, client.cancel, client.resume, client.retry, client.output_url):
             with self.subTest(call.__name__), self.assertRaisesRegex(Refused, "name"):
                 await soon(call(name))
