@@ -78,6 +78,7 @@ impl ConsoleState {
 
     /// Puts a topic name or task ID that has no namespace into the user's.
     pub(crate) fn qualify(&self, name: &str) -> String {
-        if name.contains('/') { name.to_owned() } else { format!("/{}/{name}", self.namespace()) }
+        let topic = name.split('@').next().unwrap_or_default();
+        if topic.contains('/') { name.to_owned() } else { format!("/{}/{name}", self.namespace()) }
     }
 }

@@ -22,6 +22,10 @@ pub struct TopicArg {
 }
 
 impl TopicArg {
+    pub(crate) fn of(topic: &TopicName) -> TopicArg {
+        TopicArg { topic: topic.to_string(), namespace: default_namespace() }
+    }
+
     /// Returns the fully qualified topic name.
     ///
     /// # Errors

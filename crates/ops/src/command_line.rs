@@ -19,7 +19,7 @@ const MANIFEST: &str = "manifest";
 /// The repeatable `KEY=VALUE` arguments that may also be given as one object. None holds a secret.
 const MAPS: [&str; 4] = ["attribute", "label", "limit", "queue"];
 /// The arguments whose value is a payload, in which an array is JSON and not a repetition.
-const PAYLOADS: [&str; 4] = ["message", "answer", "default", "value"];
+const PAYLOADS: [&str; 5] = ["message", "answer", "default", "value", "start"];
 
 /// Longest value that a displayed command spells out, in bytes.
 const VALUE_LEN_MAX: usize = 4_096;

@@ -62,6 +62,10 @@ pub(crate) struct DeferredTask {
     pub(crate) is_started: Option<bool>,
     #[serde(default)]
     pub(crate) is_pending: bool,
+    #[serde(default)]
+    pub(crate) is_inherited: bool,
+    #[serde(default)]
+    pub(crate) is_passed_on: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -71,6 +71,11 @@ pub(crate) struct Task {
     pub(crate) is_retried: bool,
     pub(crate) retried_as: Option<String>,
     pub(crate) retry_of: Option<String>,
+    pub(crate) task_name: Option<String>,
+    pub(crate) continued_as: Option<String>,
+    pub(crate) first_task: Option<String>,
+    #[serde(default)]
+    pub(crate) untaken_signals: BTreeMap<String, u32>,
     #[serde(default)]
     pub(crate) yes_or_no: bool,
     pub(crate) awaits: Option<String>,

@@ -15,7 +15,7 @@ use serde::Serialize;
 /// Let held tasks continue with their changed code, which may repeat or skip an effect
 #[derive(Debug, clap::Args)]
 pub struct Accept {
-    /// ID of one held task, such as /default/orders@17
+    /// One held task, such as orders@17 or orders@name:order-42
     #[arg(value_name = "TASK", required_unless_present = "topic", conflicts_with = "topic")]
     task: Option<String>,
     /// Accept all tasks of this queue that are held for the given reason
@@ -58,7 +58,7 @@ impl Operation for Accept {
     }
 
     async fn run(self, session: &Session) -> Result<Accepted, OpError> {
-        let task = self.task.map(|task| TaskArg { task }.id()).transpose()?;
+        let task = self.task.map(|task| TaskArg { task }.parse()).transpose()?;
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let topic = topic.map(|topic| topic.to_string()).unwrap_or_default();
         let request = AcceptChangeRequest {

@@ -1,6 +1,8 @@
 //! `tasks cancel`: cancels a task tree across topics.
 
-use super::{TaskArg, TaskId, TopicScopeArg, find, resolve_root};
+use super::{
+    TaskArg, TaskId, TaskRef, TopicScopeArg, find, find_one, resolve_named_root, resolve_root,
+};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -23,8 +25,7 @@ const INCOMPLETE: &str = "not all descendants could be found, or the caller may 
 /// never start
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
-    /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
-    /// /default/jobs@17
+    /// A task such as jobs@17 or jobs@name:order-42, or a tree's x-danube-root-msg-id
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
@@ -51,6 +52,7 @@ impl Operation for Cancel {
     }
 
     async fn run(mut self, session: &Session) -> Result<Cancelled, OpError> {
+        self.root = resolve_named_root(session, &self.root, &self.within).await?;
         if let Some(id) = self.unreadable_task(session).await? {
             self.root = id.to_string();
             self.within.topic = Some(id.topic.base().to_string());
@@ -59,6 +61,7 @@ impl Operation for Cancel {
         let search =
             ListTasksRequest { root: self.root.clone(), limit: 1, ..self.within.request()? };
         let mut done = Cancelled { root: self.root.clone(), ..Cancelled::default() };
+        let first = self.first_of_chain(session).await;
         if TopicName::parse(&search.topic).is_ok() {
             self.cancel_on(session, search.topic, &mut done).await?;
             if self
@@ -66,7 +69,7 @@ impl Operation for Cancel {
                 .parse::<TaskId>()
                 .is_ok_and(|id| done.topics.contains(id.topic.base().as_str()))
             {
-                done.topics.extend(self.queues_of_cancelled(session).await);
+                done.add_queues_below(session, first.unwrap_or(self.root)).await;
             }
             return Ok(done);
         }
@@ -86,10 +89,14 @@ impl Operation for Cancel {
             }
             match done.topics.len() {
                 0 => return Err(self.nothing_found(&done.gaps)),
-                now if now == before => return Ok(done),
+                now if now == before => break,
                 _ => {}
             }
         }
+        if let Some(first) = first {
+            done.add_queues_below(session, first).await;
+        }
+        Ok(done)
     }
 }
 
@@ -98,7 +105,7 @@ impl Cancel {
     /// its own queue needs only `Consume`, and the broker then finds its descendants.
     async fn unreadable_task(&self, session: &Session) -> Result<Option<TaskId>, OpError> {
         let task = TaskArg { task: self.root.clone() };
-        let Ok(id) = task.id() else { return Ok(None) };
+        let Ok(TaskRef::Id(id)) = task.parse() else { return Ok(None) };
         let topic = self.within.request()?.topic;
         if !["", id.topic.as_str(), id.topic.base().as_str()].contains(&topic.as_str()) {
             return Ok(None);
@@ -117,18 +124,10 @@ impl Cancel {
         Ok((!is_tree).then_some(id))
     }
 
-    /// Returns the readable queues on which the broker has cancelled descendants of the root.
-    async fn queues_of_cancelled(&self, session: &Session) -> Vec<String> {
-        let search = ListTasksRequest {
-            root: self.root.clone(),
-            state: TaskState::Cancelled.as_str().to_owned(),
-            limit: 1_000,
-            ..ListTasksRequest::default()
-        };
-        // The cancellation has succeeded, also if the caller may not list tasks.
-        let found = find(session, search).await.unwrap_or_default();
-        let ids = found.tasks.iter().filter_map(|task| task.id.parse::<TaskId>().ok());
-        ids.map(|id| id.topic.base().to_string()).collect()
+    /// Returns the first task if the root is a successor. Its whole chain is cancelled with it.
+    async fn first_of_chain(&self, session: &Session) -> Option<String> {
+        let tasks = find_one(session, &self.root.parse().ok()?).await.ok()?;
+        tasks.into_iter().map(|task| task.first_task).find(|first| !first.is_empty())
     }
 
     /// Returns the error for a search without a result. With `gaps`, the tree may still exist.
@@ -153,6 +152,7 @@ impl Cancel {
             let request = CancelTasksRequest {
                 topic,
                 root: self.root.clone(),
+                task_name: String::new(),
                 reason: self.reason.clone().unwrap_or_default(),
             };
             let response =
@@ -173,6 +173,9 @@ pub struct Cancelled {
     root: String,
     /// Topics on which the cancellation was recorded, so that no further task of the tree starts.
     topics: BTreeSet<String>,
+    /// Whether descendants may also have been cancelled on topics that could not be listed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_truncated: bool,
     /// Number of running tasks that were interrupted.
     interrupted: u32,
     /// Topics or brokers that could not be searched; tasks of the tree may still run there.
@@ -180,6 +183,24 @@ pub struct Cancelled {
 }
 
 impl Cancelled {
+    /// Adds the readable queues on which the broker has cancelled descendants of `root`.
+    async fn add_queues_below(&mut self, session: &Session, root: String) {
+        let search = ListTasksRequest {
+            root,
+            state: TaskState::Cancelled.as_str().to_owned(),
+            limit: 1_000,
+            ..ListTasksRequest::default()
+        };
+        // The cancellation has succeeded, also if the caller may not list tasks.
+        let Ok(found) = find(session, search).await else {
+            self.is_truncated = true;
+            return;
+        };
+        self.is_truncated = found.is_truncated || !found.gaps.is_empty();
+        let ids = found.tasks.iter().filter_map(|task| task.id.parse::<TaskId>().ok());
+        self.topics.extend(ids.map(|id| id.topic.base().to_string()));
+    }
+
     fn add_gaps(&mut self, gaps: Vec<String>) {
         for gap in gaps {
             if !self.gaps.contains(&gap) {
@@ -198,5 +219,10 @@ impl Output for Cancelled {
             self.gaps.iter().map(|gap| format!("tasks may still be running elsewhere: {gap}")),
         );
         view::lines(&lines)
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let note = "descendants on other queues may be cancelled too; not all could be listed";
+        Vec::from_iter(self.is_truncated.then(|| note.to_owned()))
     }
 }

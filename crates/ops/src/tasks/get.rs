@@ -45,7 +45,7 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
-        let found = find_one_with_gaps(session, &self.task.id()?).await?;
+        let found = find_one_with_gaps(session, &self.task.id(session).await?).await?;
         let mut tasks = Vec::new();
         for task in found.tasks {
             let steps = if task.steps > 0 && self.steps > 0 {
@@ -137,9 +137,11 @@ fn lines(detailed: &DetailedTask) -> String {
     let is_unrecorded = task.state() == TaskState::Done && history.is_empty() && !is_expired;
     let fields = [
         ("task", Some(task.id.clone())),
+        ("name", task.link.task_name.clone()),
         ("subscription", task.subscription.clone()),
         ("state", Some(task.wait.shown_state(&task.state).to_owned())),
         ("detail", task.detail.clone()),
+        ("warning", task.link.warning()),
         ("answers", task.yes_or_no.then(|| "yes or no".to_owned())),
         ("to continue", task.wait.is_for_signal().then(|| signal_command(task))),
         ("held since", task.wait.held_since.map(time)),
@@ -165,6 +167,8 @@ fn lines(detailed: &DetailedTask) -> String {
         ("deferred by", task.deferred_by.clone()),
         ("parent end", task.parent_end.clone()),
         ("retried as", task.retried_as.clone()),
+        ("continued as", task.link.continued_as.clone()),
+        ("first task", task.link.first_task.clone()),
         ("key", task.key.clone()),
         ("routing key", task.routing_key.clone()),
         ("dedup key", task.dedup_key.clone()),

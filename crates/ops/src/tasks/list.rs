@@ -1,4 +1,4 @@
-//! `tasks list`: lists tasks by state, key or awaited signal.
+//! `tasks list`: lists tasks by state, key, name or awaited signal.
 
 use super::{TaskList, TopicScopeArg, find};
 use crate::choices;
@@ -21,6 +21,9 @@ pub struct List {
     /// Show only tasks with this fairness, routing or deduplication key, also finished ones
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// Show only tasks that have this name
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    task_name: Option<String>,
     /// Show only tasks that await this signal
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     signal: Option<String>,
@@ -51,10 +54,14 @@ impl Operation for List {
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
         let is_by_key = self.key.is_some();
-        let needs_paging = self.cursor.is_some() || self.signal.is_some() || self.needs_input;
+        let needs_paging = self.cursor.is_some()
+            || self.signal.is_some()
+            || self.needs_input
+            || self.task_name.is_some();
         let request = ListTasksRequest {
             state: self.state.unwrap_or_default(),
             key: self.key.unwrap_or_default(),
+            task_name: self.task_name.unwrap_or_default(),
             signal: self.signal.unwrap_or_default(),
             needs_input: self.needs_input,
             cursor: self.cursor.unwrap_or_default(),
@@ -65,8 +72,8 @@ impl Operation for List {
         if !found.knows_paging {
             if needs_paging {
                 return Err(OpError::refused(
-                    "the broker runs a version without --cursor, --signal and --needs-input; \
-                     upgrade it",
+                    "the broker runs a version without --cursor, --signal, --needs-input and \
+                     --task-name; upgrade it",
                 ));
             }
             found.is_truncated = found.tasks.len() >= self.limit as usize;

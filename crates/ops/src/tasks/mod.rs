@@ -2,6 +2,7 @@
 
 mod accept;
 mod cancel;
+mod chain;
 mod depth;
 mod events;
 mod export;
@@ -19,6 +20,7 @@ mod signal;
 mod step;
 mod steps;
 mod submit;
+mod target;
 mod timing;
 mod traceback;
 mod tree;
@@ -27,9 +29,10 @@ mod wait;
 
 pub use accept::Accept;
 pub use cancel::Cancel;
+pub use chain::untaken_warning;
 pub use danube_core::delivery::FAILING_LEN_MAX;
 pub use danube_core::task::{
-    REFUSED_CHILD, SpanKind, StateFilter, TaskId, TaskState, result_error_type,
+    REFUSED_CHILD, SpanKind, StateFilter, TaskId, TaskRef, TaskState, result_error_type,
 };
 pub use depth::GetDepth;
 pub use export::Export;
@@ -57,32 +60,16 @@ use crate::holds::HoldReason;
 use crate::operation::Output;
 use crate::session::Session;
 use crate::view::{Table, duration, one_line, time};
+use chain::ChainLink;
 use danube_wire::proto::task::{self as wire, ListTasksRequest, ListTasksResponse};
 use history::{TaskError, at, text};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use target::{TaskArg, resolve_named_root, resolve_root};
 use timing::Span;
 use tonic::{Code, Status};
 use wait::Wait;
-
-/// The task that an operation acts on.
-#[derive(Debug, clap::Args)]
-struct TaskArg {
-    /// Task ID: its topic and offset, such as /default/jobs@17
-    #[arg(value_name = "TASK")]
-    task: String,
-}
-
-impl TaskArg {
-    fn id(&self) -> Result<TaskId, OpError> {
-        let qualified = match self.task.rsplit_once('@') {
-            Some((topic, offset)) => format!("{}@{offset}", topic_name(topic)?),
-            None => self.task.clone(),
-        };
-        Ok(qualified.parse()?)
-    }
-}
 
 /// The topics in which to search for tasks.
 #[derive(Debug, clap::Args)]
@@ -163,6 +150,8 @@ pub struct Task {
     yes_or_no: bool,
     #[serde(flatten)]
     wait: Wait,
+    #[serde(flatten)]
+    link: ChainLink,
     /// Number of records in its output, which `tasks output` shows.
     output_records: u32,
 }
@@ -182,6 +171,7 @@ impl From<wire::Task> for Task {
     fn from(task: wire::Task) -> Task {
         Task {
             wait: Wait::of(&task),
+            link: ChainLink::of(&task),
             output_records: task.output_records,
             id: task.id,
             subscription: text(task.subscription),
@@ -320,6 +310,7 @@ impl Output for TaskList {
                     .into_iter()
                     .chain(task.failed_step().map(|step| format!("in step {}", one_line(step))))
                     .chain(until)
+                    .chain(task.link.remarks())
                     .collect::<Vec<_>>()
                     .join("; "),
             ]);
@@ -395,32 +386,14 @@ fn no_such_task(id: &TaskId) -> OpError {
     OpError { not_found: true, ..OpError::refused(message) }
 }
 
-/// Converts the failure of a call for a task's steps or output, which an earlier release lacks.
+/// Converts the failure of a call for a task's name, steps or output, which an earlier release
+/// lacks.
 fn log_error(context: &str, status: &Status) -> OpError {
     let error = channel::error(context, status);
     if status.code() != Code::Unimplemented {
         return error;
     }
     error.help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
-}
-
-/// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.
-async fn resolve_root(
-    session: &Session,
-    root: &str,
-    within: &TopicScopeArg,
-) -> Result<String, OpError> {
-    let task = TaskArg { task: root.to_owned() };
-    if let Ok(id) = task.id()
-        && !root.starts_with('/')
-        && find_one(session, &id).await.is_ok()
-    {
-        let named = ListTasksRequest { root: root.to_owned(), limit: 1, ..within.request()? };
-        if find(session, named).await?.tasks.is_empty() {
-            return Ok(id.to_string());
-        }
-    }
-    Ok(root.to_owned())
 }
 
 async fn find(session: &Session, request: ListTasksRequest) -> Result<ListTasksResponse, OpError> {

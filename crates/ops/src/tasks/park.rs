@@ -9,14 +9,12 @@ use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_wire::proto::task::ParkTaskRequest;
 
-/// Park (suspend) a task until it is resumed; a worker that is running it loses its lease, which
-/// does not count as a failed attempt
+/// Park (suspend) a task until it is resumed; a running one loses its lease, but no attempt
 #[derive(Debug, clap::Args)]
 pub struct Park {
     #[command(flatten)]
     task: TaskArg,
-    /// Suspend the task only for this subscription; other subscriptions of the topic still process
-    /// it
+    /// Suspend the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
     /// Reason for suspending the task, shown in task listings
@@ -25,7 +23,7 @@ pub struct Park {
     /// Resume the task automatically after this long, such as 30m, 12h or 7d
     #[arg(long, value_name = "DURATION")]
     at_most: Option<String>,
-    /// Answer to pass to the worker if the task is resumed because --at-most expired
+    /// Answer for the worker if --at-most expires
     #[arg(long, value_name = "TEXT", requires = "at_most")]
     default: Option<String>,
     /// Accept only yes or no, and pass the worker a boolean
@@ -43,7 +41,7 @@ impl Operation for Park {
     };
 
     async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let task = self.task.id()?.to_string();
+        let task = self.task.id(session).await?.to_string();
         let request = ParkTaskRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! `tasks result`: fetches or awaits the result of a task.
 
+use super::chain::ChainLink;
 use super::history::{TaskError, TaskResult, at, text};
 use super::wait::{Wait, needs_input};
 use super::{TaskArg, no_such_task};
@@ -55,7 +56,9 @@ impl Operation for GetResult {
     };
 
     async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
-        self.wait.outcome(session, &self.task.id()?, self.subscription.unwrap_or_default()).await
+        self.wait
+            .outcome(session, &self.task.id(session).await?, self.subscription.unwrap_or_default())
+            .await
     }
 }
 
@@ -131,6 +134,11 @@ pub struct TaskOutcome {
     yes_or_no: bool,
     #[serde(flatten)]
     wait: Wait,
+    #[serde(flatten)]
+    link: ChainLink,
+    /// After a submission with a name: whether it has started this task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) is_new: Option<bool>,
     /// The latest progress status that the worker reported.
     status: Option<String>,
     published: Option<u64>,
@@ -178,6 +186,7 @@ impl From<wire::Task> for TaskOutcome {
     fn from(task: wire::Task) -> TaskOutcome {
         TaskOutcome {
             wait: Wait::of(&task),
+            link: ChainLink::of(&task),
             task: task.id,
             retried_as: text(task.retried_as),
             is_finished: is_final(TaskState::from_name(&task.state)),
@@ -221,7 +230,15 @@ impl Output for TaskOutcome {
             }
             _ => None,
         };
-        self.warnings.iter().cloned().chain(note).collect()
+        let existing = (self.is_new == Some(false))
+            .then(|| format!("nothing was submitted, because task `{}` has that name", self.task));
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(existing)
+            .chain(self.link.warning())
+            .chain(note)
+            .collect()
     }
 
     fn pending(&self) -> bool {

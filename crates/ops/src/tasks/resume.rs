@@ -8,16 +8,15 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ResumeTaskRequest;
 
-/// Resume a task that was parked (suspended), so that it is delivered to a worker again
+/// Resume a parked (suspended) task, so that a worker gets it again
 #[derive(Debug, clap::Args)]
 pub struct Resume {
     #[command(flatten)]
     task: TaskArg,
-    /// Answer to pass to the worker that continues the task; a yes-or-no question takes yes, no,
-    /// true or false
+    /// Answer for the worker; a yes-or-no question takes yes, no, true or false
     #[arg(long, value_name = "TEXT")]
     answer: Option<String>,
-    /// Resume the task only for this subscription; it stays suspended for the others
+    /// Resume the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }
@@ -32,7 +31,7 @@ impl Operation for Resume {
     };
 
     async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
-        let task = self.task.id()?.to_string();
+        let task = self.task.id(session).await?.to_string();
         let request = ResumeTaskRequest {
             task: task.clone(),
             subscription: self.subscription.unwrap_or_default(),

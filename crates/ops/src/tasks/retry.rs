@@ -56,7 +56,7 @@ impl Operation for Retry {
     };
 
     async fn run(self, session: &Session) -> Result<Retried, OpError> {
-        let id = self.task.id()?;
+        let id = self.task.id(session).await?;
         let found = find_one_with_gaps(session, &id).await?;
         let request = RetryTaskRequest {
             task: id.to_string(),

@@ -1,15 +1,17 @@
 //! `tasks signal`: sends a signal to a task.
 
-use super::{TaskArg, log_error};
+use super::submit::{random_id, start};
+use super::{TaskArg, TaskRef, log_error};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::topics::Publish;
 use crate::view::one_line;
 use clap::builder::NonEmptyStringValueParser;
 use danube_catalog::access::{self, Effect};
 use danube_core::task::answer;
-use danube_wire::proto::task::SignalTaskRequest;
+use danube_wire::proto::task::{SignalTaskRequest, StartTaskRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -29,12 +31,23 @@ pub struct Signal {
     /// none]
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     value: Option<String>,
-    /// Makes a repeat harmless: a handler ignores a signal with the name and ID of an earlier one
+    /// A handler ignores a signal with the name and ID of an earlier one
     #[arg(long, value_name = "ID")]
     id: Option<String>,
     /// Signal the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
+    /// If no unfinished task has the name, start one with this payload
+    #[arg(
+        long,
+        value_name = "PAYLOAD",
+        allow_negative_numbers = true,
+        conflicts_with = "subscription"
+    )]
+    start: Option<String>,
+    /// Allow a value above 1 MiB
+    #[arg(long)]
+    allow_large: bool,
 }
 
 impl Operation for Signal {
@@ -47,20 +60,39 @@ impl Operation for Signal {
     };
 
     async fn run(self, session: &Session) -> Result<SentSignal, OpError> {
-        let task = self.task.id()?.to_string();
+        let task = self.task.parse()?;
+        let id = self.id.or_else(|| matches!(task, TaskRef::Name(_)).then(random_id));
         let value = self.value.as_deref().map(encode).transpose()?;
-        let request = SignalTaskRequest {
-            task: task.clone(),
+        let signal = SignalTaskRequest {
+            task: String::new(),
             subscription: self.subscription.unwrap_or_default(),
             name: self.name.clone(),
             content_type: if value.is_some() { "application/json".into() } else { String::new() },
             value: value.unwrap_or_default(),
-            id: self.id.unwrap_or_default(),
-            allow_large: false,
+            id: id.unwrap_or_default(),
+            allow_large: self.allow_large,
         };
+        if let Some(payload) = self.start {
+            let TaskRef::Name(named) = task else {
+                return Err(OpError::usage("--start needs a name, such as jobs@name:order-42"));
+            };
+            let request = StartTaskRequest {
+                task_name: named.name.to_string(),
+                signal: Some(signal),
+                ..Default::default()
+            };
+            let started = start(session, Publish::plain(&named.queue, payload), request).await?;
+            return Ok(SentSignal {
+                task: started.task,
+                signal: self.name,
+                is_new: started.is_new,
+            });
+        }
+        let task = task.to_string();
+        let request = SignalTaskRequest { task: task.clone(), ..signal };
         let response = call(session.tasks().await?.signal_task(session.request(request))).await;
         response.map_err(|status| log_error("the signal cannot be sent", &status))?;
-        Ok(SentSignal { task, signal: self.name })
+        Ok(SentSignal { task, signal: self.name, is_new: false })
     }
 }
 
@@ -88,11 +120,15 @@ fn encode(typed: &str) -> Result<Vec<u8>, OpError> {
 pub struct SentSignal {
     task: String,
     signal: String,
+    /// Whether the signal has started the task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_new: bool,
 }
 
 impl Output for SentSignal {
     fn text(&self) -> String {
-        format!("sent signal `{}` to {}", one_line(&self.signal), self.task)
+        let new = if self.is_new { "the new task " } else { "" };
+        format!("sent signal `{}` to {new}{}", one_line(&self.signal), one_line(&self.task))
     }
 }
 

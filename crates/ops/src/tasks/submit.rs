@@ -1,5 +1,6 @@
 //! `tasks submit`: publishes a task to a queue that stores it, and can wait for its result.
 
+use super::log_error;
 use super::result::{TaskOutcome, WaitArg};
 use crate::args::{KeyValueArg, pairs};
 use crate::channel::{self, call};
@@ -10,15 +11,18 @@ use crate::session::Session;
 use crate::topics::{Destination, Publish};
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
-use danube_core::task::{TaskId, attribute};
+use danube_core::task::{TaskId, TaskName, attribute};
 use danube_core::{TopicName, WallMs, input};
-use danube_wire::proto::task::{CreateQueueRequest, ProbeTaskRequest};
+use danube_wire::proto::task::{
+    CreateQueueRequest, ProbeTaskRequest, StartTaskRequest, StartTaskResponse,
+};
 use serde::de::IgnoredAny;
+use std::hash::{BuildHasher, RandomState};
 
 const CONTENT_TYPE: &str = "content-type";
 
-/// Submit a task and return its ID, creating a missing queue; the payload is sent as JSON if it is
-/// valid JSON and as text otherwise, unless the attribute content-type is given
+/// Submit a task and return its ID, creating a missing queue; without a content-type attribute,
+/// the payload is JSON if valid, else text
 #[derive(Debug, clap::Args)]
 pub struct Submit {
     #[command(flatten)]
@@ -26,6 +30,12 @@ pub struct Submit {
     /// Discard the task unless it starts within this duration, such as 10m, or before this time
     #[arg(long, value_name = "DURATION|TIME")]
     expires: Option<String>,
+    /// Name the task; if another has this name, return that one
+    #[arg(long, value_name = "NAME")]
+    task_name: Option<String>,
+    /// Replace a finished task of that name
+    #[arg(long, requires = "task_name")]
+    restart: bool,
     #[command(flatten)]
     wait: WaitArg,
 }
@@ -40,43 +50,26 @@ impl Operation for Submit {
     };
 
     async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
-        let Submit { mut publish, expires, wait } = self;
+        let Submit { mut publish, expires, task_name, restart, wait } = self;
         // Parse the arguments first, so that a typo creates no queue.
         let topic = publish.check()?;
         let waits = wait.limit()?.is_some();
-        let mut attributes = pairs(&publish.attribute)?;
+        task_name.as_deref().map(TaskName::parse).transpose()?;
         if let Some(expires) = expires {
             let value = expiry_time(&expires)?.0.to_string();
             check_enforces_expires(session, &topic).await?;
             publish.attribute.retain(|pair| pair.key != attribute::EXPIRES_AT);
             publish.attribute.push(KeyValueArg { key: attribute::EXPIRES_AT.into(), value });
         }
-        create_queue(session, &topic).await?;
-        let queue = Destination::find(&topic, session).await?;
-        if queue.is_volatile {
-            return Err(keeps_nothing(&topic));
-        }
-        // A key's limits hold within one partition, so route by it as the client libraries do.
-        publish.key = publish.key.or(attributes.remove(attribute::FAIRNESS_KEY));
-        let has_schema = publish.schema_subject.is_some() || queue.enforced_subject.is_some();
-        if !has_schema && !attributes.contains_key(CONTENT_TYPE) {
-            let value = match serde_json::from_str::<IgnoredAny>(&publish.message) {
-                Ok(_) => "application/json",
-                Err(_) => "text/plain; charset=utf-8",
-            };
-            publish.attribute.push(KeyValueArg { key: CONTENT_TYPE.into(), value: value.into() });
-        }
-        let published = publish.send(queue, session).await?;
-        let id: TaskId = match published.task {
-            Some(task) => task.parse()?,
-            None if published.survives == crate::topics::SURVIVES_NOTHING => {
-                return Err(keeps_nothing(&topic));
-            }
-            None => {
-                let why =
-                    format!("the task was published to `{topic}`, but the broker returned no ID");
-                return Err(OpError::refused(why).help("upgrade the broker"));
-            }
+        let warnings = publish.warnings()?;
+        let mut is_new = None;
+        let id = if let Some(task_name) = task_name {
+            let request = StartTaskRequest { task_name, restart, ..Default::default() };
+            let started = start(session, publish, request).await?;
+            is_new = Some(started.is_new);
+            started.task.parse()?
+        } else {
+            send(session, publish).await?
         };
         let mut outcome = if waits {
             wait.outcome(session, &id, String::new())
@@ -85,9 +78,70 @@ impl Operation for Submit {
         } else {
             TaskOutcome::submitted(&id, None)
         };
-        outcome.warnings = published.warnings;
+        outcome.warnings = warnings;
+        outcome.is_new = is_new;
         Ok(outcome)
     }
+}
+
+/// Creates the queue if it is missing, and gives the message its routing key and content type.
+async fn prepare(session: &Session, publish: &mut Publish) -> Result<Destination, OpError> {
+    let topic = publish.check()?;
+    let mut attributes = pairs(&publish.attribute)?;
+    create_queue(session, &topic).await?;
+    let queue = Destination::find(&topic, session).await?;
+    if queue.is_volatile {
+        return Err(keeps_nothing(&topic));
+    }
+    // A key's limits hold within one partition, so route by it as the client libraries do.
+    publish.key = publish.key.take().or(attributes.remove(attribute::FAIRNESS_KEY));
+    let has_schema = publish.schema_subject.is_some() || queue.enforced_subject.is_some();
+    if !has_schema && !attributes.contains_key(CONTENT_TYPE) {
+        let value = match serde_json::from_str::<IgnoredAny>(&publish.message) {
+            Ok(_) => "application/json",
+            Err(_) => "text/plain; charset=utf-8",
+        };
+        publish.attribute.push(KeyValueArg { key: CONTENT_TYPE.into(), value: value.into() });
+    }
+    Ok(queue)
+}
+
+/// Publishes a task without a name.
+async fn send(session: &Session, mut publish: Publish) -> Result<TaskId, OpError> {
+    let topic = publish.check()?;
+    let queue = prepare(session, &mut publish).await?;
+    let published = publish.send(queue, session).await?;
+    match published.task {
+        Some(task) => Ok(task.parse()?),
+        None if published.survives == crate::topics::SURVIVES_NOTHING => Err(keeps_nothing(&topic)),
+        None => {
+            let why = format!("the task was published to `{topic}`, but the broker returned no ID");
+            Err(OpError::refused(why).help("upgrade the broker"))
+        }
+    }
+}
+
+/// Sends `request` with the topic and the message of `publish`.
+pub(super) async fn start(
+    session: &Session,
+    mut publish: Publish,
+    request: StartTaskRequest,
+) -> Result<StartTaskResponse, OpError> {
+    let topic = publish.check()?;
+    let queue = prepare(session, &mut publish).await?;
+    let request = StartTaskRequest {
+        topic: topic.to_string(),
+        message: Some(publish.encode(&queue).await?),
+        request_id: random_id(),
+        ..request
+    };
+    let started = call(session.tasks().await?.start_task(session.request(request))).await;
+    started.map_err(|status| log_error(&format!("no named task can start on `{topic}`"), &status))
+}
+
+/// Returns an ID by which a request that a broker forwards twice takes effect once.
+pub(super) fn random_id() -> String {
+    format!("{:016x}", RandomState::new().hash_one(flags::now().0))
 }
 
 /// Parses a duration from now, or a time.

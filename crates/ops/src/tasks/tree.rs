@@ -1,6 +1,8 @@
 //! `tasks tree`: shows a task tree.
 
-use super::{Task, TaskId, TaskList, TopicScopeArg, find, find_one, resolve_root};
+use super::{
+    Task, TaskId, TaskList, TopicScopeArg, find, find_one, resolve_named_root, resolve_root,
+};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -15,8 +17,7 @@ const RETRIES_FOLLOWED: usize = 32;
 /// Show a tree of tasks across topics, each task indented below its parent, with its durations
 #[derive(Debug, clap::Args)]
 pub struct Tree {
-    /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
-    /// /default/jobs@17
+    /// A task such as jobs@17 or jobs@name:order-42, or a tree's x-danube-root-msg-id
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
@@ -33,12 +34,13 @@ impl Operation for Tree {
     };
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let root = resolve_root(session, &self.root, &self.within).await?;
+        let root = resolve_named_root(session, &self.root, &self.within).await?;
+        let root = resolve_root(session, &root, &self.within).await?;
         let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
         let mut found = find(session, request.clone()).await?;
-        // A retry continues its task, so the subtasks of that task belong to its tree.
+        // A retry or a successor continues its task, so that task's subtasks belong to its tree.
         if let Some(retry) = found.tasks.iter().find(|task| task.id == request.root)
-            && let Ok(failed) = retry.retry_of.parse::<TaskId>()
+            && let Ok(failed) = retry.first_task.parse().or(retry.retry_of.parse::<TaskId>())
         {
             let root = first_failed(session, failed).await.to_string();
             let whole = find(session, ListTasksRequest { root, ..request.clone() }).await.ok();
@@ -50,6 +52,7 @@ impl Operation for Tree {
         let shown = found.tasks.len() as u64;
         let size: u64 = found.states.values().sum();
         if shown < size {
+            found.is_truncated = true;
             found.gaps.push(format!(
                 "only {shown} of the tree's {size} tasks are shown, unfinished and failed ones \
                  first"

@@ -19,6 +19,7 @@ use danube_wire::proto::control::DescribeTopicRequest;
 use danube_wire::proto::danube::discovery_client::DiscoveryClient;
 use danube_wire::proto::danube::producer_service_client::ProducerServiceClient;
 use danube_wire::proto::danube::{MsgId, ProducerRequest, StreamMessage, TopicLookupRequest};
+use danube_wire::proto::stream;
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::receipt;
 use schemars::JsonSchema;
@@ -91,6 +92,20 @@ impl Operation for Publish {
 }
 
 impl Publish {
+    /// Returns the arguments for a message without options.
+    pub(crate) fn plain(topic: &TopicName, message: String) -> Publish {
+        Publish {
+            topic: TopicArg::of(topic),
+            message,
+            key: None,
+            attribute: Vec::new(),
+            delay: None,
+            schema_subject: None,
+            schema_version: None,
+            avro_json: None,
+        }
+    }
+
     /// Checks the arguments without the broker, and returns the topic.
     pub(crate) fn check(&self) -> Result<TopicName, OpError> {
         attributes::converted(pairs(&self.attribute)?)?;
@@ -102,22 +117,18 @@ impl Publish {
         Ok(self.delay.as_deref().map(finite_duration_ms).transpose()?)
     }
 
-    pub(crate) async fn send(
-        self,
-        destination: Destination,
-        session: &Session,
-    ) -> Result<Published, OpError> {
-        let topic = self.topic.name()?;
+    /// Describes the attributes that look mistaken.
+    pub(crate) fn warnings(&self) -> Result<Vec<String>, OpError> {
+        Ok(attributes::warnings(&attributes::converted(pairs(&self.attribute)?)?))
+    }
+
+    pub(crate) async fn encode(self, to: &Destination) -> Result<stream::Message, OpError> {
         let delay_ms = self.delay_ms()?;
         let mut attributes = attributes::converted(pairs(&self.attribute)?)?;
-        let warnings = attributes::warnings(&attributes);
-        let context = error_context(&topic);
-        let Destination { port, partitions, enforced_subject, survives, .. } = destination;
-        let partition = choose_partition(&topic, &partitions, self.key.as_deref())?;
-        let codec = match self.schema_subject.or(enforced_subject) {
+        let codec = match self.schema_subject.or_else(|| to.enforced_subject.clone()) {
             Some(subject) => {
                 let subject = Which::Subject(SubjectName::parse(&subject)?.to_string());
-                Some(port.codec(subject, self.schema_version).await?)
+                Some(to.port.codec(subject, self.schema_version).await?)
             }
             None => None,
         };
@@ -125,6 +136,31 @@ impl Publish {
             Some(codec) => codec.encode(&self.message, avro_json(self.avro_json.as_deref())?)?,
             None => self.message.into_bytes(),
         };
+        let now = flags::now().0;
+        let due = delay_ms.map(|ms| u128::from(now) + u128::from(ms));
+        attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
+        Ok(stream::Message {
+            payload: payload.into(),
+            schema_id: codec.as_ref().map(|codec| codec.id),
+            schema_version: codec.as_ref().map(|codec| codec.version),
+            publish_time: now,
+            attributes,
+            routing_key: self.key,
+            producer_name: PRODUCER.to_owned(),
+        })
+    }
+
+    pub(crate) async fn send(
+        self,
+        destination: Destination,
+        session: &Session,
+    ) -> Result<Published, OpError> {
+        let topic = self.topic.name()?;
+        let warnings = self.warnings()?;
+        let context = error_context(&topic);
+        let partition = choose_partition(&topic, &destination.partitions, self.key.as_deref())?;
+        let encoded = self.encode(&destination).await?;
+        let Destination { port, survives, .. } = destination;
         let ClientPort { channel, address } = port;
         let mut producers = ProducerServiceClient::new(channel);
         let create = ProducerRequest {
@@ -135,10 +171,7 @@ impl Publish {
         };
         let producer = call(producers.create_producer(create)).await;
         let producer = producer.map_err(|status| client_error(&context, &status))?;
-        let bytes = payload.len() as u64;
-        let now = flags::now().0;
-        let due = delay_ms.map(|ms| u128::from(now) + u128::from(ms));
-        attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
+        let bytes = encoded.payload.len() as u64;
         let message = StreamMessage {
             request_id: 2,
             msg_id: Some(MsgId {
@@ -147,13 +180,13 @@ impl Publish {
                 broker_addr: address,
                 topic_offset: 0,
             }),
-            payload: payload.into(),
-            schema_id: codec.as_ref().map(|codec| codec.id),
-            schema_version: codec.as_ref().map(|codec| codec.version),
-            publish_time: now,
+            payload: encoded.payload,
+            schema_id: encoded.schema_id,
+            schema_version: encoded.schema_version,
+            publish_time: encoded.publish_time,
             producer_name: PRODUCER.to_owned(),
-            attributes,
-            routing_key: self.key,
+            attributes: encoded.attributes,
+            routing_key: encoded.routing_key,
             ..StreamMessage::default()
         };
         let mut request = session.request(message);

@@ -4,7 +4,7 @@ use super::navigation::{List, SECTION, Scope, key_path, list_path, tree_path};
 use super::status::{label, short_detail, task_chip};
 use super::{actions, held, output, timeline, traceback, value};
 use crate::admin::OpResult;
-use crate::display::{bytes, time};
+use crate::display::{bytes, sentence, time};
 use crate::layout::ConsolePage;
 use crate::links::{self, base_topic, task_path};
 use crate::model::{Message, ReplayPreview, Task, TaskDetails};
@@ -14,7 +14,7 @@ use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::{TaskState, result_error_type};
+use danube_ops::tasks::{TaskRef, TaskState, result_error_type, untaken_warning};
 use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
@@ -52,8 +52,10 @@ pub(super) async fn show(
         }
     };
     let queue = base_topic(first.topic());
+    // The page of a name follows it to each successor.
+    let is_name = matches!(id.parse(), Ok(TaskRef::Name(_)));
     let page = ConsolePage {
-        title: first.id.clone(),
+        title: if is_name { id.to_owned() } else { first.id.clone() },
         section: SECTION,
         breadcrumbs: vec![
             ("Tasks".to_owned(), SECTION.to_owned()),
@@ -62,7 +64,7 @@ pub(super) async fn show(
         commands: vec![command],
         ..ConsolePage::default()
     };
-    if data.tasks.iter().all(|task| task.state().has_ended()) {
+    if !is_name && data.tasks.iter().all(|task| task.state().has_ended()) {
         return Ok(ConsolePage { body: content, is_final: true, ..page });
     }
     if steps.is_some() {
@@ -80,7 +82,7 @@ fn explain_id(problem: ConsoleError) -> ConsoleError {
     }
     problem.with_remedy(
         "a task ID is a queue and an offset, such as `emails@17`, or `emails-part-0@17` if the \
-         queue has partitions",
+         queue has partitions; a named task is `emails@name:order-42`",
     )
 }
 
@@ -152,11 +154,19 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
         ("Deduplication key", &task.dedup_key),
     ];
     html! {
+        @if let Some(warning) = untaken_warning(&task.untaken_signals) {
+            p.notice.warn { (sentence(&warning)) }
+        }
         div.why {
             p.because {
                 (task_chip(task)) @if let Some(detail) = short_detail(task) { " " (detail) }
             }
             dl.facts {
+                @if let Some(name) = &task.task_name {
+                    @let holder = format!("{}@name:{name}", base_topic(task.topic()));
+                    div { dt { "Name" } dd { a href=(task_path(&holder)) { (name) } } }
+                    div { dt { "ID" } dd { a href=(here) { (task.id) } } }
+                }
                 @if let Some(name) = &task.subscription {
                     div { dt { "Subscription" } dd { (links::subscription(task.topic(), name)) } }
                 }
@@ -181,6 +191,12 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
                 }
                 @if let Some(retry) = &task.retried_as {
                     div { dt { "Retried as" } dd { a href=(task_path(retry)) { (retry) } } }
+                }
+                @if let Some(next) = &task.continued_as {
+                    div { dt { "Continued as" } dd { a href=(task_path(next)) { (next) } } }
+                }
+                @if let Some(first) = &task.first_task {
+                    div { dt { "First task" } dd { a href=(task_path(first)) { (first) } } }
                 }
                 @if let Some(original) = &task.duplicate_of {
                     div { dt { "Duplicate of" } dd { a href=(task_path(original)) { (original) } } }
@@ -247,7 +263,7 @@ fn outcome(task: &Task) -> Markup {
         } @else if task.is_expired {
             h2 { "Result" }
             p.quiet { "The result or error of this task is no longer stored." }
-        } @else if task.state() == TaskState::Done {
+        } @else if task.state() == TaskState::Done && task.continued_as.is_none() {
             h2 { "Result" }
             p.quiet { "The task returned no result." }
         }

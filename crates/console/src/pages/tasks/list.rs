@@ -23,7 +23,7 @@ use serde_json::json;
 
 /// Number of topics considered as suggestions when a search names no queue.
 const SUGGESTIONS: u32 = 20;
-/// Number of bytes of a key that a row shows.
+/// Number of bytes of a key or a name that a row shows.
 const SHOWN_KEY_LEN: usize = 48;
 
 pub(super) async fn show(
@@ -135,7 +135,7 @@ pub(super) fn search_form(list: List, scope: Scope<'_>) -> Markup {
                 placeholder="approval" autocapitalize="none" spellcheck="false";
             }
             div {
-                label for="task-id" { "Task ID or tree" }
+                label for="task-id" { "Task ID, name or tree" }
                 input #task-id type="search" name="id" placeholder="emails@17" autocapitalize="none"
                 spellcheck="false";
             }
@@ -184,7 +184,7 @@ pub(super) fn gaps(tasks: &Tasks) -> Markup {
     html! { @for gap in &tasks.gaps { p.quiet { (sentence(&gap.replace('`', ""))) } } }
 }
 
-fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
+pub(super) fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
     let columns = ["Task", "State", "Key", "Worker", "Since (UTC)", "#Waited", "#Ran", "Actions"];
     html! {
         @if tasks.tasks.is_empty() {
@@ -206,11 +206,15 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
         tr {
             th scope="row" {
                 a.whole[fits_a_column(&task.id)] href=(task_path(&task.id)) { (task.id) }
+                @if let Some(name) = &task.task_name {
+                    span.under { code { (excerpt(name, SHOWN_KEY_LEN)) } }
+                }
                 @if let Some(subscription) = &task.subscription { span.under { (subscription) } }
             }
             td.chips data-label="State" {
                 (task_chip(task))
                 @if let Some(detail) = short_detail(task) { span.under { (detail) } }
+                @if !task.untaken_signals.is_empty() { span.under { "has untaken signals" } }
                 @if let Some(step) = task.failed_step() { span.under { "in step " q { (step) } } }
                 @if let Some(parent) = &task.deferred_by {
                     span.under { "deferred by " a href=(task_path(parent)) { (parent) } }

@@ -6,6 +6,7 @@ mod counts;
 pub(super) mod detail;
 mod held;
 mod list;
+mod named;
 mod navigation;
 pub(super) mod output;
 mod paging;
@@ -23,10 +24,11 @@ use crate::layout::ConsolePage;
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
+use danube_ops::tasks::TaskRef;
 use navigation::Scope;
 
 /// Builds the page that the query selects. The search field `id` takes a task ID, an offset in the
-/// selected queue, or the name of a tree. The field `queue` takes a task ID too.
+/// selected queue, or the name of a task or a tree. The field `queue` takes a task ID too.
 pub(super) async fn show(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -40,11 +42,19 @@ pub(super) async fn show(
         let scope = Scope { queue, key: request.query("key"), signal: request.query("signal") };
         return list::show(shared, request, scope).await;
     };
-    match queue {
-        _ if id.contains('@') => detail::show(shared, request, &shared.qualify(id)).await,
-        Some(queue) if id.parse::<u64>().is_ok() => {
-            detail::show(shared, request, &format!("{}@{id}", shared.qualify(queue))).await
+    // The spaces around a name are a part of it.
+    let typed = request.query("id").filter(|text| text.trim() == id).unwrap_or(id);
+    for task in [shared.qualify(typed.trim_start()), shared.qualify(id)] {
+        if task.parse::<TaskRef>().is_ok() {
+            return detail::show(shared, request, &task).await;
         }
-        _ => tree::show(shared, id, None).await,
+    }
+    if let Some(queue) = queue.filter(|_| id.parse::<u64>().is_ok()) {
+        return detail::show(shared, request, &format!("{}@{id}", shared.qualify(queue))).await;
+    }
+    match named::search(shared, request, queue, typed).await {
+        Some(page) => page,
+        None if id.contains('@') => detail::show(shared, request, &shared.qualify(id)).await,
+        None => tree::show(shared, id, None).await,
     }
 }

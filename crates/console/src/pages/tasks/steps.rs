@@ -19,10 +19,20 @@ pub(super) fn describe(task: &Task, step: &TaskStep) -> Markup {
             @if let Some(reason) = &step.detail { p { (held::reason(&capitalize(reason))) } }
         };
     }
+    if step.kind == "origin" {
+        return html! { strong.step { "Took over" } " from " (step.name) };
+    }
+    if let Some(next) = task.continued_as.as_ref().filter(|_| step.kind == "continue") {
+        return html! { strong.step { "Continued" } " as " (next) };
+    }
     let is_timer = step.kind == "sleep" || step.kind == "timer";
     let has_failed = step.is_failure || step.kind == "try";
     let is_error = step.is_failure && !step.is_tolerated;
-    let kind = if step.kind == "try" || step.kind == "key" { "step" } else { &step.kind };
+    let kind = match step.kind.as_str() {
+        "try" | "key" => "step",
+        "unwait" => "wait",
+        kind => kind,
+    };
     html! {
         strong.step {
             (capitalize(kind)) " " q { (step.name) }
@@ -56,6 +66,8 @@ fn deferred(task: &DeferredTask) -> Markup {
         p {
             "A task on " (links::topic(&task.topic)) ", if this one ends as " (task.on.join(" or "))
             @if task.is_pending { " " (chip(StatusLevel::Warn, "pending")) }
+            @if task.is_inherited { " " (chip(StatusLevel::Info, "inherited")) }
+            @if task.is_passed_on { " " (chip(StatusLevel::Info, "passed on")) }
             @match task.is_started {
                 Some(true) => { " " (chip(StatusLevel::Good, "started")) }
                 Some(false) => { " " (chip(StatusLevel::Info, "not needed")) }

@@ -48,7 +48,7 @@ pub(super) async fn show(
             (list::gaps(&data))
             p {
                 "A task ID is a queue and an offset, such as " code { "emails@17" }
-                ". Other text is the name of a tree."
+                ". Other text is the name of a task or a tree."
             }
         };
         let top = list::search_form(List::ALL, Scope::default());
@@ -63,6 +63,12 @@ pub(super) async fn show(
             (state_links(&data, &whole, state))
             @if data.states.keys().any(|state| !TaskState::from_name(state).has_ended()) {
                 (button(shared, cancel, &[("root", root)], &here, "Cancel this tree …"))
+            }
+        }
+        @if data.is_truncated {
+            p.notice.warn {
+                "The tree is cut short after " (count(data.tasks.len() as u64, "task", "tasks"))
+                ". The table and its times cover only these."
             }
         }
         (list::gaps(&data))
@@ -173,6 +179,7 @@ fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
     let progress = task.status.as_ref().filter(|_| task.state() == TaskState::Running);
     html! {
         @if let Some(failed) = &task.retry_of { span.remark { "retry of " (failed) } }
+        @if let Some(next) = &task.continued_as { span.remark { "continued as " (next) } }
         @if task.attempts > 1 { span.remark { (task.attempts) " attempts" } }
         @if let Some(progress) = progress { span.remark { (progress) } }
         @if let Some(detail) = short_detail(task).filter(|_| !is_usual) { span.remark { (detail) } }

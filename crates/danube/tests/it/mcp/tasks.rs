@@ -55,6 +55,26 @@ async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_starts_signals_finds_and_cancels_a_task_by_its_name() {
+    let (node, _client) = start().await;
+    let mut mcp = Mcp::start(&node, &["--toolset", "tasks"]);
+    let name = "jobs@name:order 42";
+    let started = mcp.ok("signal_task", &json!({"task": name, "name": "paid", "start": [1, 2]}));
+    assert_eq!(started["is_new"], true);
+    let submit = json!({"topic": "jobs", "message": "again", "task_name": "order 42"});
+    assert_eq!(mcp.ok("submit_task", &submit)["task"], started["task"]);
+
+    let mut large = json!({"task": name, "name": "scan", "value": ["x".repeat(1 << 20)]});
+    assert_eq!(mcp.call("signal_task", &large)["isError"], true);
+    large["allow_large"] = true.into();
+    mcp.ok("signal_task", &large);
+
+    let listed = mcp.ok("list_tasks", &json!({"task_name": "order 42"}));
+    assert_eq!(listed["tasks"][0]["id"], started["task"]);
+    assert_eq!(mcp.ok("cancel_task_tree", &json!({"root": name}))["root"], started["task"]);
+}
+
 fn submit(mcp: &mut Mcp, message: &str) -> Value {
     let handle =
         mcp.call("submit_task", &json!({"topic": "jobs", "message": message, "wait": "60s"}));

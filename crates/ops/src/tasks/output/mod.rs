@@ -103,7 +103,7 @@ impl GetOutput {
 
     /// Reads the stored output, and waits up to `wait` if there is none.
     async fn read(&self, session: &Session, wait: Duration) -> Result<TaskOutput, OpError> {
-        let task = self.task.id()?.to_string();
+        let task = self.task.parse()?.to_string();
         let mut collector = Collector::new(task.clone(), self.after.clone().unwrap_or_default());
         let mut client = session.tasks().await?;
         let catch_up = if wait.is_zero() { CATCH_UP } else { Duration::ZERO };

@@ -89,6 +89,9 @@ impl Collector {
 
     pub(super) fn add(&mut self, response: ReadOutputResponse) {
         self.output.has_ended |= response.has_ended;
+        if !response.next_after.is_empty() {
+            self.output.last_event = response.next_after;
+        }
         response.events.into_iter().for_each(|event| self.add_event(event));
     }
 

@@ -12,16 +12,26 @@ pub(super) struct Deferred {
     pub(super) topic: String,
     /// The ends of the task that start it.
     pub(super) on: Vec<String>,
-    /// Null until the task has ended, and while it is pending.
+    /// Null until the task has ended, and while it is pending or passed on.
     pub(super) is_started: Option<bool>,
     /// Whether it is due, while the publishing of what this task has deferred is failing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_pending: bool,
+    /// Whether an earlier task of the chain has deferred it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_inherited: bool,
+    /// Whether it now waits for the end of the task's successor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_passed_on: bool,
 }
 
 impl Deferred {
     /// Notes whether the end of `parent` has started it.
     pub(super) fn conclude(&mut self, parent: &Task) {
+        if !parent.continued_as.is_empty() {
+            self.is_passed_on = true;
+            return;
+        }
         let ends = EndSet::parse(&self.on).ok();
         let has_run =
             ends.is_some_and(|ends| ends.contains(ParentEnd::Unacked(EndReason::DeadLettered)));
@@ -37,9 +47,11 @@ impl Deferred {
             Some(true) => ": started",
             Some(false) => ": not needed",
             None if self.is_pending => ": pending",
+            None if self.is_passed_on => ": passed on",
             None => "",
         };
-        format!("to {} on {}{state}", self.topic, self.on.join(", "))
+        let inherited = if self.is_inherited { "inherited, " } else { "" };
+        format!("{inherited}to {} on {}{state}", self.topic, self.on.join(", "))
     }
 }
 

@@ -22,7 +22,7 @@ const LISTED_CHILDREN_MAX: usize = 5;
 const ERROR_LEN: usize = 200;
 const TRACEBACK_LEN: usize = 2_000;
 /// The tags with which the worker libraries record something other than a plain step or spawn.
-const TAGS: [&str; 9] = [
+const TAGS: [&str; 11] = [
     tag::SLEEP,
     tag::TIMER,
     tag::WAIT,
@@ -32,6 +32,8 @@ const TAGS: [&str; 9] = [
     tag::PATCH,
     tag::KEY,
     tag::RACE,
+    tag::CONTINUE,
+    tag::UNWAIT,
 ];
 /// The state of a child whose outcome the log does not have.
 const PENDING: &str = "pending";
@@ -59,7 +61,8 @@ pub(super) struct Step {
     is_cut: bool,
     /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
     /// (of a failed child), submit (children published with the ack), try (a failed one that is
-    /// repeated), defer, patch, race, accept (of changed code) or key (a new one, from a retry).
+    /// repeated), defer, patch, race, accept (of changed code), key (a new one, from a retry),
+    /// unwait (a wait gives its signal back), continue, or origin (named after the previous task).
     pub(super) kind: String,
     pub(super) name: String,
     /// When it was recorded.
@@ -153,6 +156,10 @@ impl Timeline {
         for entry in page.entries {
             self.entries_read += 1;
             match entry.kind.as_str() {
+                kind::SIGNAL if entry.tag == tag::ORIGIN => self.add_origin(entry),
+                _ if tag::of(&entry) == tag::VOID && !entry.on.is_empty() => {
+                    self.rows.push(Step::from(entry));
+                }
                 kind::SPAWN => self.add_spawn(entry),
                 kind::SPAWNED => {
                     for (child, id) in self.children(entry.index).iter_mut().zip(entry.children) {
@@ -166,8 +173,18 @@ impl Timeline {
                 }
                 _ if tag::of(&entry) == tag::FAILED => self.end = Some(entry),
                 _ if [tag::BEGIN, tag::VOID, tag::AGAIN].contains(&tag::of(&entry)) => {}
+                // The answer of `should_continue`, which is no call.
+                _ if entry.tag == "long" && entry.name == "log" => {}
                 _ => self.rows.push(Step::from(entry)),
             }
+        }
+    }
+
+    /// Adds a row for the task's predecessor. The entry's value is of use only to the broker.
+    fn add_origin(&mut self, entry: StepEntry) {
+        if !entry.task.is_empty() {
+            let name = entry.task.clone();
+            self.rows.push(Step::from(StepEntry { name, value: Vec::new(), ..entry }));
         }
     }
 
@@ -212,6 +229,13 @@ impl Timeline {
 
     /// Keeps the last `shown` rows. `failure` says why the log was not read to its end.
     pub(super) fn finish(mut self, task: &Task, shown: usize, failure: Option<String>) -> Steps {
+        if task.first_task.is_empty() {
+            // A retry defers these again when it reaches them.
+            self.rows.retain(|step| !step.deferred.as_ref().is_some_and(|task| task.is_inherited));
+        }
+        if let Some(step) = self.rows.iter_mut().rfind(|step| step.kind == tag::CONTINUE) {
+            step.detail = text(task.continued_as.clone()).map(|id| format!("as {id}"));
+        }
         failures::classify(&mut self.rows, task, self.end.as_ref());
         for deferred in self.rows.iter_mut().filter_map(|step| step.deferred.as_mut()) {
             deferred.conclude(task);
@@ -240,7 +264,7 @@ impl Timeline {
 impl From<StepEntry> for Step {
     fn from(mut entry: StepEntry) -> Step {
         let is_signal = entry.kind == kind::SIGNAL;
-        let tags = if is_signal { &[tag::ACCEPT] } else { TAGS.as_slice() };
+        let tags = if is_signal { &[tag::ACCEPT, tag::ORIGIN] } else { TAGS.as_slice() };
         let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
         let is_free_text = entry.tag == tag::TRY && !json["try"].is_u64();
         let kind = if !entry.on.is_empty() {
@@ -268,6 +292,7 @@ impl From<StepEntry> for Step {
                 Some(call) => format!("won by {call}"),
                 None => format!("won by branch {}", json["index"]),
             }),
+            tag::UNWAIT => Some("gave its signal back".to_owned()),
             tag::KEY => Some("has a new idempotency key".to_owned()),
             tag::ACCEPT => Some(String::from_utf8_lossy(&entry.value).into_owned()),
             _ => length_ms.map(|ms| format!("until {}", time(entry.at.saturating_add(ms)))),
@@ -291,6 +316,8 @@ impl From<StepEntry> for Step {
                 on: entry.on,
                 is_started: None,
                 is_pending: false,
+                is_inherited: entry.tag == tag::VOID && entry.attempt == 0,
+                is_passed_on: false,
             }),
             kind,
             name: entry.name,

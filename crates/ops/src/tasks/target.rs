@@ -1,0 +1,79 @@
+//! Finds the task or the tree that an argument names.
+
+use super::{TopicScopeArg, find, find_one, log_error};
+use crate::args::topic_name;
+use crate::channel::call;
+use crate::error::OpError;
+use crate::session::Session;
+use danube_core::task::{TaskId, TaskRef};
+use danube_wire::proto::task::{ListTasksRequest, ResolveTaskRequest};
+
+/// The task that an operation acts on.
+#[derive(Debug, clap::Args)]
+pub(super) struct TaskArg {
+    /// Task ID such as jobs@17, or jobs@name:order-42
+    #[arg(value_name = "TASK")]
+    pub(super) task: String,
+}
+
+impl TaskArg {
+    pub(super) fn parse(&self) -> Result<TaskRef, OpError> {
+        let qualified = match self.task.split_once('@') {
+            Some((topic, rest)) => format!("{}@{rest}", topic_name(topic)?),
+            None => self.task.clone(),
+        };
+        Ok(qualified.parse()?)
+    }
+
+    /// Returns the given ID, or that of the task which has the given name now.
+    pub(super) async fn id(&self, session: &Session) -> Result<TaskId, OpError> {
+        let task = self.parse()?;
+        if let TaskRef::Id(id) = task {
+            return Ok(id);
+        }
+        let request = ResolveTaskRequest { task: task.to_string() };
+        let found = call(session.tasks().await?.resolve_task(request)).await;
+        let found = found.map_err(|status| log_error("the name cannot be resolved", &status))?;
+        Ok(found.task.parse()?)
+    }
+}
+
+/// Replaces a root such as `jobs@name:order-42` by the ID of that task. The root of a tree is free
+/// text, so without such a task it may still be a tree's.
+pub(super) async fn resolve_named_root(
+    session: &Session,
+    root: &str,
+    within: &TopicScopeArg,
+) -> Result<String, OpError> {
+    let task = TaskArg { task: root.to_owned() };
+    if !matches!(task.parse(), Ok(TaskRef::Name(_))) {
+        return Ok(root.to_owned());
+    }
+    match task.id(session).await {
+        Ok(id) => Ok(id.to_string()),
+        Err(_) if is_tree(session, root, within).await.unwrap_or(false) => Ok(root.to_owned()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.
+pub(super) async fn resolve_root(
+    session: &Session,
+    root: &str,
+    within: &TopicScopeArg,
+) -> Result<String, OpError> {
+    let task = TaskArg { task: root.to_owned() };
+    if let Ok(TaskRef::Id(id)) = task.parse()
+        && !root.starts_with('/')
+        && find_one(session, &id).await.is_ok()
+        && !is_tree(session, root, within).await?
+    {
+        return Ok(id.to_string());
+    }
+    Ok(root.to_owned())
+}
+
+async fn is_tree(session: &Session, root: &str, within: &TopicScopeArg) -> Result<bool, OpError> {
+    let request = ListTasksRequest { root: root.to_owned(), limit: 1, ..within.request()? };
+    Ok(!find(session, request).await?.tasks.is_empty())
+}
