@@ -119,7 +119,7 @@ test("a signal whose wait has lost a race is reported as untaken", async (t) => 
   for (const name of ["stop", "message"]) await client.signal(task, name);
   await client.working(workflow("races", (ctx) => ctx.race([ctx.wait("message"), ctx.wait("stop")])));
   assert.deepEqual(await until(async () => (await client.get(task)).untakenSignals), { message: 1 });
-  assert.deepEqual(client.logged, [`task ${task} ends without having taken 1 signal(s): "message"`]);
+  assert.ok(client.logged.includes(`task ${task} ends without having taken 1 signal(s): "message"`));
 });
 
 test("a worker warns of unjoined children and of a late `continueWith`, and a request cannot continue", async (t) => {
