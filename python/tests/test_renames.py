@@ -1,43 +1,10 @@
-"""Which step names are found in a workflow's source, and which of their changes hold an interrupted task."""
+"""Which changes of a workflow's step names hold an interrupted task."""
 
-import importlib
 import json
-import sys
-import tempfile
 import unittest
-from pathlib import Path
-from unittest.mock import patch
 
 from danube_tasks._steps.renames import ENTRY_NAME, Renames
 from danube_tasks._wire import StepEntry
-
-HELPERS = """
-from enum import StrEnum
-
-class Names(StrEnum):
-    SHIP = "ship"
-
-def run(ctx, name):
-    ctx.step("audit", int)
-    ctx.step(name, int)
-"""
-FLOW = """
-from danube_tasks import workflow
-from order_helpers import Names, run
-
-@workflow("orders")
-def flow(ctx):
-    # ctx.step("comment", int)
-    ctx.step(Names.SHIP, int)
-    ctx.step(LATER, int)
-    ctx.step("yes" if ctx.data else "no", int)
-    ctx.step(f"pay {ctx.data}", int)
-    ctx.step("pay " + ctx.data, int)
-    ctx.step("pay {who}".format(who=ctx.data), int)
-    run(ctx, "wrapped")
-
-LATER = "later"
-"""
 
 
 def renames_after(versions, names, attempt):
@@ -46,21 +13,12 @@ def renames_after(versions, names, attempt):
     renames.names = tuple(names)
     renames.attempt = attempt
     for index, (listed, listed_in) in enumerate(versions):
-        value = json.dumps({"names": list(listed)}).encode()
+        value = json.dumps({"names": list(listed), "language": "python"}).encode()
         renames.add(StepEntry(tag="again", name=ENTRY_NAME, value=value, index=index, position=index + 1, attempt=listed_in))
     return renames
 
 
 class StepNames(unittest.TestCase):
-    def test_names_are_read_at_the_import(self):
-        home = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        (home / "order_helpers.py").write_text(HELPERS)
-        (home / "order_flow.py").write_text(FLOW)
-        with patch.object(sys, "path", [str(home), *sys.path]), patch.dict(sys.modules):
-            flow = importlib.import_module("order_flow").flow
-        (home / "order_flow.py").write_text("")
-        self.assertEqual(flow._policy.names, ("audit", "later", "no", *3 * ["pay {}"], "ship", "wrapped", "yes", "{}"))
-
     def test_only_a_new_name_in_place_of_an_interrupted_one_is_held(self):
         cases = {
             "renamed": ([("ab", 1)], "ax", 2, "x"),

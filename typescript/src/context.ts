@@ -149,16 +149,16 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether the task has been parked and resumed. */
   get resumed(): boolean {
-    return this.#delivery.message.answer !== undefined;
+    return this.#readAnswer() !== undefined;
   }
 
   /** The value with which the task was last resumed. */
   get answer(): unknown {
-    return savedValue(this.#delivery.message.answer, this.#readInteger);
+    return savedValue(this.#readAnswer(), this.#readInteger);
   }
 
   get answerBytes(): Uint8Array | undefined {
-    return savedBytes(this.#delivery.message.answer);
+    return savedBytes(this.#readAnswer());
   }
 
   /** Reports a status, and saves up to 64 KiB for the next attempt. Resolves once that is as durable as the task. */
@@ -492,6 +492,12 @@ export class Context<T = unknown> extends StoredMessage<T> {
   /** @internal */
   abort(reason: Error): void {
     (this.#abort ??= new AbortController()).abort(reason);
+  }
+
+  #readAnswer() {
+    const { answer } = this.#delivery.message;
+    if (answer !== undefined && this.workflow) this.#ownSteps().run.log.path.frontier.answered();
+    return answer;
   }
 
   #ownSteps(): Steps {

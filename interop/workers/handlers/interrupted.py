@@ -1,6 +1,7 @@
 """Workflows whose worker is killed in a step. The scenario makes later versions by editing this text."""
 
 import asyncio
+import os
 from typing import Any
 
 from danube_tasks import Context, SyncContext, workflow
@@ -23,6 +24,23 @@ async def main(ctx: Context[str]) -> None:
         await asyncio.gather(ctx.step(f"pay {ctx.data}", effect, ctx), ctx.step("audit", int))
     elif ctx.data == "unchanged":
         await ctx.step("pack", effect, ctx)
+    elif ctx.data == "variable":
+        await ctx.step(os.environ.get("STEP", "old"), effect, ctx)
+    elif ctx.data == "slept":
+        await ctx.step("before sleep", int)
+        await ctx.sleep("nap", "1ms")
+        await ctx.step(BOOK, effect, ctx)
+    elif ctx.data == "joined":
+        await ctx.step("before join", int)
+        await ctx.join([await ctx.spawn("child", QUEUE, "unchanged")])
+        await ctx.step(BOOK, int)
+    elif ctx.data == "asking":
+        await ctx.step("before park", int)
+        if not ctx.resumed:
+            await ctx.park("approve")
+        await ctx.step(BOOK, int)
+    elif ctx.data == "both":
+        await asyncio.gather(ctx.step("label", effect, ctx), ctx.step(BOOK, effect, ctx), ctx.wait("go"))
     else:
         await ctx.step("prepare", int)
         await ctx.wait("go")

@@ -171,6 +171,7 @@ class Context(Generic[T]):
     @property
     def resumed(self) -> bool:
         """Whether it has been parked."""
+        self._note_answer()
         return PREFIX + "answer-b64" in self.attributes
 
     @property
@@ -180,7 +181,12 @@ class Context(Generic[T]):
 
     @property
     def answer_bytes(self) -> bytes | None:
+        self._note_answer()
         return self._saved("answer-b64")
+
+    def _note_answer(self) -> None:
+        if self._steps and PREFIX + "answer-b64" in self.attributes:
+            self._steps.path.frontier.answered()
 
     @property
     def root(self) -> str:

@@ -99,6 +99,7 @@ export class StepRun {
         });
       }
       this.#loadedLength ??= this.log.nextIndex;
+      this.log.path.frontier.loaded = this.#loadedLength;
       this.#warnedLevel ??= this.log.usage.warningLevel;
       return await work();
     } finally {

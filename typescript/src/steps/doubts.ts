@@ -7,13 +7,19 @@ export class Doubts {
   #hasRunStep = false;
   #hasReportedSkip = false;
   #changesSeen = 0;
+  readonly #reportedRenames = new Set<string>();
 
   constructor(private readonly run: StepRun) {}
 
   warnBefore(call: PathCall): void {
     const { host, owner } = this.run;
     if (!owner.workflow() || host.dryRun || !hasEffect(call.kind)) return;
-    for (const doubt of [this.#skippedCall(call), this.#changedArguments(), this.#lostAttempt(call)]) {
+    for (const doubt of [
+      this.#skippedCall(call),
+      this.#changedArguments(),
+      this.#lostAttempt(call),
+      this.#renamedStep(call),
+    ]) {
       if (doubt) host.warn(`task ${owner.id} runs \`${call.name}\` ${doubt}`);
     }
   }
@@ -40,11 +46,20 @@ export class Doubts {
     return undefined;
   }
 
+  #renamedStep(call: PathCall): string | undefined {
+    const rename = this.run.log.path.unprovenRename(call);
+    if (!rename || this.#reportedRenames.has(rename.reason)) return undefined;
+    this.#reportedRenames.add(rename.reason);
+    return `and no longer has ${rename.old}; if a delivery was interrupted in that step, it runs again with another key`;
+  }
+
   #lostAttempt(call: PathCall): string | undefined {
     if (this.#hasRunStep || call.kind !== "step") return undefined;
     this.#hasRunStep = true;
-    const { log, owner } = this.run;
-    if (log.path.hasEntries(call) || !log.mayHaveLostStep(owner.attempt)) return undefined;
+    const { log, host, owner } = this.run;
+    // A test restarts the handler after each step.
+    const isInterrupted = !host.simulation && log.path.followsInterruption(call);
+    if (log.path.hasEntries(call) || !(isInterrupted || log.mayHaveLostStep(owner.attempt))) return undefined;
     return "after an attempt that ended without a record; if it began there under another name, its key has changed";
   }
 }

@@ -11,7 +11,7 @@ import { valueLenMax } from "../values/sizes.js";
 import { failureOf, framesOf, reasonOf } from "../workers/outcome.js";
 import { type Call, throwIfCancelled } from "./call.js";
 import { fingerprintOf, hashIn, targetOf } from "./fingerprint.js";
-import { ENTRY_NAME } from "./renames.js";
+import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { fieldsOf } from "./replay.js";
 import type { CallTracker } from "./tracker.js";
 import { backoffAfter, checkTryOptions, policyOf, type TryPolicy } from "./tries.js";
@@ -89,11 +89,15 @@ export class StepFunctions {
   }
 
   /** Resolves once the log lists the step names of the running code. */
-  async #recordNames(): Promise<void> {
+  async #recordNames(call: Call): Promise<void> {
     const { run } = this.calls;
     const { renames } = run.log.path;
     if (!renames.needsEntry()) return;
-    const value = encode({ names: renames.running().names });
+    const value = encode({
+      names: renames.running().names,
+      language: LANGUAGE,
+      follows_interruption: run.log.path.followsInterruption(call),
+    });
     await run.writer.record(this.calls.flagged({ tag: "again", name: ENTRY_NAME, value }));
     run.check();
   }
@@ -124,7 +128,7 @@ export class StepFunctions {
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
       if (previous) run.writer.restartOutput(call.name);
       const number = previous ? 1 + (Number(fieldsOf(previous).try) || 1) : 1;
-      if (run.owner.workflow() && !run.host.simulation) await (this.#namesRecorded ??= this.#recordNames());
+      if (run.owner.workflow() && !run.host.simulation) await (this.#namesRecorded ??= this.#recordNames(call));
       if (this.#isShuttingDown) await this.#recordMarker(call);
       throwIfCancelled(call);
       const began = performance.now();

@@ -3,7 +3,8 @@
 // The rules and the texts of the reasons are those of the Python package.
 
 import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf } from "./fingerprint.js";
-import { Renames } from "./renames.js";
+import { Frontier } from "./frontier.js";
+import { type Rename, Renames } from "./renames.js";
 
 /** How many entries of a name are compared with a call whose arguments have changed. */
 const COMPARED_MAX = 200;
@@ -65,6 +66,9 @@ export class Path {
   /** The names of the calls that have taken an entry with other arguments. */
   readonly changedArguments: string[] = [];
   readonly renames = new Renames();
+  readonly frontier = new Frontier();
+  /** The new calls to which recorded entries alone have led. */
+  readonly #reachedBefore = new Set<PathCall>();
   #firstFailure = Infinity;
   readonly #recorded = new Map<string, RecordedCall>();
   readonly #asked = new Set<string>();
@@ -157,7 +161,7 @@ export class Path {
       if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
         this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
-    }
+    } else if (this.frontier.wasReachedBefore) this.#reachedBefore.add(call);
     if (!this.#byArguments.size || !hashIn(call.fingerprint)) return;
     const key = this.#recordedArguments(call, recorded);
     const equals = this.#byArguments.get(key);
@@ -221,7 +225,16 @@ export class Path {
   /** Returns the reasons that hold any of the code's steps, because a lost attempt may have run it under another name. */
   possibleRenames(): string[] {
     const names = this.renames.arePossible ? this.renames.running().names : [];
-    return [...new Set(names)].flatMap((name) => this.#renameTo(name)?.reason ?? []);
+    return [...new Set(names)].flatMap((name) => this.#renameTo(name, false)?.reason ?? []);
+  }
+
+  followsInterruption(call: PathCall): boolean {
+    return this.#reachedBefore.has(call) && !this.isInserted(call);
+  }
+
+  unprovenRename(call: PathCall): Rename | undefined {
+    if (!this.renames.arePossible || call.kind !== "step" || this.hasEntries(call)) return undefined;
+    return this.#firstUnaccepted(this.renames.unproven(unnumbered(call.name), (old) => this.#hasStep(old)));
   }
 
   /** Finds a call and an entry with equal names and arguments, of which neither was matched with its equal. */
@@ -262,15 +275,21 @@ export class Path {
 
   #renameOf(call: PathCall): Divergence | undefined {
     const wouldRun = call.kind === "step" && call.cancelledAt === undefined && !this.hasEntries(call);
-    return wouldRun && this.renames.arePossible ? this.#renameTo(unnumbered(call.name)) : undefined;
+    if (!wouldRun || !this.renames.arePossible) return undefined;
+    return this.#renameTo(unnumbered(call.name), this.followsInterruption(call) && !this.#skippedBy(call));
   }
 
-  #renameTo(name: string): Divergence | undefined {
-    const isRecorded = (old: string) => this.#recorded.has(keyOf({ kind: "step", name: old }));
-    for (const { reason, listedAt } of this.renames.to(name, isRecorded)) {
-      if (listedAt >= (this.#accepted.get(reason) ?? 0)) return { reason, isAccepted: false };
-    }
-    return undefined;
+  #renameTo(name: string, followsInterruption: boolean): Divergence | undefined {
+    const rename = this.#firstUnaccepted(this.renames.to(name, (old) => this.#hasStep(old), followsInterruption));
+    return rename && { reason: rename.reason, isAccepted: false };
+  }
+
+  #firstUnaccepted(renames: Iterable<Rename>): Rename | undefined {
+    return [...renames].find(({ reason, listedAt }) => listedAt >= (this.#accepted.get(reason) ?? 0));
+  }
+
+  #hasStep(name: string): boolean {
+    return this.#recorded.has(keyOf({ kind: "step", name }));
   }
 
   #skip(move: Move): Divergence | undefined {

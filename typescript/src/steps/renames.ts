@@ -1,11 +1,14 @@
 // Decides whether a new step may be one that a lost attempt began under another name. It does no I/O.
 //
 // A worker that dies in a step leaves no record of it. The log therefore lists the step names of each version of the
-// code, before that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest.
+// code, before that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest,
+// or if its entries alone lead to a new step.
 
 export const ENTRY_NAME = "step names";
 /** Stands for a part of a name that only a run can tell. */
 export const COMPUTED = "{}";
+/** The packages find different names in the same workflow, so each reads only its own lists. */
+export const LANGUAGE = "typescript";
 /** More would not fit into a reason. */
 const SHOWN_MAX = 3;
 
@@ -18,36 +21,61 @@ export interface Code {
 
 type Version = Code & { index: number };
 
+export interface Rename {
+  reason: string;
+  /** The names that the step may have had, quoted. */
+  old: string;
+  /** The index of the entry with the old names. */
+  listedAt: number;
+}
+
+type IsRecorded = (name: string) => boolean;
+
 export class Renames {
   running: () => Code = () => ({ names: [], attempt: 1 });
   #latest: Version | undefined;
   #interrupted: Version[] = [];
+  /** The versions with other names than the running code. */
+  readonly #outdated: Version[] = [];
 
   get arePossible(): boolean {
-    return !!this.#latest && this.#interruptedBefore(this.running().attempt).length > 0;
+    return this.#outdated.length > 0;
   }
 
   /** Takes each list of the log once, in order. */
-  add(version: Version): void {
-    this.#interrupted = this.#interruptedBefore(version.attempt);
+  add(version: Version, followsInterruption: boolean): void {
+    this.#interrupted = this.#interruptedBefore(version.attempt, followsInterruption);
     this.#latest = version;
+    if (!this.#isRunning(version)) this.#outdated.push(version);
   }
 
   /** An entry renews the retries, so two versions that crash by turns must not write one each time. */
   needsEntry(): boolean {
     const { names } = this.running();
-    const isOwn = (version?: Version) => version?.names.join("\n") === names.join("\n");
-    return names.length > 0 && ![this.#latest, ...this.#interrupted].some(isOwn);
+    return names.length > 0 && ![this.#latest, ...this.#interrupted].some((version) => this.#isRunning(version));
   }
 
   /** Yields a reason for each interrupted version that lacks this name, and has one that is gone. */
-  *to(name: string, isRecorded: (name: string) => boolean): Generator<{ reason: string; listedAt: number }> {
-    const { names: own, attempt } = this.running();
+  to(name: string, isRecorded: IsRecorded, followsInterruption: boolean): Generator<Rename> {
+    return this.#since(this.#interruptedBefore(this.running().attempt, followsInterruption), name, isRecorded);
+  }
+
+  /** Does the same for every version, because the log does not show every interruption. */
+  *unproven(name: string, isRecorded: IsRecorded): Generator<Rename> {
+    for (const version of this.#outdated) yield* this.#since([version], name, isRecorded);
+  }
+
+  #isRunning(version: Version | undefined): boolean {
+    return version?.names.join("\n") === this.running().names.join("\n");
+  }
+
+  *#since(versions: Version[], name: string, isRecorded: IsRecorded): Generator<Rename> {
+    const own = this.running().names;
     const [written] = own.includes(name)
       ? [name]
       : own.filter((pattern) => fits(name, pattern)).sort((a, b) => b.length - a.length);
     if (written === undefined) return;
-    for (const { names, index } of this.#interruptedBefore(attempt)) {
+    for (const { names, index } of versions) {
       // A later version was held before it could run this step under another name.
       if (Math.max(count(names, written), count(names, name)) >= count(own, written)) return;
       const gone = [...new Set(names)]
@@ -56,17 +84,20 @@ export class Renames {
         .filter((old) => own.includes(old) || !isRecorded(old));
       if (!gone.length) continue;
       const shown = written === COMPUTED ? name : written;
-      const old = gone.slice(0, SHOWN_MAX).join("` or `");
+      const old = `\`${gone.slice(0, SHOWN_MAX).join("` or `")}\``;
       yield {
-        reason: `would run \`${shown}\`, but an interrupted attempt may have run it as \`${old}\``,
+        reason: `would run \`${shown}\`, but an interrupted attempt may have run it as ${old}`,
+        old,
         listedAt: index,
       };
     }
   }
 
-  #interruptedBefore(attempt: number): Version[] {
+  #interruptedBefore(attempt: number, followsInterruption: boolean): Version[] {
     const latest = this.#latest;
-    return latest && (latest.attempt !== attempt || !attempt) ? [...this.#interrupted, latest] : this.#interrupted;
+    return latest && (followsInterruption || latest.attempt !== attempt || !attempt)
+      ? [...this.#interrupted, latest]
+      : this.#interrupted;
   }
 }
 

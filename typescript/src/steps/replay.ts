@@ -6,7 +6,7 @@ import type { Indexed, LogEntry, LogPage, NewStep, StepWait } from "../transport
 import { decode, JSON_TYPE, textOf } from "../values/codec.js";
 import { Path } from "./path.js";
 import { RaceResults } from "./race-results.js";
-import { ENTRY_NAME } from "./renames.js";
+import { ENTRY_NAME, LANGUAGE } from "./renames.js";
 import { ENTRIES_MAX, LogUsage } from "./usage.js";
 
 export type Tag =
@@ -258,9 +258,10 @@ export class StepLog {
 
   #addNames(entry: Recorded): void {
     const { renames } = this.path;
-    const { names } = fieldsOf(entry);
+    const { names, language, follows_interruption } = fieldsOf(entry);
+    if (!Array.isArray(names) || language !== LANGUAGE) return;
     const attempt = entry.position ? (entry.attempt ?? 0) : renames.running().attempt;
-    if (Array.isArray(names)) renames.add({ names: names.map(String), index: entry.index, attempt });
+    renames.add({ names: names.map(String), index: entry.index, attempt }, follows_interruption === true);
   }
 
   #add(tag: string, name: string, entry: Recorded): void {

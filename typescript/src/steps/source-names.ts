@@ -2,40 +2,85 @@
 //
 // Node.js exposes no parser, so this searches the text. A false match holds nothing unless a step has a new name too.
 
-import { readFileSync } from "node:fs";
-import { dirname, resolve } from "node:path";
+import { readFileSync, realpathSync } from "node:fs";
+import { dirname, isAbsolute, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { byteLength } from "../values/codec.js";
 import { COMPUTED } from "./renames.js";
 import { NAME_LEN_MAX } from "./tracker.js";
 
 const NAMES_MAX = 500;
+const FILES_MAX = 100;
 const SUFFIXES = ["", ".js", ".ts", "/index.js", "/index.ts"];
+const CODE_FILE = /\.[cm]?[jt]sx?$/;
+/** How far a helper's `step` may be from its parameters, in characters. */
+const HELPER_LEN_MAX = 2_000;
+const CALLEE_LEN_MAX = 100;
 
-const LITERAL = /"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|`[^`\n]*`/.source;
-/** A call of `step` with the beginning of its first argument, or a call with `ctx` and a literal. */
-const CALL = new RegExp(
-  String.raw`\.step(?:<[^()]*>)?\(\s*(${LITERAL}|[\w$.]+)\s*(,?)|\(\s*ctx\d*\s*,\s*(${LITERAL})`,
-  "g",
-);
-const CHOICE = new RegExp(String.raw`\.step\([^,?;]+\?\s*(${LITERAL})\s*:\s*(${LITERAL})\s*,`, "g");
+// Repetitions are bounded, because a bundle may have megabytes in one string.
+const LITERAL = /"(?:[^"\\\n]|\\.){0,999}"|'(?:[^'\\\n]|\\.){0,999}'|`[^`\n]{0,999}`/.source;
+const STEP = /\.step(?:<[^()]{0,999}>)?\(\s*/.source;
+/** A call of `step` with the beginning of its first argument. */
+const CALL = new RegExp(String.raw`${STEP}(${LITERAL}|[\w$.]+)\s*(,?)`, "g");
+const CHOICE = new RegExp(String.raw`\.step\([^,?;]{1,999}\?\s*(${LITERAL})\s*:\s*(${LITERAL})\s*,`, "g");
+/** The literal of a call, or the parameter of a definition, that follows `ctx`. */
+const AFTER_CONTEXT = new RegExp(String.raw`\(\s*ctx\d*(?::[^,()]{1,99})?\s*,\s*(?:(${LITERAL})|(\w+))`, "g");
+/** The name of a function, in the text before its parenthesis. */
+const CALLEE = /\b(\w+)\)?(?:\s*[=:]\s*(?:async\s*)?(?:function\s*)?)?(?:<[^()]*>)?$/;
 const COMMENT = /^[ \t]*(?:\/\/.*|\/\*[^]*?\*\/)|[ \t]\/\/ .*/gm;
 const IMPORT = /\b(?:from|import|require)[\s(]*["'](\.\.?\/[^"'\n]*)["']/g;
 const REEXPORT = /\bexport\s*(?:\*|\{[^}]*\})\s*from\b/;
 
 type AnyFunction = (...args: never[]) => unknown;
 
-interface Source {
-  file: string;
-  text: string;
+/** The files that were read in this tick, by path. The workflows of a bundle share one. */
+const sourcesByPath = new Map<string, Source | undefined>();
+
+/** What a text says about the names of steps. */
+class Source {
+  /** The beginning of the first argument of each `step`, and whether that is all of it. */
+  readonly steps: { argument: string; isWhole: boolean }[];
+  /** The functions that name a step after the parameter which follows `ctx`. */
+  readonly helpers: string[] = [];
+  readonly calls: { callee: string; literal: string }[] = [];
+  readonly specifiers: string[];
+  readonly mayLeadToSteps: boolean;
+  readonly #text: string;
+  readonly #constants = new Map<string, string | undefined>();
+
+  constructor(
+    readonly file: string,
+    code: string,
+  ) {
+    const text = code.replace(COMMENT, "");
+    this.#text = text;
+    const steps = text.replace(CHOICE, ".step($1, .step($2,").matchAll(CALL);
+    this.steps = [...steps].map(([, argument = "", comma]) => ({ argument, isWhole: !!comma }));
+    for (const match of text.matchAll(AFTER_CONTEXT)) {
+      const [, literal, parameter = ""] = match;
+      const callee = CALLEE.exec(text.slice(Math.max(0, match.index - CALLEE_LEN_MAX), match.index))?.[1];
+      if (!callee) continue;
+      if (literal) this.calls.push({ callee, literal });
+      else if (namesStep(parameter, text.slice(match.index, match.index + HELPER_LEN_MAX))) this.helpers.push(callee);
+    }
+    this.specifiers = [...text.matchAll(IMPORT)].map(([, specifier = ""]) => specifier);
+    this.mayLeadToSteps = this.steps.length > 0 || this.calls.length > 0 || REEXPORT.test(text);
+  }
+
+  /** Returns the literal behind `CHARGE`, `STEPS.charge` or `Step.Charge`. */
+  constant(expression: string): string | undefined {
+    if (!this.#constants.has(expression))
+      this.#constants.set(expression, definitionOf(expression)?.exec(this.#text)?.[1]);
+    return this.#constants.get(expression);
+  }
 }
 
 /** Call it within `declare`, and not later: a deploy may replace the files of a running process. */
 export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[] {
-  const texts = textsFrom(callerOf(declare));
-  const inFiles = texts.flatMap((text) => namesIn(text, texts));
+  const sources = sourcesFrom(callerOf(declare));
+  const inFiles = sources.flatMap((source) => namesIn(source, sources));
   // The handler may come from a file that was not found.
-  const inHandler = namesIn(String(handler).replace(COMMENT, ""), texts).filter((name) => !inFiles.includes(name));
+  const inHandler = namesIn(new Source("", String(handler)), sources).filter((name) => !inFiles.includes(name));
   return [...inHandler, ...inFiles].slice(0, NAMES_MAX).sort();
 }
 
@@ -52,24 +97,38 @@ function callerOf(callee: AnyFunction): string {
   }
 }
 
-function textsFrom(path: string): string[] {
-  const home = path ? read(path) : undefined;
+function sourcesFrom(path: string): Source[] {
+  const home = isAbsolute(path) ? sourceAt(path) : undefined;
   if (!home) return [];
-  const texts = new Map([[home.file, home.text]]);
-  for (const [file, text] of texts) {
-    if (file !== home.file && text.search(CALL) < 0 && !REEXPORT.test(text)) continue;
-    for (const [, specifier = ""] of text.matchAll(IMPORT)) {
-      const imported = read(resolve(dirname(file), specifier));
-      if (imported) texts.set(imported.file, imported.text);
+  const sources = new Map([[home.file, home]]);
+  const followed = [home];
+  for (const { file, specifiers } of followed) {
+    for (const specifier of specifiers) {
+      const imported = sourceAt(resolve(dirname(file), specifier));
+      if (!imported || sources.has(imported.file)) continue;
+      sources.set(imported.file, imported);
+      if (imported.mayLeadToSteps) followed.push(imported);
+      if (followed.length === FILES_MAX) return [...sources.values()];
     }
   }
-  return [...texts.values()];
+  return [...sources.values()];
+}
+
+function sourceAt(path: string): Source | undefined {
+  if (!sourcesByPath.size) {
+    process.nextTick(() => {
+      sourcesByPath.clear();
+    });
+  }
+  if (!sourcesByPath.has(path)) sourcesByPath.set(path, read(path));
+  return sourcesByPath.get(path);
 }
 
 function read(path: string): Source | undefined {
-  for (const file of [...SUFFIXES.map((suffix) => path + suffix), path.replace(/js$/, "ts")]) {
+  const candidates = [...SUFFIXES.map((suffix) => path + suffix), path.replace(/js$/, "ts")];
+  for (const file of candidates.filter((candidate) => CODE_FILE.test(candidate))) {
     try {
-      return { file, text: readFileSync(file, "utf8").replace(COMMENT, "") };
+      return new Source(realpathSync(file), readFileSync(file, "utf8"));
     } catch {
       // It may have the next suffix.
     }
@@ -77,22 +136,35 @@ function read(path: string): Source | undefined {
   return undefined;
 }
 
-function namesIn(text: string, texts: string[]): string[] {
-  const withoutChoices = text.replace(CHOICE, ".step($1, .step($2,");
-  const names = [...withoutChoices.matchAll(CALL)].map(([, first = "", comma, afterContext]) => {
-    if (afterContext) return patternOf(afterContext);
-    const literal = /^["'`]/.test(first) ? first : constantOf(first, [text, ...texts]);
-    return literal ? patternOf(literal) + (comma ? "" : COMPUTED) : COMPUTED;
+function namesIn(source: Source, all: Source[]): string[] {
+  const names = source.steps.map(({ argument, isWhole }) => {
+    const literal = /^["'`]/.test(argument)
+      ? argument
+      : [source, ...all].find((other) => other.constant(argument))?.constant(argument);
+    return literal ? patternOf(literal) + (isWhole ? "" : COMPUTED) : COMPUTED;
   });
+  for (const { callee, literal } of source.calls) {
+    // The literal for any other function may be a secret.
+    if ([source, ...all].some(({ helpers }) => helpers.includes(callee))) names.push(patternOf(literal));
+  }
   return names.filter((name) => name && byteLength(name) <= NAME_LEN_MAX);
 }
 
-/** Returns the literal behind `CHARGE`, `STEPS.charge` or `Step.Charge`. */
-function constantOf(expression: string, texts: string[]): string | undefined {
-  const name = /\w+$/.exec(expression)?.[0];
-  if (!name || !/\b[A-Z]/.test(expression)) return undefined;
-  const definition = new RegExp(String.raw`\b${name}(?:"\]|: string)?\s*[=:]\s*(${LITERAL})`);
-  return texts.map((text) => definition.exec(text)?.[1]).find(Boolean);
+/** Whether the function at the beginning of a text has the parameter in the name of a step. */
+function namesStep(parameter: string, text: string): boolean {
+  const [body = ""] = text.split(/\n[\w}]/, 1);
+  return new RegExp(String.raw`${STEP}(?:[^,]*(?:\$\{|\+\s*))?${parameter}\b`).test(body);
+}
+
+/** A minifier gives its short names to many unrelated values, so they are not looked up. */
+function definitionOf(expression: string): RegExp | undefined {
+  const [, owner, member = ""] = /\b([A-Z]\w{2,})\.(\w+)$/.exec(expression) ?? [];
+  if (owner) {
+    const opening = String.raw`\b${owner}\b(?:\["|[^.,;{}\n]{0,99}(?:\.freeze\()?\{[^}]{0,9999}?\b)`;
+    return new RegExp(String.raw`${opening}${member}(?:"\])?\s*[=:]\s*(${LITERAL})`);
+  }
+  const name = /\b[A-Z]\w{2,}$/.exec(expression)?.[0];
+  return name ? new RegExp(String.raw`\b${name}(?:: string)?\s*=\s*(${LITERAL})`) : undefined;
 }
 
 function patternOf(literal: string): string {

@@ -168,6 +168,7 @@ export class CallTracker {
     throwIfCancelled(call);
     this.#returns++;
     this.#returnedAt = end[0];
+    this.run.log.path.frontier.returned(end);
     this.noteReturn(call);
   }
 

@@ -555,7 +555,7 @@ class Steps:
         if self._store.dry_run:
             await self._branches.until(lambda: Need(call.name))
         if self.path.renames.needs_entry() and self._store.is_durable and has_written_name(call):
-            await self.log.record_names()
+            await self.log.record_names(call)
         try:
             cause = await self._tries.run(call, function, policy)
         except Exception as error:

@@ -6,12 +6,14 @@ from .replay import Replay
 
 
 class Doubts:
-    def __init__(self, attempt: int, replay: Replay, late: LateBranches) -> None:
+    def __init__(self, attempt: int, replay: Replay, late: LateBranches, is_durable: bool) -> None:
         self._attempt = attempt
         self._replay = replay
         self._path = replay.path
         self._late = late
+        self._is_durable = is_durable
         self._has_run_step = False
+        self._reported_renames: set[str] = set()
         self._has_reported_skip = False
         self._changes_seen = 0
 
@@ -19,7 +21,8 @@ class Doubts:
         """Returns the ends of sentences that begin with "task ID runs NAME"."""
         if call.kind not in KINDS_WITH_EFFECTS:
             return []
-        return list(filter(None, (self._skipped_call(call), self._changed_arguments(), self._lost_attempt(call))))
+        doubts = (self._skipped_call(call), self._changed_arguments(), self._lost_attempt(call), self._renamed_step(call))
+        return list(filter(None, doubts))
 
     def _skipped_call(self, call: Call) -> str | None:
         """No rule can tell a call that was renamed, moved and changed from one call removed and another added."""
@@ -39,10 +42,18 @@ class Doubts:
                 return f"after `{name}` took an entry with other arguments; if a loop has changed its order, sort its items"
         return None
 
+    def _renamed_step(self, call: Call) -> str | None:
+        rename = self._path.unproven_rename(call)
+        if not rename or rename.new in self._reported_renames:
+            return None
+        self._reported_renames.add(rename.new)
+        return f"and no longer has {rename.old}; if a delivery was interrupted in that step, it runs again with another key"
+
     def _lost_attempt(self, call: Call) -> str | None:
         if self._has_run_step or call.kind != "step":
             return None
         self._has_run_step = True
-        if call.is_new and self._replay.may_have_lost_step(self._attempt):
+        # A test restarts the handler after each step.
+        if (self._is_durable and call.follows_interruption) or (call.is_new and self._replay.may_have_lost_step(self._attempt)):
             return "after an attempt that ended without a record; if it began there under another name, its key has changed"
         return None

@@ -33,7 +33,7 @@ class Gate:
         self._path = step_log.replay.path
         self._branches = branches
         self._late = branches.late
-        self._doubts = Doubts(attempt, step_log.replay, branches.late)
+        self._doubts = Doubts(attempt, step_log.replay, branches.late, store.is_durable)
         self.is_holding = False
         """Whether a hold waits for the running calls."""
         self._holds = holds

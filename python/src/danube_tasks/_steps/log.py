@@ -109,13 +109,13 @@ class StepLog:
                 step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
 
-    async def record_names(self) -> None:
+    async def record_names(self, call: Call) -> None:
         """Returns once the log lists the step names of the running code. Concurrent steps share one entry."""
         with self.lock:
             if self._has_sent_names:
                 stored = self._enqueue(None, 0)
             else:
-                step = json_step("again", ENTRY_NAME, {"names": self.replay.path.renames.names})
+                step = json_step("again", ENTRY_NAME, self.replay.path.renames.entry_value(call.follows_interruption))
                 step.is_workflow = True
                 stored = self._enqueue(step, step.ByteSize())
                 self._has_sent_names = True
@@ -186,6 +186,8 @@ class StepLog:
                     for entry in page.entries:
                         self.replay.add(entry)
                     if self.replay.seen >= page.len:
+                        if not self.is_loaded:
+                            self.replay.path.frontier.loaded = self.replay.next_index
                         self.replay.now, self.is_loaded = page.now, True
                         return
                 # Going on with a part of the log would run recorded steps again.

@@ -18,7 +18,8 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from .fingerprint import Signature, hash_in, is_alike, is_of_agent, is_reordered, signature_of
-from .renames import Renames
+from .frontier import Frontier
+from .renames import Rename, Renames
 
 START = -1
 """The mark before any call has returned."""
@@ -62,6 +63,12 @@ class Call:
     """Whether this run has had its result before, so that it does not move the mark."""
     stored_fingerprint: str = ""
     """`fingerprint` is only the hash by which the log knows its arguments."""
+    was_reached_before: bool = False
+    """Whether recorded entries alone have led to it."""
+
+    @property
+    def follows_interruption(self) -> bool:
+        return self.was_reached_before and self.is_new and not self.is_inserted
 
 
 def has_written_name(call: Call) -> bool:
@@ -117,6 +124,7 @@ class Path:
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Gives the recorded steps for which an agent must not go on, each with its reason."""
         self.renames = Renames()
+        self.frontier = Frontier()
         self._first_failure = math.inf
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
@@ -176,6 +184,7 @@ class Path:
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
         fingerprint = self._recorded_hash(kind, name, stored_fingerprint)
         call = self._asked[kind, name] = Call(kind, name, mark, fingerprint, stored_fingerprint=stored_fingerprint)
+        call.was_reached_before = self.frontier.was_reached_before
         if is_of_agent(stored_fingerprint):
             self._known_runs.add(stored_fingerprint)
         if recorded := self._recorded.get((kind, name)):
@@ -256,14 +265,25 @@ class Path:
                 return reason
         return None
 
-    def rename_to(self, name: str) -> str | None:
+    def rename_to(self, name: str, follows_interruption: bool = False) -> str | None:
         """Returns the reason that holds a new step with this name, if a lost attempt may have run it under another."""
-        renames = self.renames.to(name, lambda old: ("step", old) in self._recorded)
-        return next((reason for reason, listed_at in renames if listed_at >= self._accepted.get(reason, 0)), None)
+        rename = self._first_unaccepted(self.renames.to(name, self._has_step, follows_interruption))
+        return rename.reason if rename else None
+
+    def unproven_rename(self, call: Call) -> Rename | None:
+        if self.renames.are_possible and call.is_new and has_written_name(call):
+            return self._first_unaccepted(self.renames.unproven(unnumbered(call.name), self._has_step))
+        return None
+
+    def _first_unaccepted(self, renames: Iterator[Rename]) -> Rename | None:
+        return next((rename for rename in renames if rename.listed_at >= self._accepted.get(rename.reason, 0)), None)
+
+    def _has_step(self, name: str) -> bool:
+        return ("step", name) in self._recorded
 
     def _rename_of(self, call: Call) -> str | None:
         if self.renames.are_possible and call.is_new and has_written_name(call):
-            return self.rename_to(unnumbered(call.name))
+            return self.rename_to(unnumbered(call.name), call.follows_interruption and not self._skipped_by(call))
         return None
 
     def is_unused(self, kind: str, name: str) -> bool:

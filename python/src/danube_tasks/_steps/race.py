@@ -123,6 +123,7 @@ class Races:
             await self._follow_rivals(racing, end)
         else:
             await self._branches.take_turn(end)
+        self._replay.path.frontier.returned(end)
         if call:
             self._gate.returned(call)
             for contestant in racing.contestants if racing else ():

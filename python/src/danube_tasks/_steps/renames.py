@@ -1,7 +1,8 @@
 """Decides whether a new step may be one that a lost attempt began under another name. It does no I/O.
 
 A worker that dies in a step leaves no record of it. The log therefore lists the step names of each version of the code, before
-that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest.
+that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest, or if its
+entries alone lead to a new step.
 """
 
 import json
@@ -13,6 +14,8 @@ from typing import Any, NamedTuple
 from .source_names import COMPUTED
 
 ENTRY_NAME = "step names"
+# The packages find different names in the same workflow, so each reads only its own lists.
+_LANGUAGE = "python"
 # More would not fit into a reason.
 _SHOWN_MAX = 3
 
@@ -25,9 +28,15 @@ class _Version(NamedTuple):
 
 
 class Rename(NamedTuple):
-    reason: str
+    new: str
+    old: str
+    """The names that it may have had, quoted."""
     listed_at: int
     """The index of the entry with the old names."""
+
+    @property
+    def reason(self) -> str:
+        return f"would run `{self.new}`, but an interrupted attempt may have run it as {self.old}"
 
 
 class Renames:
@@ -37,6 +46,8 @@ class Renames:
         self.attempt = 1
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
+        # The versions with a name that the running code lacks.
+        self._outdated: list[_Version] = []
         self._is_listed = False
 
     def add(self, entry: Any) -> bool:
@@ -44,11 +55,14 @@ class Renames:
         if entry.tag != "again" or entry.name != ENTRY_NAME:
             return False
         with suppress(ValueError, KeyError, TypeError):
-            names = Counter(json.loads(entry.value)["names"])
-            if not self._latest or entry.index > self._latest.listed_at:
+            value = json.loads(entry.value)
+            names = Counter(value["names"])
+            if value.get("language") == _LANGUAGE and (not self._latest or entry.index > self._latest.listed_at):
                 attempt = entry.attempt if entry.position else self.attempt
-                self._interrupted = self._interrupted_before(attempt)
+                self._interrupted = self._interrupted_before(attempt, value.get("follows_interruption") is True)
                 self._latest = _Version(names, entry.index, attempt)
+                if entry.position and names - Counter(self.names):
+                    self._outdated.append(self._latest)
             return True
         return False
 
@@ -59,28 +73,37 @@ class Renames:
             self._is_listed = any(version.names == own for version in (self._latest, *self._interrupted))
         return bool(self.names) and not self._is_listed
 
+    def entry_value(self, follows_interruption: bool) -> dict[str, Any]:
+        return {"names": self.names, "language": _LANGUAGE, "follows_interruption": follows_interruption}
+
     @property
     def are_possible(self) -> bool:
-        return bool(self._interrupted or (self._latest and self._latest.attempt != self.attempt))
+        return bool(self._outdated)
 
-    def to(self, name: str, is_recorded: Callable[[str], bool]) -> Iterator[Rename]:
+    def to(self, name: str, is_recorded: Callable[[str], bool], follows_interruption: bool = False) -> Iterator[Rename]:
         """Yields one for each interrupted version that lacks this name, and has one that is gone."""
+        return self._since(self._interrupted_before(self.attempt, follows_interruption), name, is_recorded)
+
+    def unproven(self, name: str, is_recorded: Callable[[str], bool]) -> Iterator[Rename]:
+        """Does the same for every version, because the log does not show every interruption."""
+        for version in self._outdated:
+            yield from self._since([version], name, is_recorded)
+
+    def _since(self, versions: list[_Version], name: str, is_recorded: Callable[[str], bool]) -> Iterator[Rename]:
         own = Counter(self.names)
         written = name if name in own else max((pattern for pattern in own if _fits(name, pattern)), key=len, default=None)
         if written is None:
             return
-        for version in self._interrupted_before(self.attempt):
+        for version in versions:
             # A later version was held before it could run this step under another name.
             if max(version.names[written], version.names[name]) >= own[written]:
                 return
             # The other rules hold a task for a recorded step that the code has lost.
             if gone := [f"`{old}`" for old in version.names - own if old in own or not is_recorded(old)]:
-                shown = name if written == COMPUTED else written
-                reason = f"would run `{shown}`, but an interrupted attempt may have run it as {' or '.join(gone[:_SHOWN_MAX])}"
-                yield Rename(reason, version.listed_at)
+                yield Rename(name if written == COMPUTED else written, " or ".join(gone[:_SHOWN_MAX]), version.listed_at)
 
-    def _interrupted_before(self, attempt: int) -> list[_Version]:
-        if self._latest and (self._latest.attempt != attempt or not attempt):
+    def _interrupted_before(self, attempt: int, follows_interruption: bool) -> list[_Version]:
+        if self._latest and (follows_interruption or self._latest.attempt != attempt or not attempt):
             return [*self._interrupted, self._latest]
         return self._interrupted
 

@@ -2,125 +2,76 @@
 
 import ast
 import inspect
-import linecache
 import re
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import lru_cache, partial
-from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
 from .entries import NAME_LEN_MAX
+from .source_files import Source, dotted_name, source_with
 
 COMPUTED = "{}"
 """Stands for a part of a name that only a run can tell."""
 
 _NAMES_MAX = 500
-_MAY_HAVE_STEPS = re.compile(r"\.step\(|\(\s*ctx\s*,")
+_FILES_MAX = 100
 _PLACEHOLDER = re.compile(r"\{[^{}]*\}|%[sd]")
-
-_Globals = dict[str, Any]
-
-
-class _Parsed(NamedTuple):
-    names: list[ast.expr]
-    constants: dict[str, str]
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 
 def step_names_of(handler: Callable[..., Any]) -> tuple[str, ...]:
     """Call it while the handler is imported, because a deploy may later replace the files of a running process."""
-    home = _globals_of(handler)
-    modules = [home]
-    seen = {id(home)}
+    sources = _sources_from(source_with(_globals_of(handler)))
+    helpers = {helper for source in sources for helper in source.contents.helpers}
     names: list[str] = []
-    for module in modules:
-        found = _names_in(module)
-        names += found
-        if not found and module is not home:
-            continue
-        for imported in _imports_of(module):
-            if id(imported) not in seen and _is_application(imported, home):
-                seen.add(id(imported))
-                modules.append(imported)
+    for source in sources:
+        # The literal for any other function may be a secret.
+        literals = [literal for function, literal in source.contents.calls if function in helpers]
+        names += _names_in(source, (*source.contents.steps, *literals))
     return tuple(sorted(names[:_NAMES_MAX]))
 
 
-def _globals_of(handler: Callable[..., Any]) -> _Globals:
+def _globals_of(handler: Callable[..., Any]) -> dict[str, Any]:
     handler = inspect.unwrap(handler)
     if isinstance(handler, partial):
         return _globals_of(handler.func)
     return getattr(handler, "__globals__", None) or getattr(inspect.getmodule(handler), "__dict__", {})
 
 
-def _imports_of(module: _Globals) -> Iterator[_Globals]:
-    for value in list(module.values()):
-        # `isinstance` would make a lazy proxy load its object.
-        if type(value) is ModuleType:
-            yield vars(value)
-        elif issubclass(type(value), FunctionType | type) and (origin := sys.modules.get(str(value.__module__))):
-            yield vars(origin)
+def _sources_from(home: Source) -> list[Source]:
+    sources = [home]
+    for source in sources:
+        for imported in source.imported:
+            # A circular import leads back to the handler's file, which may be running as `__main__`.
+            if imported.may_lead_to_steps and imported not in sources and imported.text not in ("", home.text):
+                sources.append(imported)
+                if len(sources) == _FILES_MAX:
+                    return sources
+    return sources
 
 
-def _is_application(module: _Globals, home: _Globals) -> bool:
-    package = _package_of(module)
-    is_installed = re.search(r"(site|dist)-packages", module.get("__file__") or "")
-    return package == _package_of(home) or not (is_installed or package == "danube_tasks" or package in sys.stdlib_module_names)
+@lru_cache(maxsize=4 * _FILES_MAX)
+def _names_in(source: Source, nodes: tuple[ast.expr, ...]) -> list[str]:
+    names = (name for node in nodes for name in _spellings(node, source))
+    return [name for name in names if not _SURROGATE.search(name) and 0 < len(name.encode()) <= NAME_LEN_MAX]
 
 
-def _package_of(module: _Globals) -> str:
-    return str(module.get("__package__") or module.get("__name__")).partition(".")[0]
-
-
-def _names_in(module: _Globals) -> list[str]:
-    file = module.get("__file__") or ""
-    linecache.checkcache(file)
-    parsed = _parse("".join(linecache.getlines(file, module)))
-    names = (name for node in parsed.names for name in _spellings(node, parsed.constants | module))
-    return [name for name in names if 0 < len(name.encode(errors="replace")) <= NAME_LEN_MAX]
-
-
-@lru_cache(maxsize=128)
-def _parse(source: str) -> _Parsed:
-    parsed = _Parsed([], {})
-    try:
-        tree = ast.parse(source if _MAY_HAVE_STEPS.search(source) else "")
-    except (SyntaxError, ValueError):
-        return parsed
-    for node in ast.walk(tree):
-        match node:
-            case ast.Call(ast.Attribute(attr="step"), [name, _, *_]):
-                parsed.names.append(name)
-            case ast.Call(args=[ast.Name("ctx"), ast.Constant(str()) | ast.JoinedStr() as name, *_]):
-                parsed.names.append(name)
-            case ast.Assign([ast.Name(constant)], ast.Constant(str(text))):
-                parsed.constants[constant] = text
-    return parsed
-
-
-def _spellings(node: ast.expr, scope: _Globals) -> list[str]:
+def _spellings(node: ast.expr, source: Source) -> list[str]:
     if isinstance(node, ast.IfExp):
-        return _spellings(node.body, scope) + _spellings(node.orelse, scope)
-    return [_pattern_of(node, scope)]
+        return _spellings(node.body, source) + _spellings(node.orelse, source)
+    return [_pattern_of(node, source)]
 
 
-def _pattern_of(node: ast.expr, scope: _Globals) -> str:
+def _pattern_of(node: ast.expr, source: Source) -> str:
     match node:
         case ast.Constant(str(text)):
             return text
         case ast.JoinedStr(parts):
-            return "".join(_pattern_of(part, scope) for part in parts)
+            return "".join(_pattern_of(part, source) for part in parts)
         case ast.BinOp(left, ast.Add(), right):
-            return _pattern_of(left, scope) + _pattern_of(right, scope)
+            return _pattern_of(left, source) + _pattern_of(right, source)
         case ast.BinOp(template, ast.Mod()) | ast.Call(ast.Attribute(template, "format")):
-            return _PLACEHOLDER.sub(COMPUTED, _pattern_of(template, scope))
+            return _PLACEHOLDER.sub(COMPUTED, _pattern_of(template, source))
         case ast.Name(constant) | ast.Attribute(attr=constant) if constant.isupper():
-            value = _value_of(node, scope)
-            return str.__str__(value) if issubclass(type(value), str) else COMPUTED
+            return source.constant(dotted_name(node), set()) or COMPUTED
     return COMPUTED
-
-
-def _value_of(node: ast.expr, scope: _Globals) -> Any:
-    if isinstance(node, ast.Attribute):
-        owner = _value_of(node.value, scope)
-        return getattr(owner, node.attr, None) if issubclass(type(owner), ModuleType | type) else None
-    return scope.get(node.id) if isinstance(node, ast.Name) else None

@@ -1,0 +1,157 @@
+"""Reads the modules of an application without running them, so that every process finds the same in them."""
+
+import ast
+import linecache
+import re
+import sys
+import warnings
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property, lru_cache
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import decode_source, find_spec, resolve_name
+from typing import Any, NamedTuple
+
+_MAY_HAVE_STEPS = re.compile(r"\.step\(")
+_MAY_CALL_HELPER = re.compile(r"""\(\s*ctx\s*,\s*f?["']""")
+_INSTALLED = re.compile(r"(site|dist)-packages")
+_CACHED_MAX = 4_096
+
+
+class _Application(NamedTuple):
+    package: str
+    """That of the handler. It is read even if it is installed."""
+    search_path: tuple[str, ...]
+
+
+class Contents:
+    """What a module's text says about the names of steps."""
+
+    def __init__(self, text: str, package: str) -> None:
+        self.steps: list[ast.expr] = []
+        """The first argument of each `.step(...)`."""
+        self.helpers: set[str] = set()
+        """The functions that name a step after the parameter which follows their context."""
+        self.calls: list[tuple[str, ast.expr]] = []
+        """The function and the literal of each `function(ctx, "literal")`."""
+        self.constants: dict[str, str] = {}
+        self.imports: list[tuple[str, str]] = []
+        """Each local name, or `*`, with its absolute one."""
+        self._package = package
+        # The import has already reported the compiler's warnings.
+        with suppress(SyntaxError, ValueError, RecursionError, MemoryError), warnings.catch_warnings(action="ignore"):
+            self._visit(ast.parse(text), "", {})
+
+    def _visit(self, node: ast.AST, prefix: str, helpers_by_parameter: dict[str, str]) -> None:
+        match node:
+            case ast.Name() | ast.Constant():
+                return
+            case ast.Call(ast.Attribute(attr="step"), [name, _, *_]):
+                self.steps.append(name)
+                used = {part.id for part in ast.walk(name) if isinstance(part, ast.Name)}
+                self.helpers.update(helper for parameter, helper in helpers_by_parameter.items() if parameter in used)
+            case ast.Call(function, [ast.Name("ctx"), ast.Constant(str()) | ast.JoinedStr() as literal, *_]):
+                self.calls.append((dotted_name(function).rpartition(".")[2], literal))
+            case ast.Assign([ast.Name(target)], ast.Constant(str(text))) | ast.AnnAssign(
+                ast.Name(target), _, ast.Constant(str(text))
+            ):
+                self.constants[prefix + target] = text
+            case ast.ClassDef():
+                prefix += f"{node.name}."
+            case ast.FunctionDef() | ast.AsyncFunctionDef():
+                parameters = [arg.arg for arg in node.args.posonlyargs + node.args.args if arg.arg not in ("self", "cls")]
+                helpers_by_parameter = helpers_by_parameter | dict.fromkeys(parameters[1:2], node.name)
+            case ast.Import(aliases):
+                self.imports += [(alias.asname or alias.name, alias.name) for alias in aliases]
+            case ast.ImportFrom(module, aliases, level):
+                with suppress(ImportError):
+                    origin = resolve_name("." * level + (module or ""), self._package)
+                    self.imports += [(alias.asname or alias.name, f"{origin}.{alias.name}") for alias in aliases]
+        for child in ast.iter_child_nodes(node):
+            self._visit(child, prefix, helpers_by_parameter)
+
+
+class Source:
+    def __init__(self, text: str, package: str, application: _Application, is_package: bool) -> None:
+        self.text = text.rstrip()
+        self.may_lead_to_steps = is_package or bool(_MAY_HAVE_STEPS.search(text) or _MAY_CALL_HELPER.search(text))
+        self._package = package
+        self._application = application
+
+    @cached_property
+    def contents(self) -> Contents:
+        return _contents_of(self.text, self._package)
+
+    @cached_property
+    def imported(self) -> list["Source"]:
+        return [source for _, name in self.contents.imports for source, _ in self._owners(name)]
+
+    def constant(self, name: str, visited: set["Source"]) -> str | None:
+        """Returns the literal behind a name such as `CHARGE` or `names.Steps.CHARGE`."""
+        if name in self.contents.constants or self in visited:
+            return self.contents.constants.get(name)
+        visited.add(self)
+        for local, absolute in self.contents.imports:
+            if local == "*" or f"{name}.".startswith(f"{local}."):
+                for source, member in self._owners(absolute.removesuffix("*") + name.removeprefix(local)):
+                    if value := source.constant(member, visited):
+                        return value
+        return None
+
+    def _owners(self, name: str) -> Iterator[tuple["Source", str]]:
+        """Yields the innermost module of an absolute name, if the application has one, with the rest of the name."""
+        module = name
+        while module and not _spec_of(module, self._application):
+            module = module.rpartition(".")[0]
+        if module and (source := _source_of(module, self._application)):
+            yield source, name[len(module) + 1 :]
+
+
+def source_with(module_globals: dict[str, Any]) -> Source:
+    """Returns the source of a running module. Its text is empty if it has none."""
+    file = str(module_globals.get("__file__") or "")
+    package = str(module_globals.get("__package__") or "")
+    text = ""
+    # A custom loader may raise anything.
+    with suppress(Exception):
+        linecache.checkcache(file)
+        text = "".join(linecache.getlines(file, module_globals))
+    return Source(text, package, _Application(package.partition(".")[0], tuple(sys.path)), is_package=False)
+
+
+def dotted_name(node: ast.expr) -> str:
+    if isinstance(node, ast.Attribute):
+        return f"{dotted_name(node.value)}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+_contents_of = lru_cache(maxsize=_CACHED_MAX)(Contents)
+
+
+@lru_cache(maxsize=_CACHED_MAX)
+def _source_of(module: str, application: _Application) -> Source | None:
+    spec: Any = _spec_of(module, application)
+    with suppress(Exception):
+        if spec.origin.endswith(".py"):
+            is_package = spec.submodule_search_locations is not None
+            package = module if is_package else module.rpartition(".")[0]
+            return Source(decode_source(spec.loader.get_data(spec.origin)), package, application, is_package)
+    return None
+
+
+@lru_cache(maxsize=_CACHED_MAX)
+def _spec_of(module: str, application: _Application) -> ModuleSpec | None:
+    parent, _, name = module.rpartition(".")
+    if module in ("danube_tasks", "__main__") or module in sys.stdlib_module_names:
+        return None
+    with suppress(Exception):
+        if not parent:
+            spec = find_spec(name)
+        elif (outer := _spec_of(parent, application)) and outer.submodule_search_locations:
+            # `find_spec` would import the parent.
+            spec = PathFinder.find_spec(name, list(outer.submodule_search_locations))
+        else:
+            return None
+        if spec and (module.partition(".")[0] == application.package or not _INSTALLED.search(spec.origin or "")):
+            return spec
+    return None
