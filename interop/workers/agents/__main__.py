@@ -1,7 +1,8 @@
 """Plays DANUBE_TEST_ROUNDS rounds. DANUBE_TEST_SEED repeats their plans and faults, but not their timing.
 
 A round is one run of an agent, with at least one fault between its submit and its approval. Rounds overlap in waves. A wave must
-finish after its last fault, because another restart could wake a stranded parent and so hide it.
+finish after its last fault, because another restart could wake a stranded parent and so hide it. Each round also sends messages
+to one of a few sessions, before and after its fault.
 """
 
 import asyncio
@@ -21,9 +22,11 @@ from typing import BinaryIO
 from danube_tasks import Client, Refused
 from lab import PATIENCE_S, POLL_S, ROUNDS
 
+from . import session_checks
 from .checks import STATES, Record, Round, violations
 from .readers import read_as_browser, read_with_client
-from .site import AGENTS, PARTITIONS, WORKFLOWS, Site
+from .senders import Senders
+from .site import AGENTS, PARTITIONS, SESSIONS, WORKFLOWS, Site
 
 SEED = os.environ.get("DANUBE_TEST_SEED") or str(random.randrange(1 << 32))
 DEFAULT_ROUNDS = 100
@@ -31,6 +34,8 @@ ROUNDS_PER_FAULT = 3
 ROUNDS_PER_WAVE = 60
 # A multiple of the rounds per fault.
 ROUNDS_PER_DEPLOY = 12
+# A run of this length fails unless its sessions have done all that the checks are about.
+LONG_RUN_ROUNDS = 30
 # After a death the worker's tasks run alone, so a wave can take long to finish.
 WAVE_LIMIT_S = 2 * PATIENCE_S
 # The longest pause before a round begins, and before its hint.
@@ -44,6 +49,7 @@ class Soak:
     def __init__(self, site: Site, client: Client, records: BinaryIO) -> None:
         self.site, self.client, self.counts = site, client, site.counts
         self.rounds: list[Round] = []
+        self.senders = Senders(client, self._read_records)
         self._records = records
         self._unread = b""
         self._awaiting_fault: list[asyncio.Event] = []
@@ -52,12 +58,17 @@ class Soak:
         first = len(self.rounds)
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as limit, asyncio.TaskGroup() as group:
+                watching = group.create_task(self.senders.watch_names())
+                talks = []
                 for count in range(1, size + 1):
                     dice = random.Random(f"{SEED} {len(self.rounds)}")
                     await asyncio.sleep(dice.uniform(0, STAGGER_S))
                     played = await self._submit(dice)
-                    self._awaiting_fault.append(asyncio.Event())
-                    group.create_task(self._follow(played, self._awaiting_fault[-1], dice))
+                    has_struck = asyncio.Event()
+                    self._awaiting_fault.append(has_struck)
+                    group.create_task(self._follow(played, has_struck, dice))
+                    talk = self.senders.play_round(played.number, has_struck, random.Random(dice.random()))
+                    talks.append(group.create_task(talk))
                     if count % ROUNDS_PER_FAULT == 0 or count == size:
                         await asyncio.sleep(dice.uniform(0, STAGGER_S))
                         if count % ROUNDS_PER_DEPLOY == 0:
@@ -68,6 +79,9 @@ class Soak:
                             self._awaiting_fault.pop().set()
                 await self.site.recover()
                 limit.reschedule(asyncio.get_running_loop().time() + WAVE_LIMIT_S)
+                await asyncio.gather(*talks)
+                await self.senders.finish_wave(len(self.rounds))
+                watching.cancel()
         await self.check(self.rounds[first:])
         assert not limit.expired(), "a signal or a reader has not finished"
 
@@ -78,6 +92,10 @@ class Soak:
             if violated := list(violations(played)):
                 found += [f"round {played.number}, {played.task}: {violation}" for violation in violated]
                 found.append(await self._describe(played.task))
+        for name, session in self.senders.sessions.items():
+            if violated := list(session_checks.violations(session)):
+                found += [f"session {name}: {violation}" for violation in violated]
+                found.append(await self._describe(f"{SESSIONS}@name:{name}"))
         assert not found, "\n".join(found)
 
     async def drain(self) -> None:
@@ -88,6 +106,8 @@ class Soak:
                     await asyncio.sleep(0.2)
 
     def count(self) -> None:
+        for session in self.senders.sessions.values():
+            self.counts.update(session_checks.events(session))
         for played in self.rounds:
             runs = Counter(record.name for record in played.records if record.what == "ran")
             self.counts["steps"] += len(runs)
@@ -200,6 +220,10 @@ class Soak:
     def _read_records(self) -> None:
         *lines, self._unread = (self._unread + self._records.read()).split(b"\n")
         for fields in map(json.loads, lines):
+            if "session" in fields:
+                note = session_checks.Note(fields["what"], fields["task"], fields["chain"], fields["position"], fields["value"])
+                self.senders.add_note(fields["session"], note)
+                continue
             record = Record(fields["what"], fields["task"], fields["delivery"], fields["name"], fields["value"])
             self.rounds[fields["round"]].records.append(record)
 
@@ -220,6 +244,8 @@ async def play(site: Site, records: BinaryIO, rounds: int) -> None:
         await soak.drain()
         await soak.check(soak.rounds)
         soak.count()
+    missing = [event for event in session_checks.REQUIRED if not site.counts[event]]
+    assert rounds < LONG_RUN_ROUNDS or not missing, f"the run has had no {missing}"
 
 
 def main() -> None:

@@ -20,7 +20,8 @@ QUEUE = "/default/soak"
 AGENTS = f"{QUEUE}-agents"
 WORKFLOWS = f"{QUEUE}-workflows"
 CHILDREN = f"{QUEUE}-children"
-PARTITIONS = {AGENTS: 2, WORKFLOWS: 2, CHILDREN: 3}
+SESSIONS = f"{QUEUE}-sessions"
+PARTITIONS = {AGENTS: 2, WORKFLOWS: 2, CHILDREN: 3, SESSIONS: 2}
 WORKERS_PER_PACKAGE = 2
 # No number of faults may make a dead letter of a task.
 RETRIES = 1_000
@@ -174,8 +175,8 @@ class Site:
         variables = {"DANUBE_SERVICE_ADDR": broker.url, "DANUBE_HTTP_ADDR": broker.http_url}
         variables |= {"QUEUE": QUEUE, "RUN_DIRECTORY": str(self.directory)}
         variables |= {"RELEASE": str(self.release), "RENAMED": json.dumps(self._renamed)}
-        handlers = package.home / f"soak_agents{package.extension}"
-        worker.spawn([package.interpreter, *package.command, "worker", handlers], {**os.environ, **variables})
+        handlers = [package.home / f"{module}{package.extension}" for module in ("soak_agents", "soak_sessions")]
+        worker.spawn([package.interpreter, *package.command, "worker", *handlers], {**os.environ, **variables})
 
     def _kill(self, process: Process, counted_as: str) -> None:
         _check_running(process)
