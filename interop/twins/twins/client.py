@@ -265,5 +265,5 @@ def is_success(response: Any) -> bool:
 
 def route_name(method: str, path: str) -> str:
     """Leaves the topic or task out of a path below `/v1`, as in `POST /topics:pull`."""
-    resource, colon, verb = path.partition("?")[0].partition(":")
+    resource, colon, verb = path.partition("?")[0].replace("@name:", "@").partition(":")
     return f"{method} /{resource.split('/')[1]}{colon}{verb}"

@@ -22,7 +22,7 @@ RANKED_ID = re.compile(r"(/s\d[\w./-]+)#(\d+)")
 #: Fields that hold an offset. Every other number is compared as it is, so a count that includes a jump is a difference.
 OFFSET_FIELDS = {
     *("offset", "first_offset", "topic_offset", "start_offset", "next_offset", "old_offset", "new_offset"),
-    *("cursor", "start", "end", "old_start", "new_start", "x-original-topic-offset"),
+    *("cursor", "start", "end", "old_start", "new_start", "x-original-topic-offset", "x-original-first-task"),
 }
 TOPIC_FIELDS = ["x-original-topic", "topic", "topic_name", "partition", "name"]
 

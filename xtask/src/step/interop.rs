@@ -225,7 +225,7 @@ pub fn twins(workspace: &Workspace) -> Result<()> {
     let PythonSuite { shell, python } = PythonSuite::new(workspace, "twins")?;
     unittest(&shell, &python)?;
     if TestFilter::current().is_none() {
-        cmd!(shell, "{python} -m twins --stories 39 --length 6 --shorten 2").run()?;
+        cmd!(shell, "{python} -m twins --stories 43 --length 6 --shorten 2").run()?;
     }
     Ok(())
 }

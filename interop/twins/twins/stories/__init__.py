@@ -7,6 +7,7 @@ from .expiry import Expiry, IdleTopics, Realtime
 from .families import Families
 from .filters import KeyFilters
 from .queues import Exports, Limits
+from .sessions import Names, Sessions
 from .settings import Settings
 from .sqs import Sqs
 from .streams import Streams
@@ -23,6 +24,8 @@ KINDS = [
     Exports,
     Tasks,
     Workflows,
+    Sessions,
+    Names,
     Limits,
     Webhooks,
     Schemas,

@@ -21,18 +21,27 @@ def is_outcome_due(side: Side, parent: Any, child: str, sought_at_ms: float) -> 
     return last_retry["state"] not in UNFINISHED
 
 
+def lacks_untaken_signals(side: Side, task: str) -> bool:
+    """A finished task reports them a moment after its end. Only the named tasks of these stories take signals."""
+    found = side.get(f"/tasks{task}")
+    if any(map(found.get, ["untaken_signals", "continued_as", "task_name"])) or not found.get("steps"):
+        return False
+    return any(entry["kind"] == "signal" and not entry.get("tag") for entry in side.get(f"/tasks{task}:steps")["entries"])
+
+
 class Families(QueueStory):
     def begin(self) -> None:
         super().begin()
         self.has_spawned = False
         self.salts: dict[tuple[Side, str], dict[str, int]] = {}
         self.with_logs: set[str] = set()
+        self.signalled: set[str] = set()
         for topic in [self.topic, f"/{self.name}/tools"][: self.one_of(1, 2)]:
             self.create(topic)
             self.subscribe(topic, "workers")
 
     def changed(self) -> None:
-        if self.has_spawned:
+        if self.has_spawned or self.signalled:
             self.await_background_work()
 
     def comparable(self, tasks: list[Any]) -> list[Any]:
@@ -45,6 +54,10 @@ class Families(QueueStory):
     def background_work(self, side: Side, unfinished: list[Any]) -> Iterator[str]:
         yield from super().background_work(side, unfinished)
         unfinished_ids = {task["id"] for task in unfinished}
+        self.signalled.update(side.normalize(task["id"]) for task in unfinished if task.get("retry_of") or task.get("first_task"))
+        for task in set(map(side.localize, self.signalled)) - unfinished_ids:
+            if lacks_untaken_signals(side, task):
+                yield f"{task} does not report its untaken signals"
         for parent in unfinished:
             if not self.has_spawned or not (parent.get("steps") or parent.get("retry_of")):
                 continue
@@ -143,6 +156,7 @@ class Families(QueueStory):
     def signal(self, way: str) -> None:
         task = self.task()
         self.with_logs.add(task)
+        self.signalled.add(task)
         match way:
             case "http":
                 self.post(f"/tasks{task}:signal", name="go", value={"text": self.word()}, id=self.word())

@@ -196,7 +196,7 @@ class TopicStory(Story):
         leases = []
         for partition in self.topics[subscription.topic]:
             description = f"pull {count or 'all'} from {partition} {subscription.name} {headers or ''}"
-            for message in self.write(description, lambda side, partition=partition: pull(side, partition)) or []:
+            for message in self.write(description, lambda side, partition=partition: pull(side, partition), partition) or []:
                 self.labels[message["id"]] = message.get("text", "")
                 leases.append(Lease(message["id"], message["receipt"], subscription))
         self.leases += leases
