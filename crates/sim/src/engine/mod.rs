@@ -12,6 +12,7 @@ mod logs;
 mod mutant;
 mod offers;
 mod operations;
+mod sessions;
 mod tasks;
 mod workload;
 
@@ -19,6 +20,7 @@ pub use driver::Driver;
 pub use environment::{BODY_LEN, Environment, Receipt, Record};
 pub use logs::{LogBug, run_logs};
 pub use mutant::Mutant;
+pub use sessions::{SessionBug, run_sessions};
 pub use tasks::{LEASE_MS, RETRY_MS, pull_demand, task_config};
 
 use crate::Failure;

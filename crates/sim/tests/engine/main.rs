@@ -10,4 +10,5 @@ mod logs;
 mod mutants;
 mod offers;
 mod seeds;
+mod sessions;
 mod tasks;

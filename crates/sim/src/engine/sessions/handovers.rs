@@ -1,0 +1,99 @@
+//! Handovers in the broker's stages: a job that may publish the next task, the adoption of its
+//! first log, and the end that reports the untaken signals.
+
+use super::steps::{Entry, SIGNAL_NAME};
+use super::{History, SessionBug};
+use danube_core::delivery::EngineEvent;
+use danube_core::delivery::task_log::{Handover, HandoverKind, Predecessor};
+use danube_core::session::{SentSignal, SignalLedger};
+use danube_core::{Offset, SubscriptionId};
+
+impl History {
+    pub(super) fn ledger_of(&self, log: &[Entry]) -> SignalLedger {
+        let mut ledger = SignalLedger::default();
+        for (position, entry) in (1..).zip(log) {
+            match *entry {
+                Entry::Origin { ref recent_ids } => ledger.inherit(recent_ids.clone()),
+                Entry::Signal { id, can_start } => {
+                    let name = SIGNAL_NAME.to_owned();
+                    ledger.add(SentSignal { position, name, id: Some(id), can_start });
+                }
+                Entry::Wait { number } => ledger.take(&number.to_string(), SIGNAL_NAME, number),
+                Entry::Unwait { number } if !self.has(SessionBug::UnwaitIsIgnored) => {
+                    ledger.give_back(&number.to_string());
+                }
+                Entry::Unwait { .. } | Entry::Deferral { .. } | Entry::Successor => {}
+            }
+        }
+        ledger
+    }
+
+    pub(super) fn advance_handover(&mut self) {
+        let pending = Vec::from_iter(self.logs().handovers());
+        if pending.is_empty() {
+            return;
+        }
+        let (task, handover) = *self.rng.pick(&pending);
+        // A job can fail after its publish, and then runs again.
+        let Some(untaken) = self.job_results.remove(&task).filter(|_| !self.rng.one_in(6)) else {
+            return self.run_job(task, handover);
+        };
+        if self.end_handover(task, handover) {
+            for signal in untaken {
+                self.note_reported(signal);
+            }
+        }
+    }
+
+    fn run_job(&mut self, task: Offset, handover: Handover) {
+        let old = self.steps.read(Some(handover.head));
+        let ledger = self.ledger_of(&old);
+        let mut fates = ledger.fates(handover.kind);
+        self.job_results.insert(task, fates.untaken.iter().filter_map(|one| one.id).collect());
+        let predecessor = Some(Predecessor { subscription: SubscriptionId(1), task });
+        let has_published = handover.next.is_some()
+            || self.first_logs.values().any(|first| first.predecessor == predecessor);
+        if has_published && !self.has(SessionBug::HandoverPublishesAgain) {
+            return;
+        }
+        if self.has(SessionBug::SignalsAreReversed) {
+            fates.passed_on.reverse();
+        }
+        let mut signals = Vec::from_iter(
+            fates.passed_on.iter().map(|one| old[one.position as usize - 1].clone()),
+        );
+        let mut log = vec![Entry::Origin { recent_ids: ledger.recent_ids() }];
+        let is_continued = handover.kind == HandoverKind::Continued;
+        if !is_continued {
+            let Some(Entry::Signal { id, can_start }) = signals.first_mut() else { return };
+            *can_start = self.has(SessionBug::SignalStartsAgain);
+            self.note_start(*id);
+        } else if !self.has(SessionBug::DeferralsStayBehind) {
+            log.extend(old.into_iter().filter(|entry| matches!(entry, Entry::Deferral { .. })));
+        }
+        log.extend(signals);
+        let ended = self.task(task);
+        let request = self.names[ended.name].and_then(|entry| entry.request);
+        let next = self.publish(ended.name, request, log, predecessor);
+        if is_continued {
+            next.first = ended.first;
+        }
+    }
+
+    /// Returns whether the end is durable.
+    fn end_handover(&mut self, task: Offset, handover: Handover) -> bool {
+        let end = EngineEvent::HandedOver { offset: task, head: handover.head };
+        if !self.rng.one_in(8) {
+            self.see_new_tasks();
+            return self.commit(vec![end]);
+        }
+        // The write of the adoption fails, the next succeeds, and a crash prevents their rewrite.
+        let before = self.driver.env.journal.len();
+        self.driver.send(self.adoptions());
+        let failed = before..self.driver.env.journal.len();
+        self.driver.send([end]);
+        self.driver.env.journal.drain(failed);
+        self.crash(0);
+        true
+    }
+}
