@@ -86,3 +86,13 @@ class Values(OutputCase):
             self.assertEqual(list(self.follow(task, after=after)), expected[index + 1 :])
         self.keep_output("1s")
         assert_becomes(lambda: list(self.follow(task)), [GAP, DONE])
+
+
+class SmallShare(OutputCase):
+    environment = {"DANUBE_LIMITS__PUBLISH_BYTES": str(2 * MIB)}
+
+    def test_a_value_beyond_the_whole_share_is_refused_for_good(self) -> None:
+        lease = self.start()
+        kind, message = refusal(self.api, record=[step(lease, 0), step(lease, 1, text="x" * 3 * MIB, is_workflow=True)])
+        self.assertEqual(kind, "StepTooLarge")
+        self.assertIn("limits.publish_bytes", message)

@@ -224,9 +224,16 @@ impl Peers {
 impl RemoteTopics for Peers {
     fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<CopiesStored, Fault>> {
         let bytes = copies.records.iter().map(Bytes::len).sum();
-        let published = self
-            .call_with_messages(owner, bytes, |mut peer| async move { peer.publish(copies).await });
-        published.boxed()
+        let published = self.call_with_messages(owner, bytes, |mut peer| async move {
+            match peer.publish(copies).await {
+                // Repeating would not help, for example if another task has the copy's name.
+                Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                    Ok(Response::new(Err(danube_wire::status::from_status(&status))))
+                }
+                result => result.map(|response| response.map(Ok)),
+            }
+        });
+        async move { published.await? }.boxed()
     }
 
     fn time_to_expiry(

@@ -145,6 +145,10 @@ impl OpenBackup {
                 }
             }
             let logs = &progress.tasks().logs;
+            for (task, handover) in logs.handovers() {
+                let heads = LogHeads { steps: Some(handover.head), output: None };
+                self.check_heads(queue, task, heads, found);
+            }
             let deferred = logs.deferrals.iter().map(|(_, deferral)| deferral.spawn);
             for spawn in logs.spawns().map(|(_, spawn)| *spawn).chain(deferred) {
                 let heads = LogHeads { steps: Some(spawn.head()), output: None };
