@@ -181,9 +181,9 @@ pub const CALLS: &[Access] = &[
     // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/SignalTask", Produce, Topic, Write),
-    // For these two, `ReadPayload` is enough too.
     row("/danube.task.v1.Tasks/StartTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ResolveTask", Produce, Topic, Read),
+    // For these two, `ReadPayload` is enough too.
     row("/danube.task.v1.Tasks/ReadSteps", Consume, Topic, Read),
     row("/danube.task.v1.Tasks/ExportTasks", Consume, Topic, Read),
     // Accepting can repeat a payment, so neither a worker nor a producer may do it.

@@ -97,8 +97,8 @@ pub struct Topic {
     /// The topic's former IDs, if it was restored from a backup. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<Box<FormerIds>>,
-    /// Whether its tasks may have names, which fixes the partitions of its queue. Needs format
-    /// level 21.
+    /// Whether its tasks may have names or successors. That fixes the partitions of its queue, and
+    /// allows only one [runner](Self::runner). Needs format level 21.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_names: bool,
     /// The ID that the next new subscription will get.
@@ -167,6 +167,16 @@ impl Topic {
     /// keeps its messages for its first worker.
     pub fn is_subscribed(&self) -> bool {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
+    }
+
+    /// Returns the subscriptions that run its tasks, which are all but those of exporters.
+    pub(crate) fn runners(&self) -> impl Iterator<Item = (&SubscriptionName, &Subscription)> {
+        self.subscriptions.iter().filter(|(name, _)| !name.is_export())
+    }
+
+    /// Returns the one subscription that runs the tasks of a queue with sessions.
+    pub fn runner(&self) -> Option<(&SubscriptionName, &Subscription)> {
+        self.runners().next().filter(|_| self.has_names)
     }
 
     /// Returns the lowest offset at which the new subscription `name` may start. The tasks of a
@@ -348,6 +358,12 @@ impl Topic {
         at: WallMs,
         level: u32,
     ) -> Result<(), Fault> {
+        if let Some((runner, _)) = self.runner().filter(|_| !name.is_export()) {
+            return Err(Fault::precondition(format!(
+                "queue `{topic}` has named or continued tasks, which only one subscription can \
+                 run; use `{runner}` instead of `{name}`, or read the topic without a subscription"
+            )));
+        }
         let subscription = Subscription {
             id: self.take_subscription_id()?,
             kind,

@@ -49,9 +49,24 @@ pub struct TaskHistory {
     pub retries: Vec<TaskEvent>,
     /// The newest record of a handover. It counts only while the task is finished.
     pub handover: Option<HandoverRecord>,
+    /// The times of the records in `handover`. One that was written twice counts once.
+    pub handover_times: BTreeSet<u64>,
 }
 
 impl TaskHistory {
+    /// Adds the next older record. A task has several if a seek has erased its signals.
+    fn add_handover(&mut self, at: u64, mut record: HandoverRecord) {
+        if !self.handover_times.insert(at) {
+            return;
+        }
+        let untaken = std::mem::take(&mut record.untaken_signals);
+        let newest = self.handover.get_or_insert(record);
+        for (name, count) in untaken {
+            let total = newest.untaken_signals.entry(name).or_default();
+            *total = total.saturating_add(count);
+        }
+    }
+
     /// Returns whether the task has ended so long ago that only an archive can say how.
     fn has_expired(&self) -> bool {
         self.is_truncated
@@ -175,7 +190,7 @@ impl HistorySearch {
             return;
         }
         if let Some(handover) = event.handover.take() {
-            self.found.entry(task).or_default().handover.get_or_insert(handover);
+            self.found.entry(task).or_default().add_handover(event.at, handover);
             return;
         }
         if event.retry_offset.is_some() {

@@ -69,9 +69,16 @@ impl Sending<'_> {
         Ok(false)
     }
 
-    fn has_ended(&self, task: Offset) -> Fault {
+    /// Answers for a task that has ended. The sender may be repeating the signal that has ended it.
+    async fn refuse_unless_taken(&self, task: Offset) -> Result<(), Fault> {
+        // Without sessions, a task that has ended refuses every signal, as release 0.2.0 documents.
+        if self.queue.runner().is_some()
+            && self.signal.is_among(&self.deps.topics.recent_signals(self.queue, task).await?)
+        {
+            return Ok(());
+        }
         let queue = &self.queue.identity().name;
-        Fault::precondition(format!("task `{queue}@{task}` has ended, and takes no signal"))
+        Err(Fault::precondition(format!("task `{queue}@{task}` has ended, and takes no signal")))
     }
 
     async fn send_to_name(&self, named: &NamedTask) -> Result<(), Fault> {
@@ -84,13 +91,9 @@ impl Sending<'_> {
             };
             if holder.is_finished || refused_by == Some(holder.task) {
                 names::confirm(self.deps, &named.queue).await?;
-                // The sender may be repeating the signal that has ended the task.
-                let recent = self.deps.topics.recent_signals(self.queue, holder.task).await?;
-                let is_taken = self.signal.is_among(&recent);
-                return if is_taken { Ok(()) } else { Err(self.has_ended(holder.task)) };
+                return self.refuse_unless_taken(holder.task).await;
             }
-            let only = self.only.clone().or_else(|| self.queue.worker_subscription());
-            if (Sending { only, signal: self.signal.clone(), ..*self }).send(holder.task).await? {
+            if self.send(holder.task).await? {
                 return Ok(());
             }
             refused_by = Some(holder.task);
@@ -110,12 +113,9 @@ impl Sending<'_> {
             }
             let last = row.as_ref().and_then(names::last_of).unwrap_or(task.offset);
             if refused_by == Some(last) {
-                return Err(self.has_ended(last));
+                return self.refuse_unless_taken(last).await;
             }
-            let is_accepted = if row.is_some_and(|row| !row.continued_as.is_empty()) {
-                let only = self.only.clone().or_else(|| self.queue.worker_subscription());
-                Sending { only, signal: self.signal.clone(), ..*self }.send(last).await?
-            } else if last == task.offset {
+            let is_accepted = if last == task.offset || self.queue.runner().is_some() {
                 self.send(last).await?
             } else {
                 self.send_with_retry(task.offset, last).await?

@@ -90,6 +90,9 @@ pub(super) async fn call(
 ) -> Result<StartTaskResponse, Fault> {
     let named = named(&request)?;
     let mut message = check(&request, &named.queue)?;
+    if let Some(signal) = request.signal.as_mut().filter(|signal| signal.id.is_empty()) {
+        signal.id.clone_from(&request.request_id);
+    }
     let len = request.signal.as_ref().map_or(0, |_| request.encoded_len() as u64);
     let _memory = deps.access.shares().try_take(Resource::PublishBytes, &caller.holder(), len)?;
     let signal = request.signal.take().map(|one| signal::parse(&caller, one)).transpose()?;
@@ -163,8 +166,7 @@ impl Starting<'_> {
                 Some(last) if last == task => tokio::time::sleep(ENDING_POLL_INTERVAL).await,
                 Some(_) => {}
             }
-            let only = queue.worker_subscription();
-            if (Sending { deps, caller, queue, only, signal }).send(task).await? {
+            if (Sending { deps, caller, queue, only: None, signal }).send(task).await? {
                 return Ok(StartTaskResponse { task: self.id(task).to_string(), is_new: false });
             }
         }

@@ -29,7 +29,7 @@ pub enum UpdateQueue {
     KeepDeadSteps { topic: TopicId },
     /// Creates the topic for the retries of children in a queue or partition, unless it exists.
     KeepRetries { topic: TopicId },
-    /// Marks all partitions of a queue as having task names. It must precede the first name.
+    /// Marks all partitions of a queue as having sessions, before its first name or successor.
     KeepNames { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
@@ -55,12 +55,27 @@ pub enum RetryDecision {
 }
 
 impl Catalog {
+    /// Checks that the queue `base` may have sessions. With two subscriptions, a name's task could
+    /// be finished in one and running in the other.
+    pub fn check_one_runner(&self, base: &TopicName) -> Result<(), Fault> {
+        for topic in self.partitions(base).iter().filter_map(|name| self.topic(name)) {
+            let mut names = topic.runners().map(|(name, _)| name);
+            if let Some((first, second)) = names.next().zip(names.next()) {
+                return Err(Fault::precondition(format!(
+                    "named and continued tasks need a queue with one subscription, but `{base}` \
+                     has `{first}` and `{second}`; delete one, or use another queue"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that partitions may be added to or removed from the topic `base`.
     pub(crate) fn check_partitions_may_change(&self, base: &TopicName) -> Result<(), Fault> {
         if self.first_partition(base).is_some_and(|first| first.has_names) {
             return Err(Fault::precondition(format!(
-                "the partitions of queue `{base}` cannot change: it has had named tasks, and a \
-                 name selects its partition; create another queue for new names"
+                "the partitions of queue `{base}` cannot change: it has had named or continued \
+                 tasks, and a name selects its partition; create another queue for new names"
             )));
         }
         Ok(())
@@ -166,6 +181,7 @@ impl UpdateQueue {
             UpdateQueue::KeepDeadSteps { .. } => keep(Companion::DeadSteps)?,
             UpdateQueue::KeepRetries { .. } => keep(Companion::Retries)?,
             UpdateQueue::KeepNames { .. } => {
+                catalog.check_one_runner(&name.base())?;
                 for partition in catalog.partitions(&name.base()) {
                     if let Some(record) = catalog.topic_mut(&partition) {
                         record.has_names = true;

@@ -1,5 +1,5 @@
-//! Begins and ends the [handovers](super::task_log::Handover) of finished tasks, and gives new tasks
-//! their first logs.
+//! Begins and ends the [handovers](super::task_log::Handover) of finished tasks, and gives new
+//! tasks their first logs.
 //!
 //! Invariant: no log with signals ends without a handover in the same journal frame.
 

@@ -3,5 +3,5 @@
 mod names;
 mod signals;
 
-pub use names::{Ask, Decision, NAMES_MAX, NameEntry, NameHolder, runner};
+pub use names::{Ask, Decision, NAMES_MAX, NameEntry, NameHolder};
 pub use signals::{RECENT_SIGNALS_MAX, SentSignal, SignalFates, SignalLedger};

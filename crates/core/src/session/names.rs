@@ -95,15 +95,6 @@ impl Ask {
     }
 }
 
-/// Returns the subscription that runs a queue's sessions: the oldest that has had a worker, or else
-/// the oldest.
-pub fn runner(
-    subscriptions: impl IntoIterator<Item = SubscriptionId>,
-    has_had_worker: impl Fn(SubscriptionId) -> bool,
-) -> Option<SubscriptionId> {
-    subscriptions.into_iter().min_by_key(|id| (!has_had_worker(*id), *id))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

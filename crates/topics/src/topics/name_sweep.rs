@@ -23,7 +23,7 @@ fn changes(queue: &DueQueue<'_>, slice: &[(KeyHash, NameEntry)]) -> Vec<EntryCha
         };
         slice.iter().filter_map(change).collect()
     };
-    let Some((_, runner)) = sessions::runner(queue.topic, &queue.log) else {
+    let Some((_, runner)) = queue.topic.runner() else {
         let start = queue.log.bounds().start.max(queue.topic.unsubscribed_from);
         return given(&|task| task < start);
     };

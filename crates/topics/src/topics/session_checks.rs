@@ -1,11 +1,8 @@
 //! Checks that a queue can keep its sessions: before a name is given, and before a deletion.
 
 use super::Topics;
-use crate::topic::{TopicHandle, sessions};
-use danube_catalog::change::UpdateQueue;
+use crate::topic::TopicHandle;
 use danube_catalog::settings::UnsubscribedOutcome;
-use danube_catalog::{Subscription, Topic};
-use danube_core::delivery::Progress;
 use danube_core::task::TaskName;
 use danube_core::{Fault, SubscriptionId, SubscriptionName, TopicName};
 use danube_store::TopicLog;
@@ -19,22 +16,6 @@ fn count_signalled(log: &TopicLog, only: Option<SubscriptionId>) -> usize {
         }
     });
     count
-}
-
-/// Returns another subscription that may have yet to run a task which `runner` has finished.
-fn behind<'a>(
-    topic: &'a Topic,
-    log: &TopicLog,
-    runner: &Subscription,
-) -> Option<&'a SubscriptionName> {
-    let end = log.read_subscription(runner.id, runner.start, sessions::finished_end);
-    let mut others = topic
-        .subscriptions
-        .iter()
-        .filter(|(name, other)| other.id != runner.id && !name.is_export());
-    let found = others
-        .find(|(_, other)| log.read_subscription(other.id, other.start, Progress::cursor) < end);
-    found.map(|(name, _)| name)
 }
 
 impl Topics {
@@ -77,14 +58,7 @@ impl Topics {
     ) -> Result<bool, Fault> {
         let identity = queue.identity();
         let catalog = &self.deps.catalog;
-        let is_marked =
-            || catalog.view().topic_by_id(identity.id).is_some_and(|(_, topic)| topic.has_names);
-        if !is_marked() {
-            catalog.commit_and_wait(UpdateQueue::KeepNames { topic: identity.id }).await?;
-            if !is_marked() {
-                return Err(Fault::retry("this broker's catalog is behind; try again"));
-            }
-        }
+        queue.allow_sessions().await?;
         let selected = catalog.view().partition_for(&identity.name.base(), Some(name.as_str()), 0);
         Ok(selected.is_none_or(|selected| selected == identity.name))
     }
@@ -93,7 +67,7 @@ impl Topics {
     /// that go with it.
     ///
     /// # Errors
-    /// `Precondition` if the queue's sessions would go on without their signals, or run again.
+    /// `Precondition` if the queue's sessions would go on without their signals.
     pub fn check_session_deletion(
         &self,
         name: &TopicName,
@@ -107,23 +81,15 @@ impl Topics {
             return Ok(());
         }
         let signalled = count_signalled(&log, deleted.map(|record| record.id));
-        if let Some((runner, record)) = sessions::runner(topic, &log)
+        if let Some((runner, _)) = topic.runner()
             && only == Some(runner)
-            && sessions::is_used(topic, &log)
+            && signalled > 0
         {
-            if signalled > 0 {
-                return Err(Fault::precondition(format!(
-                    "`{runner}` runs the sessions of `{name}`, and the signals of its unfinished \
-                     tasks ({signalled}) would be lost; seek the subscription to its end first, \
-                     which reports those that were not taken"
-                )));
-            }
-            if let Some(other) = behind(topic, &log, record) {
-                return Err(Fault::precondition(format!(
-                    "`{runner}` runs the sessions of `{name}`, and `{other}` would then run their \
-                     finished tasks again; seek `{other}` to its end first, or delete it"
-                )));
-            }
+            return Err(Fault::precondition(format!(
+                "`{runner}` runs the sessions of `{name}`, and the signals of its unfinished \
+                 tasks ({signalled}) would be lost; seek the subscription to its end first, which \
+                 reports those that were not taken"
+            )));
         }
         if signalled > 0 {
             tracing::warn!(

@@ -1,5 +1,5 @@
-//! Carries out the handover of a finished task: publishes the next task of its session, forwards the
-//! signals of a duplicate, and counts the signals that are left.
+//! Carries out the handover of a finished task: publishes the next task of its session, forwards
+//! the signals of a duplicate, and counts the signals that are left.
 //!
 //! Invariant: repeating a job publishes no second task and no second signal.
 
@@ -255,16 +255,13 @@ impl Job<'_> {
                 original = replacement;
                 continue;
             }
-            let last_link = || self.queue.last_link(original).unwrap_or(original);
-            let target = last_link();
-            if self.queue.try_signal(target, subscription.clone(), signal.clone()).await? {
+            if self.queue.try_signal(original, subscription.clone(), signal.clone()).await? {
                 return Ok(true);
             }
+            // The original may have been replaced just now.
+            self.queue.barrier().await?;
             if self.original_of(original).is_none() {
-                self.queue.await_handover(target).await?;
-                if last_link() == target {
-                    break;
-                }
+                break;
             }
         }
         Ok(false)

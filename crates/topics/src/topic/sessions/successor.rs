@@ -5,7 +5,8 @@ use crate::topic::settlement::{ClientDisposition, ClientSettlement};
 use crate::topic::{TopicHandle, refuse};
 use danube_core::delivery::task_log::RefusalKind;
 use danube_core::task::TaskId;
-use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_core::task::attribute::DEDUP_KEY;
+use danube_core::{Fault, FaultKind, Offset, SubscriptionName, TopicName};
 use danube_wire::proto::stream;
 use danube_wire::session::complete_successor;
 use danube_wire::task_log::StoredStep;
@@ -30,39 +31,50 @@ impl TopicHandle {
                 continue;
             }
             let is_acked = acked.remove(&(task, settlement.attempt));
-            if let Some(why) = self.why_not_continue(subscription, step, is_acked) {
-                let message = format!("the task cannot continue: {why}");
-                settlement.disposition = refuse(RefusalKind::Invalid, message);
-            } else {
-                self.complete_entry(task, step).await?;
+            let prepared = async {
+                self.check_entry(subscription, step, is_acked)?;
+                self.complete_entry(task, step).await
+            };
+            match prepared.await {
+                Err(fault) if fault.kind == FaultKind::Precondition => {
+                    let message = format!("the task cannot continue: {}", fault.message);
+                    settlement.disposition = refuse(RefusalKind::Invalid, message);
+                }
+                prepared => prepared?,
             }
         }
         Ok(())
     }
 
-    fn why_not_continue(
+    fn check_entry(
         &self,
         subscription: &SubscriptionName,
         step: &StoredStep,
         is_acked: bool,
-    ) -> Option<String> {
+    ) -> Result<(), Fault> {
         let queue = self.0.topic.name.base();
-        if !is_acked {
-            return Some("record one successor together with an ack that has no result".to_owned());
-        }
-        if !TopicName::parse(&step.entry.topic).is_ok_and(|target| target.base() == queue) {
-            return Some(format!("its successor must go to its own queue `{queue}`"));
-        }
-        // Each subscription would get the successors of all, and continue those too.
-        let (runner, _) = self.runner().filter(|(runner, _)| runner != subscription)?;
-        Some(format!(
-            "the subscription `{runner}` runs the sessions of `{queue}`; use that one, or delete it"
-        ))
+        let why = if !is_acked {
+            "record one successor together with an ack that has no result".to_owned()
+        } else if !TopicName::parse(&step.entry.topic).is_ok_and(|target| target.base() == queue) {
+            format!("its successor must go to its own queue `{queue}`")
+        } else if subscription.is_export() {
+            format!("`{subscription}` is the name of an exporter's subscription")
+        } else {
+            return Ok(());
+        };
+        Err(Fault::precondition(why))
     }
 
     async fn complete_entry(&self, task: Offset, step: &mut StoredStep) -> Result<(), Fault> {
         // Without its message the task has ended, and the actor refuses its entries.
         let Some(record) = self.read_message(task).await? else { return Ok(()) };
+        if record.attribute(DEDUP_KEY).is_some() {
+            return Err(Fault::precondition(
+                "it has a deduplication key, and a duplicate could run beside its successor; give \
+                 it a name instead",
+            ));
+        }
+        self.allow_sessions().await?;
         let id = TaskId { topic: self.0.topic.name.clone(), offset: task };
         let inherited = step.inherited.take();
         for encoded in &mut step.messages {

@@ -2,9 +2,9 @@
 
 use crate::topic::TopicHandle;
 use crate::topic::publish::append_fault;
-use danube_catalog::{Subscription, Topic};
+use danube_catalog::change::UpdateQueue;
 use danube_core::delivery::task_log::{FirstLog, Handover, Predecessor};
-use danube_core::session::{self, NameEntry};
+use danube_core::session::NameEntry;
 use danube_core::task::{KeyHash, TaskName};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WalSyncMode};
 use danube_store::TopicLog;
@@ -60,26 +60,6 @@ pub(crate) fn has_work(log: &TopicLog) -> bool {
     has_any
 }
 
-/// Returns the subscription that [runs](session::runner) the sessions of a queue.
-pub fn runner<'a>(
-    topic: &'a Topic,
-    log: &TopicLog,
-) -> Option<(&'a SubscriptionName, &'a Subscription)> {
-    let receivers = || topic.subscriptions.iter().filter(|(name, _)| !name.is_export());
-    let with_workers = with_workers(log);
-    let ids = receivers().map(|(_, record)| record.id);
-    let id = session::runner(ids, |id| with_workers.contains(&id))?;
-    receivers().find(|(_, record)| record.id == id)
-}
-
-fn with_workers(log: &TopicLog) -> Vec<SubscriptionId> {
-    let mut ids = Vec::new();
-    log.visit_subscriptions(|id, progress| {
-        ids.extend(progress.tasks().outcome_scope().has_workers.then_some(id));
-    });
-    ids
-}
-
 /// A change that applies only if the entry is still `before`.
 pub(crate) struct EntryChange {
     pub(crate) key: KeyHash,
@@ -98,18 +78,30 @@ impl TopicHandle {
         last_link(self.0.log.as_ref()?, first)
     }
 
-    /// Returns the subscription that [runs](session::runner) the queue's sessions.
+    /// Returns the subscription that runs the queue's sessions.
     pub fn runner(&self) -> Option<(SubscriptionName, SubscriptionId)> {
         let view = self.0.deps.catalog.view();
-        let (_, topic) = view.topic_by_id(self.0.topic.id)?;
-        runner(topic, self.0.log.as_ref()?).map(|(name, record)| (name.clone(), record.id))
+        let (name, record) = view.topic_by_id(self.0.topic.id)?.1.runner()?;
+        Some((name.clone(), record.id))
     }
 
-    /// Returns the runner once it has had a worker. Other subscriptions must not accept the signals
-    /// of a session in its place.
-    pub fn worker_subscription(&self) -> Option<SubscriptionName> {
-        let (name, id) = self.runner()?;
-        with_workers(self.0.log.as_ref()?).contains(&id).then_some(name)
+    /// Has the catalog fix the queue's partitions, and limit it to one subscription.
+    ///
+    /// # Errors
+    /// `Precondition` if it has several.
+    pub(crate) async fn allow_sessions(&self) -> Result<(), Fault> {
+        let topic = self.0.topic.id;
+        let catalog = &self.0.deps.catalog;
+        let is_marked = || catalog.view().topic_by_id(topic).is_some_and(|(_, one)| one.has_names);
+        if is_marked() {
+            return Ok(());
+        }
+        catalog.view().check_one_runner(&self.0.topic.name.base())?;
+        catalog.commit_and_wait(UpdateQueue::KeepNames { topic }).await?;
+        if !is_marked() {
+            return Err(Fault::retry("this broker's catalog is behind; try again"));
+        }
+        Ok(())
     }
 
     /// Returns the journaled handover of a task. Of several subscriptions, one that continues wins.

@@ -83,7 +83,8 @@ pub(crate) struct Task {
     /// The number of records in the task's output. Absent if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     output_records: Option<u32>,
-    /// What a task that is parked on its step log waits for: `signal`, `children`, `time` or `code`.
+    /// What a task that is parked on its step log waits for: `signal`, `children`, `time` or
+    /// `code`.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaits: Option<String>,
     /// The names of the signals that the task waits for.
