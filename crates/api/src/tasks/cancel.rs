@@ -56,9 +56,11 @@ pub(crate) async fn call(
         let named = NamedTask { queue: topic.clone(), name: TaskName::parse(&task_name)? };
         root = chain::resolve(deps, &caller, &named.to_string()).await?.to_string();
     }
+    if let Ok(id) = root.parse() {
+        token::check(deps, &caller, &METHOD, &id).await?;
+    }
     // Require the task to exist, or a future message at that offset would be cancelled.
     if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
-        token::check(deps, &caller, &METHOD, &id).await?;
         check_exists(deps, &id).await?;
     }
     let partitions = deps.catalog.partitions(&topic)?;
