@@ -180,7 +180,7 @@ class SessionOperations(BrokerCase):
         workers = [self.topic, "--subscription", "workers"]
         audit = [self.topic, "--subscription", "audit"]
         self.assert_refused("finished tasks again", "topics", "seek", *workers, "--to", "earliest")
-        self.assert_refused("erase the signals", "topics", "seek", *workers, "--to", successor.rpartition("@")[2])
+        self.assert_refused("erase the signals", "topics", "seek", *workers, "--to", "offset:" + successor.rpartition("@")[2])
         self.assert_refused("signals .* would be lost", "topics", "unsubscribe", *workers)
         self.broker.ctl("topics", "seek", *workers, "--to", "latest")
         assert_becomes(lambda: self.api.task(successor).get("untaken_signals"), {"hello": 1})

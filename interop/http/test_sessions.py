@@ -359,18 +359,20 @@ class Continuing(SessionCase):
         self.assertEqual((self.session.task()["state"], link.entries()), ("running", []))
 
     def test_a_queue_with_two_subscriptions_refuses_names_and_successors(self) -> None:
-        self.api.call(f"/topics{self.topic}:publish", messages=[{"text": "plain"}])
+        self.api.call(f"/topics{self.topic}:batch", messages=[{"text": "plain"}])
         link = self.session.pull()
         audit = [self.topic, "--subscription", "audit"]
         self.broker.ctl("topics", "create-subscription", *audit)
         self.assertIn("one subscription", refusal(self.api, record=[link.successor()], ack=[link.receipt])[1])
-        self.assert_error(self.api.post(f"/topics{self.topic}:start", self.session.request()), 409, "one subscription")
+        self.assert_error(self.api.post(f"/topics{self.topic}:start", json=self.session.request()), 409, "one subscription")
         self.broker.ctl("topics", "unsubscribe", *audit)
         link.continue_with()
-        self.assert_error(self.api.post(f"/topics{self.topic}:pull", {"subscription": "audit"}), 409, "only one subscription")
+        self.assert_error(
+            self.api.post(f"/topics{self.topic}:pull", json={"subscription": "audit"}), 409, "only one subscription"
+        )
 
     def test_a_deduplicated_task_cannot_continue(self) -> None:
-        self.api.call(f"/topics{self.topic}:publish", messages=[{"text": "", "attributes": {"x-danube-dedup-key": "k"}}])
+        self.api.call(f"/topics{self.topic}:batch", messages=[{"text": "", "attributes": {"x-danube-dedup-key": "k"}}])
         link = self.session.pull()
         self.assertIn("deduplication key", refusal(self.api, record=[link.successor()], ack=[link.receipt])[1])
 
@@ -382,7 +384,7 @@ class Continuing(SessionCase):
         link.take(1)
         link.finish()
         self.api.call(f"/tasks{link.id}:signal", **message("a"))
-        self.assert_error(self.api.post(f"/tasks{link.id}:signal", message("b")), 409, "has ended")
+        self.assert_error(self.api.post(f"/tasks{link.id}:signal", json=message("b")), 409, "has ended")
 
     def test_a_session_survives_a_crash_after_each_step(self) -> None:
         finished = Session(self.api, self.topic, "finished")
