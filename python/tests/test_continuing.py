@@ -235,6 +235,76 @@ class ContinueWith(unittest.TestCase):
         self.assertEqual([entry.name for entry in ctx.steps if entry.tag == "unwait"], ["b"])
 
 
+class LostSignals(unittest.TestCase):
+    def session(self, wait, ctx):
+        seen = []
+        while (message := wait(ctx)) != "end":
+            seen.append(ctx.step("apply", str, message))
+        return seen
+
+    def begun(self):
+        ctx = with_messages(2)
+        with self.assertRaises(Parked):
+            run(partial(self.session, lambda ctx: ctx.wait("message")), ctx)
+        ctx.signal("message", 2)
+        ctx.signal("message", "end")
+        return ctx
+
+    def accept(self, wait, ctx, text):
+        with self.assertRaisesRegex(Held, text) as held:
+            run(partial(self.session, wait), ctx)
+        ctx.accept(held.exception.reason)
+
+    def test_a_changed_wait_for_the_same_signal_stays_held_until_it_is_patched(self):
+        def changed(ctx):
+            return ctx.wait_any(["message", "stop"]).value
+
+        def patched(ctx):
+            return changed(ctx) if ctx.patched("stop") else ctx.wait("message")
+
+        ctx = self.begun()
+        for text in ("has not reached", "accepting has no effect", "accepting has no effect"):
+            self.accept(changed, ctx, text)
+        self.assertEqual(ctx.run_sync(workflow("jobs")(partial(self.session, patched))), ["0", "1", "2"])
+
+    def test_a_new_wait_for_another_signal_needs_a_second_acceptance(self):
+        def added(ctx):
+            ctx.wait("consent", timeout=1, default=None)
+            return ctx.wait("message")
+
+        ctx = self.begun()
+        for text in ("has not reached", "new signal in `consent`, and may lose it"):
+            self.accept(added, ctx, text)
+        self.assertEqual(ctx.run_sync(workflow("jobs")(partial(self.session, added))), ["0", "1", "2"])
+
+    def test_a_loser_that_has_consumed_a_signal_warns_unless_it_waits_for_the_next(self):
+        async def handler(ctx):
+            async def serve():
+                while True:
+                    await ctx.wait("message")
+                    await ctx.sleep("work", ctx.data)
+
+            await ctx.race(serve(), ctx.sleep("limit", 10))
+            await ctx.sleep("pause", 1)
+
+        with self.assertLogs("danube_tasks") as logs:
+            run(handler, with_messages(1, data=20))
+        (warning,) = logs.output
+        self.assertIn('consumed a signal "message" in a branch that lost a race', warning)
+        with self.assertNoLogs("danube_tasks"):
+            run(handler, with_messages(1, data=1))
+
+    def test_only_a_named_task_that_succeeds_says_that_signals_go_on(self):
+        def handler(ctx):
+            if ctx.wait("fails"):
+                raise InvalidPayload("bad")
+
+        for name, fails, goes_on in (("ann", False, True), ("ann", True, False), (None, False, False)):
+            with self.assertLogs("danube_tasks") as logs, suppress(InvalidPayload):
+                run(handler, TestContext(task_name=name, signals={"fails": fails, "message": 1}))
+            self.assertEqual("those sent with `start` go to the next task" in logs.output[0], goes_on)
+
+
 class Check(unittest.IsolatedAsyncioTestCase):
     async def test_a_check_replays_a_session_and_finds_a_misuse(self):
         def handler(result, ctx):

@@ -191,6 +191,42 @@ class Sessions(Case):
         await self.serve(count)
         self.assertEqual(await soon(self.client.result(task)), [True, "0", "00"])
 
+    async def test_a_successor_with_unfit_data_is_held_until_a_rollback_or_an_acceptance(self):
+        @workflow("jobs")
+        async def changed(ctx: Context[Chat]):
+            # The earlier code had another type.
+            ctx._data_type = int
+            return await ctx.continue_with(17)
+
+        async def until_held(name):
+            while "no longer fits its type" not in (await self.client.get(name)).detail:
+                await asyncio.sleep(0.02)
+
+        async with self.client.working(changed):
+            for name in ("ann", "bo"):
+                await self.client.submit(changed, Chat(name), task_name=name)
+                await soon(until_held(changed.named(name)))
+            await self.broker.ctl("tasks", "accept", str(changed.named("bo")))
+            for task in (changed.named("bo"), await self.client.submit("jobs", 17)):
+                with self.assertRaisesRegex(TaskFailed, "InvalidPayload"):
+                    await soon(self.client.result(task))
+        await self.serve(workflow("jobs")(lambda ctx: ctx.data))
+        self.assertEqual(await soon(self.client.result(named("jobs", "ann"))), 17)
+
+    async def test_a_deferral_that_does_not_replace_the_inherited_one_warns(self):
+        @workflow("jobs")
+        async def order(ctx):
+            await ctx.defer("same", "cleaning", "cart")
+            await ctx.defer("changing", "cleaning", ctx.data)
+            if ctx.data:
+                return await ctx.continue_with(0)
+
+        await self.serve(order)
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            await soon(self.client.result(await self.client.submit(order, 1)))
+        (warning,) = [line for line in logs.output if "both will run" in line]
+        self.assertIn("defers `changing` with other data", warning)
+
     async def test_a_misuse_is_refused(self):
         name = chat.named("ann")
         with self.assertRaises(InvalidPayload):

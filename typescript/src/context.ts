@@ -484,6 +484,14 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return entries?.length ? entries : undefined;
   }
 
+  /**
+   * Holds a workflow's successor, whose data is the state of its session.
+   * @internal
+   */
+  noteUnfitData(): void {
+    if (this.workflow && FIRST_TASK in this.attributes) this.#ownSteps().run.log.path.hasUnfitState = true;
+  }
+
   /** @internal */
   expectShutdown(): void {
     this.#ownSteps().functions.expectShutdown();
@@ -578,7 +586,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
       this.hasFailedForGood = true;
     }
     const isFinal = ending.status === "fulfilled" ? !steps.continuation.entry : this.#endsTask(ending.reason);
-    if (isFinal && !this.parked && !this.cancelled) steps.warnOfUntakenSignals();
+    if (isFinal && !this.parked && !this.cancelled)
+      steps.warnOfUntakenSignals(ending.status === "fulfilled" && this.taskName !== undefined);
     if (!this.parked?.wait) return;
     steps.warnOfCaughtError();
     this.#isLeft = true;

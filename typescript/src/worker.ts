@@ -1,6 +1,7 @@
 // The definition of a worker: a handler, its queue and its options.
 
 import type { Context } from "./context.js";
+import { InvalidPayload } from "./errors.js";
 import { DEFAULT_SUBSCRIPTION, type Given, named, Queue, type TaskName } from "./queue.js";
 import { RecentHolds, type WorkflowPolicy } from "./steps/policy.js";
 import { stepNamesOf } from "./steps/source-names.js";
@@ -112,7 +113,12 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
     : wrapped;
   const call = async (ctx: Context) => {
     if (policy) ctx.workflow ??= policy;
-    if (options.dataType) ctx.decodeAs(options.dataType);
+    try {
+      if (options.dataType) ctx.decodeAs(options.dataType);
+    } catch (error) {
+      if (error instanceof InvalidPayload) ctx.noteUnfitData();
+      throw error;
+    }
     return handler(ctx as Context<T>);
   };
   Object.defineProperty(call, "name", { value: handler.name || "anonymous" });

@@ -75,6 +75,65 @@ test("a handler that continues before its recorded calls is held", async () => {
   assert.equal(task.successor, undefined);
 });
 
+const session = (wait) =>
+  workflow("chat", async (ctx) => {
+    const seen = [];
+    for (;;) {
+      const message = await wait(ctx);
+      if (message === "end") return seen;
+      seen.push(await ctx.step("apply", () => message));
+    }
+  });
+
+/** Begins a session, changes its wait, and accepts a hold for each of the reasons. */
+async function accepting(wait, reasons) {
+  const task = new TestContext();
+  for (const message of [0, 1]) task.sendSignal("message", message);
+  await assert.rejects(task.run(session((ctx) => ctx.wait("message"))), { name: "Parked" });
+  for (const message of [2, "end"]) task.sendSignal("message", message);
+  for (const reason of reasons) {
+    const held = await task.run(session(wait)).catch((error) => error);
+    assert.match(held.reason, reason);
+    task.accept(held.reason);
+  }
+  return task;
+}
+
+test("a changed wait for the same signal stays held until it is patched", async () => {
+  const changed = async (ctx) => (await ctx.waitAny(["message", "stop"])).value;
+  const task = await accepting(changed, [/has not reached/, /accepting has no effect/, /accepting has no effect/]);
+  const patched = async (ctx) => ((await ctx.patched("stop")) ? changed(ctx) : ctx.wait("message"));
+  assert.deepEqual(await task.run(session(patched)), [0, 1, 2]);
+});
+
+test("a new wait for another signal needs a second acceptance", async () => {
+  const added = async (ctx) => {
+    await ctx.wait("consent", { timeout: 1, default: null });
+    return ctx.wait("message");
+  };
+  const task = await accepting(added, [/has not reached/, /new signal in `consent`, and may lose it/]);
+  assert.deepEqual(await task.run(session(added)), [0, 1, 2]);
+});
+
+test("only a workflow's successor is held for unfit data, until a rollback or an acceptance", async () => {
+  const successor = async () => {
+    const task = new TestContext(0);
+    await task.run(workflow("chat", (ctx) => ctx.continueWith(17)));
+    return task.successor;
+  };
+  const options = { dataType: () => assert.fail("no language") };
+  const changed = workflow("chat", options, ignore);
+  const reason = "would fail with InvalidPayload, because the data from its previous task no longer fits its type";
+  const rolledBack = await successor();
+  const accepted = await successor();
+  for (const task of [rolledBack, accepted]) await assert.rejects(task.run(changed), { name: "Held", reason });
+  assert.equal(await rolledBack.run(workflow("chat", (ctx) => ctx.data)), 17);
+  accepted.accept(reason);
+  for (const task of [accepted, new TestContext(0)])
+    await assert.rejects(task.run(changed), { name: "InvalidPayload" });
+  await assert.rejects((await successor()).run(worker("chat", options, ignore)), { name: "InvalidPayload" });
+});
+
 test("a last call needs no `await`, and deferred tasks wait for the end of the chain", async () => {
   const task = new TestContext(0, { taskName: "ann" });
   await task.run(async (ctx) => {

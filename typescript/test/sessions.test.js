@@ -122,6 +122,49 @@ test("a signal whose wait has lost a race is reported as untaken", async (t) => 
   assert.ok(client.logged.includes(`task ${task} ends without having taken 1 signal(s): "message"`));
 });
 
+test("a named task that succeeds says where its signals go", async (t) => {
+  const client = connect(t, broker);
+  const once = workflow("singles", (ctx) => ctx.wait("message"));
+  const task = await client.signal(once.named("ann"), "message", 1, { start: null });
+  await client.signal(once.named("ann"), "message", 2, { start: null });
+  await client.working(once);
+  await client.result(task);
+  assert.match(client.logged.join("\n"), /1 signal\(s\): "message"; those sent with `start` go to the next task/);
+});
+
+test("a loser that has consumed a signal warns, unless it waits for the next", async (t) => {
+  const client = connect(t, broker);
+  const racing = workflow("losers", (ctx) =>
+    ctx.race([() => ctx.wait("message").then(() => ctx.wait(ctx.data)), ctx.wait("stop")]),
+  );
+  await client.working(racing);
+  for (const [next, warnings] of [
+    ["approval", 1],
+    ["message", 0],
+  ]) {
+    const task = await client.signal(racing.named(next), "message", 1, { start: next });
+    await untilState(client, task, "parked");
+    await client.signal(task, "stop");
+    await client.result(task);
+    const warning = `task ${task} has consumed a signal "message" in a branch that lost a race`;
+    assert.equal(client.logged.filter((line) => line.startsWith(warning)).length, warnings);
+  }
+});
+
+test("a deferral that does not replace the inherited one warns", async (t) => {
+  const client = connect(t, broker);
+  const carts = workflow("carts", async (ctx) => {
+    await ctx.defer("same", "cart-cleanups", "cart");
+    await ctx.defer("changing", "cart-cleanups", ctx.data);
+    if (ctx.data) return ctx.continueWith(0);
+  });
+  await client.working(carts);
+  await client.result(await client.submit(carts, 1));
+  assert.deepEqual(client.logged.join("\n").match(/defers \S+ with other data/g), [
+    "defers `changing` with other data",
+  ]);
+});
+
 test("a worker warns of unjoined children and of a late `continueWith`, and a request cannot continue", async (t) => {
   const client = connect(t, broker);
   let ended;

@@ -462,7 +462,8 @@ class Context(Generic[T]):
             return self._steps
         # Without a cycle, a finished task's payload and log are freed at once.
         on_record = partial(_renew_retries, weakref.ref(self))
-        created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy)
+        is_named = self.task_name is not None
+        created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy, is_named)
         # Threads of one handler may get here at the same time.
         steps: Steps = vars(self).setdefault("_steps", created)
         if self._is_shutting_down:
@@ -473,6 +474,11 @@ class Context(Generic[T]):
         """Applies the rules of a workflow, or of a plain worker, unless the task's calls have begun under others."""
         if not self._steps:
             self._policy = policy
+
+    def _note_unfit_data(self) -> None:
+        """Holds a workflow's successor, whose data is the state of its session."""
+        if self._policy and FIRST_TASK_ATTRIBUTE in self.attributes:
+            self._own_steps().path.has_unfit_state = True
 
     def _check_may_act(self) -> None:
         if self._steps:

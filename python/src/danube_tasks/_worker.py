@@ -19,6 +19,7 @@ from typing import (
 )
 
 from ._context import Context, SyncContext
+from ._errors import InvalidPayload
 from ._message import topic_name, whole
 from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue
 from ._step_types import Returned
@@ -80,7 +81,11 @@ class Worker(Declaration[T_co, R_co]):
             ctx._follow(self._policy)
         if (kind := self.data_type()) is not Any:
             ctx._data_type = kind
-            ctx.data = ctx._decode(kind)
+            try:
+                ctx.data = ctx._decode(kind)
+            except InvalidPayload:
+                ctx._note_unfit_data()
+                raise
             if self.is_workflow:
                 ctx.data = ctx._own_steps().ordered(ctx.data)
         return self.function(SyncContext(ctx) if self.is_blocking else ctx)

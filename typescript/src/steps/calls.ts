@@ -108,13 +108,14 @@ export class Steps {
   }
 
   /** Call it when the task ends without a successor. */
-  warnOfUntakenSignals(): void {
+  warnOfUntakenSignals(mayStartNext: boolean): void {
     const { log, host, owner } = this.run;
     const untaken = log.untakenSignals();
     if (!untaken.length) return;
     const names = [...new Set(untaken.map(({ name }) => JSON.stringify(name)))];
     if (names.length > WARNED_NAMES_MAX) names.splice(WARNED_NAMES_MAX, Infinity, "...");
-    host.warn(`task ${owner.id} ends without having taken ${untaken.length} signal(s): ${names.join(", ")}`);
+    const passedOn = mayStartNext ? "; those sent with `start` go to the next task" : "";
+    host.warn(`task ${owner.id} ends without having taken ${untaken.length} signal(s): ${names.join(", ")}${passedOn}`);
   }
 
   /** Call it when the task waits. */

@@ -133,6 +133,10 @@ export class Children {
         if (owner.isOldBroker) throw new StepRefused(call.name, "Unsupported", NO_WORKFLOWS);
         const messages = [await encodeTask(options)];
         await calls.admit(call);
+        if (log.addsToInherited(call.name, call.fingerprint))
+          calls.run.host.warn(
+            `task ${owner.id} defers \`${call.name}\` with other data than an earlier task of its chain; both will run`,
+          );
         await calls.record(call, { tag: "defer", spawn: { topic, messages, on: [...new Set(on)] } });
       }
       await calls.takeTurn(call, log.endOf("defer", call.name));

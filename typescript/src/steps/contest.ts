@@ -2,7 +2,7 @@
 
 import type { Contestant } from "../current.js";
 import { Condition } from "../transport/async.js";
-import type { PathCall } from "./path.js";
+import { type PathCall, unnumbered } from "./path.js";
 import type { RaceResult, RaceResults } from "./race-results.js";
 import type { Moment } from "./replay.js";
 
@@ -103,6 +103,15 @@ export class Contest {
     }
     const [won = null] = winner.calls.keys();
     return { index: this.branches.indexOf(winner), won, returned, cancelled };
+  }
+
+  /** Yields only the last wait of each name: a loop that waits again has dealt with its earlier signals. */
+  *returnedWaitsOfLosers(winner: Branch): Generator<string> {
+    for (const branch of this.branches.filter((each) => each !== winner)) {
+      const waits = [...branch.calls.values()].filter(({ kind }) => kind === "wait");
+      const latest = new Map(waits.map((call) => [unnumbered(call.name), call]));
+      for (const call of latest.values()) if (!branch.open.has(call)) yield call.name;
+    }
   }
 
   /** Cancels all contestants but the winner. */

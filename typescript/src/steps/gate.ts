@@ -30,7 +30,7 @@ export class Gate {
   /** Resolves once the move may happen. Call it within `StepRun.call`. */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
-    if (!log.path.replayLength && !log.path.renames.arePossible) return;
+    if (!log.path.replayLength && !log.path.renames.arePossible && !log.path.hasUnfitState) return;
     const workflow = owner.workflow();
     if (!workflow) {
       if (move.action === "run" && log.path.divergence(move)) await this.run.takeTurnAfterReplay();

@@ -8,6 +8,7 @@ import { type Rename, Renames } from "./renames.js";
 
 /** How many entries of a name are compared with a call whose arguments have changed. */
 const COMPARED_MAX = 200;
+const UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type";
 /** The calls that a replay must reach. */
 const KINDS_BY_TAG = new Map([
   ["step", "step"],
@@ -65,6 +66,10 @@ export class Path {
   replayLength = 0;
   /** The names of the calls that have taken an entry with other arguments. */
   readonly changedArguments: string[] = [];
+  /** The name of the signal that each recorded wait has taken. */
+  readonly takenSignals = new Map<string, string>();
+  /** Whether the task is a successor whose data the running code cannot read. */
+  hasUnfitState = false;
   readonly renames = new Renames();
   readonly frontier = new Frontier();
   /** The new calls to which recorded entries alone have led. */
@@ -217,6 +222,9 @@ export class Path {
   /** Returns why a move would leave the path. Other branches may still remove the cause, by asking for their entries. */
   divergence(move: Move): Divergence | undefined {
     const skip = this.#skip(move);
+    if (this.hasUnfitState && !skip) return { reason: UNFIT_STATE, isAccepted: this.#accepted.has(UNFIT_STATE) };
+    const reason = skip?.isAccepted && move.action === "run" && this.#signalConfusion(move.call);
+    if (reason) return { reason, isAccepted: false };
     const isBegunWait = move.action === "run" && move.call.kind === "wait" && this.hasEntries(move.call);
     if (isBegunWait || (skip && !skip.isAccepted)) return skip;
     return this.confusion() ?? (move.action === "run" ? this.#renameOf(move.call) : undefined) ?? skip;
@@ -311,6 +319,22 @@ export class Path {
       accepted = skipped;
     }
     return accepted;
+  }
+
+  /** An accepted wait would take a new signal, and the calls after it would return what they recorded for an old one. */
+  #signalConfusion(call: PathCall): string | undefined {
+    if (call.kind !== "wait" || call.cancelledAt !== undefined) return undefined;
+    for (const [name, signal] of this.takenSignals) {
+      const old = this.#recorded.get(keyOf({ kind: "wait", name }));
+      if (!old || old.lastIndex <= call.mark || this.#asked.has(keyOf(old)) || quoted(old) === quoted(call)) continue;
+      const reason =
+        `would take a new signal in ${quoted(call)}, and may lose it to the results recorded after ${quoted(old)}; ` +
+        "roll back, or use `patched`";
+      // Only a wait for other signals can be a harmless addition.
+      if (`|${unnumbered(call.name)}|`.includes(`|${signal}|`)) return `${reason} (accepting has no effect)`;
+      if (!this.#isAccepted(reason, old)) return reason;
+    }
+    return undefined;
   }
 
   /** Yields the recorded calls that each hold a new one until an operator accepts that. */

@@ -139,7 +139,10 @@ export class Races {
     const { calls } = this;
     const { result } = contest;
     const fields = contest.describe(branch);
-    if (!result) contest.end(branch);
+    if (!result) {
+      this.#warnOfConsumedSignals(contest, branch);
+      contest.end(branch);
+    }
     const conclude = () =>
       calls.unnumbered("race", "race", async (call) => {
         call.endedAt = () => branch.endedAt;
@@ -151,6 +154,18 @@ export class Races {
         await calls.takeTurn(call, end);
       });
     return contest.branch ? runAsContestant(contest.branch, conclude) : conclude();
+  }
+
+  #warnOfConsumedSignals(contest: Contest, winner: Branch): void {
+    const { log, host, owner } = this.calls.run;
+    for (const wait of contest.returnedWaitsOfLosers(winner)) {
+      const signal = log.signalTakenBy(wait);
+      if (signal === undefined) continue;
+      host.warn(
+        `task ${owner.id} has consumed a signal ${JSON.stringify(signal)} in a branch that lost a race; ` +
+          "race only the wait, and act afterwards",
+      );
+    }
   }
 
   async #awaitLosers(contest: Contest, call: Call, entries: number): Promise<Moment> {

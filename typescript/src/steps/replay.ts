@@ -89,6 +89,8 @@ export class StepLog {
   /** The waits whose entries name each signal. */
   readonly #recordedTakers = new Map<string, string[]>();
   readonly #cancelledWaits = new Set<string>();
+  /** The deferrals from earlier tasks of the chain. */
+  readonly #inheritedDeferrals: LogEntry[] = [];
   readonly #outcomes = new Map<string, LogEntry>();
   /** The timers that have ended a wait with a failure. */
   readonly #expiredTimers = new Map<string, Recorded>();
@@ -107,6 +109,7 @@ export class StepLog {
       else if (entry.kind === "outcome") this.#addOutcome(entry);
       else if (entry.kind === "step" || entry.kind === "spawn") {
         this.#add(entry.tag ?? "", entry.name, entry as Recorded);
+        if (entry.tag === "void" && entry.on?.length && entry.fingerprint) this.#inheritedDeferrals.push(entry);
         if (entry.tag === "step" || entry.tag === "try") this.#lastStepAttempt = entry.attempt;
         this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
       }
@@ -131,6 +134,16 @@ export class StepLog {
 
   signal(name: string, number: number): LogEntry | undefined {
     return this.#signals.get(name)?.[number - 1];
+  }
+
+  signalTakenBy(wait: string): string | undefined {
+    return this.#cancelledWaits.has(wait) ? undefined : this.path.takenSignals.get(wait);
+  }
+
+  /** Whether a deferral has the name of inherited ones, and replaces none of them. */
+  addsToInherited(name: string, fingerprint: string): boolean {
+    const inherited = this.#inheritedDeferrals.filter((entry) => entry.name === name);
+    return inherited.length > 0 && inherited.every((entry) => entry.fingerprint !== fingerprint);
   }
 
   /** Returns when an entry was recorded, or the beginning if there is none. */
@@ -285,6 +298,7 @@ export class StepLog {
     const end = fieldsOf(entry);
     const signal = keyOf(end.signal, end.number);
     this.#takers.set(signal, name);
+    if (typeof end.signal === "string") this.path.takenSignals.set(name, end.signal);
     if (!previous) this.#recordedTakers.set(signal, [...(this.#recordedTakers.get(signal) ?? []), name]);
   }
 

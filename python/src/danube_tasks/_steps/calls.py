@@ -58,6 +58,7 @@ class Steps:
         main_branch: int,
         on_record: Callable[[], None],
         policy: StepPolicy | None,
+        is_named: bool,
     ) -> None:
         self.is_workflow = policy is not None
         self.log = StepLog(task, store, on_record, self.is_workflow)
@@ -74,10 +75,10 @@ class Steps:
         self._gate = Gate(task, self.log, self._branches, self.is_workflow, store, attempt)
         self._tries = Tries(task, self.log, store)
         self._waits = Waits(task, self.log, self._branches, store, self.is_workflow)
-        self.continuing = Continuing(self._replay)
+        self.continuing = Continuing(self._replay, is_named)
         self._unwaits: list[Any] = []
         self._origins = Origins()
-        self._races = Races(self.log, self._branches, self._gate, self._origins, store)
+        self._races = Races(task, self.log, self._branches, self._gate, self._origins, store)
         self._patches: dict[str, bool] = {}
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
@@ -319,6 +320,9 @@ class Steps:
                 step = Step(tag="defer", name=call.name, spawn={"topic": topic, "messages": messages, "on": endings})
                 check_size(step)
                 await self._gate.admit(call)
+                if self._replay.adds_to_inherited(call.name, call.stored_fingerprint) and not self._store.dry_run:
+                    text = "task %s defers `%s` with other data than an earlier task of its chain; both will run"
+                    log.warning(text, self._task, call.name)
                 await self._record(step, call)
             await self._races.take_turn(call, self._replay.end_of("defer", call.name))
 

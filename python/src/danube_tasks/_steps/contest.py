@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from .path import Call
+from .path import Call, unnumbered
 from .race_results import RaceResult, RaceResults
 from .replay import Moment
 
@@ -95,6 +95,15 @@ class Contest:
                     (cancelled if call in contestant.open else returned).append(label)
         won = next(iter(winner.calls), None)
         return {"index": self.contestants.index(winner), "won": won, "returned": returned, "cancelled": cancelled}
+
+    def returned_waits_of_losers(self, winner: Contestant) -> Iterator[str]:
+        """Yields only the last wait of each name: a loop that waits again has dealt with its earlier signals."""
+        for contestant in self.contestants:
+            if contestant is not winner:
+                waits = [each.call for each in contestant.calls.values() if each.call and each.call.kind == "wait"]
+                latest = {unnumbered(call.name): call for call in waits}
+                still_open = {each.call for each in contestant.open}
+                yield from (call.name for call in latest.values() if call not in still_open)
 
     def end(self) -> None:
         self.is_over = True

@@ -28,10 +28,11 @@ _ADVICE = "make `continue_with` the handler's last call, and `return` it"
 class Continuing:
     """The state of one run of a handler. The lock of the log guards it."""
 
-    def __init__(self, replay: Replay) -> None:
+    def __init__(self, replay: Replay, is_named: bool) -> None:
         self.successor: Any = None
         """The `Step` that starts it, once the handler has asked for one."""
         self._replay = replay
+        self._is_named = is_named
         self._questions = 0
         self._children = 0
         self._received_len = 0
@@ -106,7 +107,8 @@ class Continuing:
             spawns = _listed(sorted(child.name for child in self._unjoined))
             return f"continues without having joined {len(self._unjoined)} child(ren) of {spawns}; its successor cannot join them"
         if signals := self.untaken_signals():
-            return f"ends without having taken {len(signals)} signal(s): {_listed(signal.name for signal in signals)}"
+            passed_on = "; those sent with `start` go to the next task" if has_succeeded and self._is_named else ""
+            return f"ends without having taken {len(signals)} signal(s): {_listed(signal.name for signal in signals)}{passed_on}"
         return None
 
     def _taken(self) -> set[SignalKey]:

@@ -34,6 +34,7 @@ KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
 # How many entries of a name are compared with a call whose arguments have changed.
 _COMPARED_MAX = 200
 _USE_NUMBER = re.compile(r"#\d+$")
+_UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type"
 
 
 def unnumbered(name: str) -> str:
@@ -123,6 +124,10 @@ class Path:
         """The names of the calls that have taken an entry with other arguments."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
         """Gives the recorded steps for which an agent must not go on, each with its reason."""
+        self.taken_signals: dict[str, str] = {}
+        """The name of the signal that each recorded wait has taken."""
+        self.has_unfit_state = False
+        """Whether the task is a successor whose data the running code cannot read."""
         self.renames = Renames()
         self.frontier = Frontier()
         self._first_failure = math.inf
@@ -227,6 +232,8 @@ class Path:
 
     def is_clear(self, call: Call) -> bool:
         """Returns whether the call may go on, however far the other branches have replayed."""
+        if self.has_unfit_state:
+            return False
         return self._skipped_by(call) is None and self.later_hold() is None and self._rename_of(call) is None
 
     def reason_for(self, call: Call) -> str | None:
@@ -234,6 +241,10 @@ class Path:
         skipped = self._skipped_by(call)
         if skipped and not self._is_accepted(call, skipped):
             return self._reason(call, skipped)
+        if skipped and call.kind == "wait" and (reason := self._signal_confusion(call)):
+            return reason
+        if self.has_unfit_state and not skipped and _UNFIT_STATE not in self._accepted:
+            return _UNFIT_STATE
         return self.later_hold() or self._rename_of(call)
 
     def judge(self, call: Call) -> str | None:
@@ -350,6 +361,23 @@ class Path:
                 return skipped
             accepted = skipped
         return accepted
+
+    def _signal_confusion(self, call: Call) -> str | None:
+        """An accepted wait would take a new signal, and the calls after it would return what they recorded for an old one."""
+        for name, signal in self.taken_signals.items():
+            old = self._recorded["wait", name]
+            if old.last <= call.mark or ("wait", name) in self._asked or unnumbered(name) == unnumbered(call.name):
+                continue
+            reason = (
+                f"would take a new signal in `{self._shown(call)}`, and may lose it to the results recorded after "
+                f"`{self._shown(old)}`; roll back, or use `patched`"
+            )
+            # Only a wait for other signals can be a harmless addition.
+            if f"|{signal}|" in f"|{unnumbered(call.name)}|":
+                return f"{reason} (accepting has no effect)"
+            if old.first >= self._accepted.get(reason, 0):
+                return reason
+        return None
 
     def _obstacles_to(self, call: Call) -> Iterator[Recorded]:
         """Yields the recorded calls that each hold a new one until an operator accepts that."""

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .._step_types import Winner
+from .._transport.io import log
 from .branches import Branches, OpenCall, pause, running_task
 from .contest import Contest, Contestant, RacingCall
 from .entries import json_step
@@ -43,7 +44,8 @@ _scope: ContextVar[_Scope | None] = ContextVar("danube_race", default=None)
 
 
 class Races:
-    def __init__(self, step_log: StepLog, branches: Branches, gate: Gate, origins: Origins, store: StepStore) -> None:
+    def __init__(self, task: str, step_log: StepLog, branches: Branches, gate: Gate, origins: Origins, store: StepStore) -> None:
+        self._task = task
         self._log = step_log
         self._replay = step_log.replay
         self._branches = branches
@@ -228,6 +230,7 @@ class Races:
     async def _record(self, contest: Contest, winner: Contestant, futures: Futures) -> Moment:
         """Cancels the losers, and returns when the race has ended."""
         value = contest.describe(winner)
+        self._warn_of_consumed_signals(contest, winner)
         self._cancel(contest, futures)
         error = None if futures[winner].cancelled() else futures[winner].exception()
         origin = self._origins.find(error)
@@ -246,6 +249,12 @@ class Races:
         self._replay.races.is_complete = True
         await self._log.record(step)
         return Moment(step.index + 1)
+
+    def _warn_of_consumed_signals(self, contest: Contest, winner: Contestant) -> None:
+        for wait in contest.returned_waits_of_losers(winner):
+            if (signal := self._replay.signal_taken_by(wait)) and not self._store.dry_run:
+                text = 'task %s has consumed a signal "%s" in a branch that lost a race; race only the wait, and act afterwards'
+                log.warning(text, self._task, signal.name)
 
     def _next_name(self) -> str:
         with self._log.lock:

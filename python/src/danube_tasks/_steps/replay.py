@@ -79,6 +79,8 @@ class Replay:
         self._taken_by: dict[str, SignalKey] = {}
         self._expired_timers: dict[str, Any] = {}
         self._tries: Counter[str] = Counter()
+        # By name, the fingerprints of the deferrals from earlier tasks of the chain.
+        self._inherited_deferrals: dict[str, set[str]] = {}
         # By name, the number of signals at the front that are known to be taken.
         self._skipped: Counter[str] = Counter()
 
@@ -119,6 +121,7 @@ class Replay:
                     key = SignalKey(value["signal"], value["number"])
                     self._take(entry.name, key)
                     self.recorded_waits[entry.name] = key
+                    self.path.taken_signals[entry.name] = key.name
 
     def _count(self, entry: Any) -> None:
         self.next_index = entry.index + 1
@@ -134,6 +137,15 @@ class Replay:
             self.races.add(entry, self.find)
         elif entry.tag == "try":
             self._tries[entry.name] += 1
+        elif entry.tag == "void" and entry.on and entry.fingerprint:
+            self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
+
+    def adds_to_inherited(self, name: str, fingerprint: str) -> bool:
+        """Returns whether a deferral has the name of inherited ones, and replaces none of them."""
+        return name in self._inherited_deferrals and fingerprint not in self._inherited_deferrals[name]
+
+    def signal_taken_by(self, wait: str) -> SignalKey | None:
+        return self._taken_by.get(wait)
 
     def _take(self, wait: str, key: SignalKey) -> None:
         if wait not in self._cancelled_waits:
