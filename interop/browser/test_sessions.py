@@ -45,7 +45,7 @@ class Sessions(BrowserCase):
         for text in [f"chat@name:{NAME}", NAME]:
             await self.search(text)
             await expect(page.get_by_role("heading", level=1)).to_have_text(f"/default/chat@name:{NAME}")
-        await expect(page.locator(".notice.warn")).to_contain_text(f'never taken: 1 "{HOSTILE}"')
+        await expect(page.locator(".notice.warn")).to_contain_text(f'without taking these signals: 1 "{HOSTILE}"')
         await expect(steps.filter(has_text="Took over")).to_contain_text(str(first))
         await expect(steps.filter(has_text="inherited")).to_contain_text("started")
         await page.evaluate("window.dispatchEvent(new Event('pagehide'))")

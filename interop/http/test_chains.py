@@ -124,6 +124,14 @@ class Chains(OutputCase):
         expire_history(self.api, children, child["id"])
         assert_becomes(lambda: followed(self.api, child["id"]).get("result", {}).get("text"), "next")
 
+    def test_cancelling_an_expired_link_is_incomplete(self) -> None:
+        middle = continued(self.api, self.topic, self.start())
+        continued(self.api, self.topic, middle)
+        self.broker.ctl("topics", "purge", self.topic, "--yes")
+        self.api.call(f"/topics{self.topic}:start", task_name="other", message={"text": ""})
+        self.broker.ctl("topics", "configure", self.topic, "--queue", "keep_finished=1s")
+        assert_becomes(lambda: self.api.call(f"/tasks{middle['id']}:cancel").get("is_incomplete"), True)
+
     def test_a_subtree_is_paged_after_its_messages_are_gone(self) -> None:
         lease = self.start()
         tree = [lease["id"]]

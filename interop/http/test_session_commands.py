@@ -51,7 +51,7 @@ class Commands(SessionCase):
         text = self.broker.ctl("tasks", "get", self.session.spelling)
         for shown in [
             f"first task +{first.id}",
-            'never taken: 1 "message"',
+            'without taking these signals: 1 "message"',
             f"origin +{first.id} +- +-\n",
             "inherited, .*: started",
         ]:

@@ -133,15 +133,18 @@ class SessionOperations(BrokerCase):
         self.queue.fail()
         self.api.pull_all(undo, 2)
 
-    def test_a_retry_from_the_start_keeps_starting_and_untaken_signals(self) -> None:
+    def test_a_retry_from_the_start_keeps_the_input_and_untaken_signals(self) -> None:
         self.queue.signal("first")
         lease = self.queue.take()
         self.queue.take_signal(lease, 0, "first")
-        self.queue.signal("approval")
-        self.queue.take_signal(lease, 1, "approval")
+        for name in ("approval", "plain", "plain"):
+            self.api.call(f"/tasks{lease['id']}:signal", name=name)
+        self.queue.signal("starting")
+        for index, name in enumerate(("approval", "plain", "starting"), 1):
+            self.queue.take_signal(lease, index, name)
         self.queue.signal("last")
         retried = self.retry(self.queue.fail(lease), "--from-start")
-        self.assertEqual(self.queue.signals(retried["new_task"]), ["first", "last"])
+        self.assertEqual(self.queue.signals(retried["new_task"]), ["first", "plain", "plain", "starting", "last"])
         self.assertEqual(retried["steps"]["warnings"], ["needs its signal again: `approval`"])
 
     def test_a_signal_that_is_repeated_after_a_restart_counts_once(self) -> None:

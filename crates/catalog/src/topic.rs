@@ -179,6 +179,23 @@ impl Topic {
         self.runners().next().filter(|_| self.has_names)
     }
 
+    /// Fails if the queue `topic` has sessions, and a subscription other than `name` runs them.
+    pub fn check_second_runner(
+        &self,
+        topic: &TopicName,
+        name: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        if let Some((runner, _)) =
+            self.runner().filter(|(runner, _)| *runner != name && !name.is_export())
+        {
+            return Err(Fault::precondition(format!(
+                "queue `{topic}` has named or continued tasks, which only one subscription can \
+                 run; use `{runner}` instead of `{name}`, or read the topic without a subscription"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the lowest offset at which the new subscription `name` may start. The tasks of a
     /// deleted subscription have ended, and their names may have passed to others.
     pub fn lowest_start(&self, name: &SubscriptionName) -> Offset {
@@ -358,12 +375,7 @@ impl Topic {
         at: WallMs,
         level: u32,
     ) -> Result<(), Fault> {
-        if let Some((runner, _)) = self.runner().filter(|_| !name.is_export()) {
-            return Err(Fault::precondition(format!(
-                "queue `{topic}` has named or continued tasks, which only one subscription can \
-                 run; use `{runner}` instead of `{name}`, or read the topic without a subscription"
-            )));
-        }
+        self.check_second_runner(topic, name)?;
         let subscription = Subscription {
             id: self.take_subscription_id()?,
             kind,

@@ -16,7 +16,7 @@ from ._cluster import Cluster, cancel, log
 from ._errors import Away, Refused
 from ._transport.io import spawn
 from ._session import Account, Queue, Receiver, Session
-from ._wire import PASSING
+from ._wire import PASSING, PRECONDITION
 
 # How long the answer to a goodbye is waited for, in seconds.
 GOODBYE_S = 3.0
@@ -132,6 +132,8 @@ class Consumer:
             concerned = [self._asked[answer.topic]] if answer.topic in self._asked else []
             if getattr(answer, "why", None) in PASSING and answer.topic not in self._keepers and not self._is_closed:
                 self._keepers[answer.topic] = asyncio.create_task(self._keep(answer.topic, None))
+            if getattr(answer, "why", None) == PRECONDITION and not concerned:
+                log.warning("%s matches the pattern, but is left out: %s", answer.topic, answer.reason)
         for asked, answers in concerned:
             if asked is session:
                 answers.put_nowait(answer)

@@ -75,7 +75,10 @@ pub(crate) async fn call(
     let mut response = proto::CancelTasksResponse::default();
     let mut first_link = None;
     if let Some(task) = &task {
-        let offset = token::first_of(deps, &caller, task).await?;
+        let first = token::known_first(deps, &caller, task).await?;
+        // Its successors cannot be found.
+        response.is_incomplete = first.is_none();
+        let offset = first.unwrap_or(task.offset);
         first_link = (offset != task.offset).then(|| TaskId { offset, ..task.clone() });
     }
     // Every successor descends from the first task of its chain, also one that is still to come.

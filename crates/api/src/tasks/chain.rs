@@ -67,14 +67,23 @@ pub(super) async fn first_of(
     caller: &Caller,
     task: &TaskId,
 ) -> Result<Offset, Fault> {
+    Ok(known_first(deps, caller, task).await?.unwrap_or(task.offset))
+}
+
+/// Like [`first_of`], but returns `None` for an expired task that may have been a successor.
+pub(super) async fn known_first(
+    deps: &TaskDeps,
+    caller: &Caller,
+    task: &TaskId,
+) -> Result<Option<Offset>, Fault> {
     let delivery = deps.catalog.view().topic(&task.topic).map(|topic| topic.delivery);
     // Until its upgrade is complete, a cluster has no chains, and cancels at another broker.
     if delivery != Some(Delivery::Reliable) || deps.catalog.check_workflows().is_err() {
-        return Ok(task.offset);
+        return Ok(Some(task.offset));
     }
     let log = log_of(deps, &task.topic)?;
     if !sessions::has_names(&log) || log.end() <= task.offset {
-        return Ok(task.offset);
+        return Ok(Some(task.offset));
     }
     let budget = deps.access.shares().read_budget(caller.holder());
     let mut messages =
@@ -91,5 +100,7 @@ pub(super) async fn first_of(
         let found = results::look_up(deps, caller.clone(), &request, &pinned, Awaited::Finished);
         row = Box::pin(found).await?.tasks.pop();
     }
-    Ok(row.as_ref().and_then(row::first_task).unwrap_or(task.offset))
+    let is_known = row.as_ref().is_some_and(|row| !row.is_expired)
+        || sessions::last_link(&log, task.offset).is_some();
+    Ok(row.as_ref().and_then(row::first_task).or(is_known.then_some(task.offset)))
 }

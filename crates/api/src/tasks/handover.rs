@@ -56,10 +56,13 @@ pub(super) fn show_pending(task: &mut Task, pending: PendingHandover) {
         task.detail = "for its successor to be published".to_owned();
         task.is_expired = false;
     }
-    if let Some(obstacle) = pending.obstacle {
-        let separator = if task.detail.is_empty() { "" } else { "; " };
-        task.detail = format!("{}{separator}its handover is failing: {obstacle}", task.detail);
-    }
+    let note = match pending.obstacle {
+        Some(obstacle) => format!("its handover is failing: {obstacle}"),
+        None if pending.continues => return,
+        None => "its untaken signals are not counted yet".to_owned(),
+    };
+    let separator = if task.detail.is_empty() { "" } else { "; " };
+    task.detail = format!("{}{separator}{note}", task.detail);
 }
 
 /// Adds what the handover of the finished task `id` has done.

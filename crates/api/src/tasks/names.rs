@@ -74,7 +74,12 @@ pub(crate) async fn look_up(
         };
         let mut holder = Some(NameHolder { task, is_finished, request });
         if is_finished {
-            queue.await_handover(task).await?;
+            queue.await_handover(task).await.map_err(|fault| match found.tasks.first() {
+                Some(row) if !row.detail.is_empty() => {
+                    Fault::new(fault.kind, format!("{} ({})", fault.message, row.detail))
+                }
+                _ => fault,
+            })?;
             if queue.name_entry(name).is_none_or(|entry| entry.task != task) {
                 continue;
             }

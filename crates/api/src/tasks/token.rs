@@ -79,14 +79,15 @@ pub(super) async fn check(
     Err(deps.access.deny_task(caller.clone(), method.path(), scope))
 }
 
-/// Like [`chain::first_of`] for a [checked](check) task. A token knows it even of an expired one.
-pub(super) async fn first_of(
+/// Like [`chain::known_first`] for a [checked](check) task. A token knows it even of an expired
+/// one.
+pub(super) async fn known_first(
     deps: &TaskDeps,
     caller: &Caller,
     task: &TaskId,
-) -> Result<Offset, Fault> {
+) -> Result<Option<Offset>, Fault> {
     match scope_of(caller) {
-        Some(scope) => Ok(scope.first),
-        None => chain::first_of(deps, caller, task).await,
+        Some(scope) => Ok(Some(scope.first)),
+        None => chain::known_first(deps, caller, task).await,
     }
 }

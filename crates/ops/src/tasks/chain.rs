@@ -50,5 +50,6 @@ pub fn untaken_warning(untaken: &BTreeMap<String, u32>) -> Option<String> {
     let mut counts: Vec<_> =
         named.map(|(name, count)| format!("{count} \"{}\"", one_line(name))).collect();
     counts.extend(untaken.get("").map(|count| format!("{count} with other names")));
-    (!counts.is_empty()).then(|| format!("signals were never taken: {}", counts.join(", ")))
+    (!counts.is_empty())
+        .then(|| format!("ended without taking these signals: {}", counts.join(", ")))
 }

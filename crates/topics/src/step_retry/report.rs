@@ -2,7 +2,7 @@
 
 use super::cut::{Cut, labels, listed};
 use super::entries::{Call, Cause, calls, fan_out, is_workflow};
-use super::signals::missing_names;
+use super::signals::{missing_names, repeated_names};
 use danube_core::task::attribute::DEDUP_KEY;
 use danube_wire::proto::stream::Message;
 use danube_wire::proto::task::RetryPlan;
@@ -56,6 +56,7 @@ impl Cut {
              child has undone; --new-key renews the keys of all children of a spawn",
         );
         warn(missing_names(log, self), "needs its signal again");
+        warn(repeated_names(log, self), "takes the same signals again");
         let deduplicated =
             log.iter().filter(|step| self.has_run(&step.entry) && has_dedup_key(step));
         warn(

@@ -20,8 +20,43 @@ struct Taken {
 
 pub(super) struct UsedSignals(BTreeMap<String, Taken>);
 
+/// Returns the names of the signals that are the input of a session: they came with a start, before
+/// the task's first entry, or more than once. A retry keeps them all. Otherwise later ones would
+/// take their places, and get the idempotency keys of their steps.
+fn input_names<'a>(log: &'a [StoredStep], cut: &Cut) -> BTreeSet<&'a str> {
+    let mut names = BTreeSet::new();
+    let mut last_ids = BTreeMap::new();
+    let mut has_recorded = false;
+    for StoredStep { entry, start, .. } in log.iter().filter(|_| cut.is_in_session) {
+        has_recorded |= has_own_index(entry) && entry.attempt > 0;
+        if entry.kind != kind::SIGNAL || entry.tag == tag::ACCEPT {
+            continue;
+        }
+        let last_id = last_ids.insert(&entry.name, &entry.id);
+        let is_another = last_id.is_some_and(|id| id.is_empty() || *id != entry.id);
+        if start.is_some() || !has_recorded || is_another {
+            names.insert(entry.name.as_str());
+        }
+    }
+    names
+}
+
+/// Returns the names of the signals that the retry's waits take once more.
+pub(super) fn repeated_names(log: &[StoredStep], cut: &Cut) -> Vec<String> {
+    let input = input_names(log, cut);
+    let used = UsedSignals::with_input(log, cut).0.into_keys();
+    used.filter(|name| input.contains(name.as_str())).collect()
+}
+
 impl UsedSignals {
     pub(super) fn of(log: &[StoredStep], cut: &Cut) -> UsedSignals {
+        let input = input_names(log, cut);
+        let mut used = UsedSignals::with_input(log, cut);
+        used.0.retain(|name, _| !input.contains(name.as_str()));
+        used
+    }
+
+    fn with_input(log: &[StoredStep], cut: &Cut) -> UsedSignals {
         let mut by_name: BTreeMap<String, Taken> = BTreeMap::new();
         if !is_workflow(log) {
             return UsedSignals(by_name);
@@ -60,16 +95,15 @@ impl UsedSignals {
 }
 
 /// Returns for each entry whether it is a signal that a retry from the start lacks. The task of a
-/// session keeps those that it has not taken, and those that came before it recorded anything.
+/// session keeps those that it has not taken, and its [input](input_names).
 pub(super) fn forgotten_from_start(log: &[StoredStep], cut: &Cut) -> Vec<bool> {
     let mut kept = BTreeSet::new();
     if cut.is_in_session {
         let mut summary = LogSummary::default();
-        let mut has_recorded = false;
+        let input = input_names(log, cut);
         for (position, step) in (1..).zip(log) {
             summary.add(position, step.clone());
-            has_recorded |= has_own_index(&step.entry) && step.entry.attempt > 0;
-            if !has_recorded && step.entry.tag != tag::ACCEPT {
+            if input.contains(step.entry.name.as_str()) {
                 kept.insert(position);
             }
         }

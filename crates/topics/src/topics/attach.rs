@@ -84,6 +84,7 @@ impl Topics {
         let token = request.token.as_ref().filter(|_| view.accepts_level(HOLDER_TOKENS_LEVEL));
         let token = token.map(|token| &token.0);
         if !view.topic(topic).is_some_and(|topic| is_recorded(&view, topic, &request, token)) {
+            handle.check_second_runner(&request.subscription).await?;
             let change = Change::AttachConsumer(AttachConsumer {
                 topic: handle.identity().id,
                 subscription: request.subscription.clone(),

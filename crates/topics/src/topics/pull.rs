@@ -59,6 +59,9 @@ impl Topics {
                 .unwrap_or(Offset(0)),
             IfMissing::CreateAtEarliest => log.bounds().start,
         };
+        if topic.has_names {
+            self.get(name).await?.check_second_runner(subscription).await?;
+        }
         view.check_subscription_count(name, subscription, self.deps.catalog.defaults())?;
         let create =
             UpdateQueue::Subscribe { topic: topic.id, subscription: subscription.clone(), start };

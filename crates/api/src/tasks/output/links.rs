@@ -109,7 +109,9 @@ impl ChainRead<'_> {
         let first = match offset_of(&row.first_task) {
             Some(first) => first,
             None if next.is_some() => task.offset,
-            None => token::first_of(deps, caller, &self.requested).await?,
+            None => token::known_first(deps, caller, &self.requested)
+                .await?
+                .unwrap_or(self.requested.offset),
         };
         let last = deps.topics.get(&task.topic).await?.last_link(first).max(next);
         let Some(last) = last.filter(|last| task.offset < *last) else { return Ok(None) };

@@ -5,6 +5,7 @@ use danube_core::task::KeyHash;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::Notify;
 
 /// What the actor of a queue shares with the requests about its sessions.
@@ -16,6 +17,8 @@ pub(in crate::topic) struct SessionState {
     released: Notify,
     /// Notified when the end of a handover is journaled.
     pub(in crate::topic) handed_over: Notify,
+    /// Whether the refusal of a second subscription has been logged.
+    pub(super) has_warned: AtomicBool,
 }
 
 /// The right to change some entries. Keep it until the log has completed the write.

@@ -11,6 +11,7 @@ use danube_store::TopicLog;
 use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 use danube_wire::session::{chain_key, name_key};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -83,6 +84,25 @@ impl TopicHandle {
         let view = self.0.deps.catalog.view();
         let (name, record) = view.topic_by_id(self.0.topic.id)?.1.runner()?;
         Some((name.clone(), record.id))
+    }
+
+    /// Refuses a second subscription without a catalog change. It logs that once, because the
+    /// consumer of a pattern only skips the queue.
+    pub(crate) async fn check_second_runner(
+        &self,
+        subscription: &SubscriptionName,
+    ) -> Result<(), Fault> {
+        if self.runner().is_some_and(|(runner, _)| runner != *subscription) {
+            // It may have just been deleted through another broker.
+            self.0.deps.catalog.catch_up().await;
+        }
+        let view = self.0.deps.catalog.view();
+        let Some((name, topic)) = view.topic_by_id(self.0.topic.id) else { return Ok(()) };
+        topic.check_second_runner(name, subscription).inspect_err(|fault| {
+            if !self.0.topic.sessions().has_warned.swap(true, Ordering::Relaxed) {
+                tracing::warn!(%fault, "a consumer is refused");
+            }
+        })
     }
 
     /// Has the catalog fix the queue's partitions, and limit it to one subscription.
