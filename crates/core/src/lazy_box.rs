@@ -48,6 +48,11 @@ impl<T> LazyBox<T> {
     /// The default value, for constants.
     pub const UNALLOCATED: LazyBox<T> = LazyBox(None);
 
+    /// Returns whether the value has ever been written.
+    pub fn is_allocated(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns the value, unless it has never been written.
     pub fn allocated_mut(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()

@@ -798,7 +798,9 @@ impl DeliveryEngine {
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         // Any end but an ack has dealt with them already.
-        self.end_logs(first, end, task_log::ParentEnd::Done, out);
+        if self.progress.tasks().logs.is_allocated() {
+            self.end_logs(first, end, task_log::ParentEnd::Done, out);
+        }
         self.progress.apply(&ProgressStep::Finished { first, end });
         if let Some(roots) = self.roots.allocated_mut() {
             roots.remove_range(first, end);

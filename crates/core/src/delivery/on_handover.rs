@@ -12,7 +12,6 @@ use crate::task::DiscardReason;
 
 impl DeliveryEngine {
     /// Journals what the tasks in `first..end` leave behind. Only the first call for a task counts.
-    #[inline]
     pub(super) fn end_logs(
         &mut self,
         first: Offset,
@@ -24,7 +23,6 @@ impl DeliveryEngine {
         self.end_deferrals(first, end, how, out);
     }
 
-    #[inline]
     pub(super) fn begin_handovers(
         &mut self,
         first: Offset,
