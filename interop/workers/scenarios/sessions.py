@@ -32,7 +32,7 @@ async def signals_before_the_first_worker_are_kept(lab):
         await _send(lab, named(queue, "early"), "a", None)
         # The task ends before it takes these, so they start the next one.
         await _send(lab, named(queue, "early"), "b", None, start=_CHAT)
-    original, duplicate = [await lab.client.submit(lab.queue, _CHAT, dedup="same") for _ in range(2)]
+    original, duplicate = [await lab.client.submit(lab.queue, _CHAT | {"per_link": 5}, dedup="same") for _ in range(2)]
     await _send(lab, duplicate, "c", None)
     await lab.worker("sessions")
     for queue, task in tasks.items():
