@@ -73,7 +73,7 @@ class SessionOperations(BrokerCase):
         self.create_topic("--partitions", "2")
         self.broker.ctl("topics", "configure", self.topic, "--partitions", 3)
         self.queue.start()
-        self.assert_refused("named tasks", "topics", "configure", self.topic, "--partitions", 4)
+        self.assert_refused("named or continued tasks", "topics", "configure", self.topic, "--partitions", 4)
         manifest = self.broker.home / "wider.yaml"
         manifest.write_text(
             json.dumps(
@@ -95,7 +95,7 @@ class SessionOperations(BrokerCase):
         self.broker.ctl("cluster", "backup", "--to", backup)
         copy = Queue(self.api, f"{self.topic}-copy")
         self.broker.ctl("topics", "restore", self.topic, "--from", backup, "--as", copy.topic)
-        self.assert_refused("named tasks", "topics", "configure", copy.topic, "--partitions", 3)
+        self.assert_refused("named or continued tasks", "topics", "configure", copy.topic, "--partitions", 3)
         self.assertEqual(copy.signal("again"), task.replace(self.topic, copy.topic))
         self.assertEqual(copy.signals(copy.holder()), ["hello", "again"])
 
