@@ -85,6 +85,8 @@ class SecuredCluster(unittest.TestCase):
         path, topic = f"/topics{self.topic}", {"topic": self.topic}
         schedule = {"name": "yearly", "schedule": {"every": "365d"}}
         attach = {"subscription": "k", "consumer": "c", "type": "key_shared", "position": "earliest"}
+        # A queue with names takes only one subscription.
+        self.api.call(f"{path}-named:create")
         named = {"task_name": "order-42"}
         routes = [
             ("Produce", f"{path}:publish", {}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
@@ -106,10 +108,10 @@ class SecuredCluster(unittest.TestCase):
             ("Consume", f"{path}:cancel", {"root": "tree"}, f"{TASKS}/CancelTasks", topic | {"root": "tree"}),
             (
                 "Produce",
-                f"{path}:start",
+                f"{path}-named:start",
                 named | {"message": {"text": ""}},
                 f"{TASKS}/StartTask",
-                topic | named | {"message": {}},
+                named | {"topic": f"{self.topic}-named", "message": {}},
             ),
             ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
             ("Produce", f"/tasks{task}:signal", {"name": "go"}, f"{TASKS}/SignalTask", {"task": task, "name": "go"}),
