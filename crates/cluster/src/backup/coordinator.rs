@@ -196,12 +196,14 @@ impl Coordinator<'_> {
             return Err(Failure::NotBegun);
         }
         let after = view.backups().last_number;
+        // The backup that refuses this one may end before the second look.
+        let was_running = view.backups().running.is_some();
         let number = after.max(newest).saturating_add(1);
         let location = location.to_owned();
         let begin = UpdateBackups::Begin { number, after, location, is_scheduled: *is_scheduled };
         let Err(fault) = self.catalog.commit(begin).await else { return Ok((number, begun_at)) };
         let view = current_catalog(self.catalog).await.map_err(Failure::Final)?;
-        if view.backups().last_number != after || view.backups().running.is_some() {
+        if was_running || view.backups().last_number != after || view.backups().running.is_some() {
             return Err(Failure::NotBegun);
         }
         Err(Failure::Final(fault))
