@@ -43,9 +43,14 @@ impl Entry {
         }
     }
 
+    /// Entries of release 0.2.0 never count as too large, because it documents `Busy` for a share.
+    fn is_too_large_for(&self, share: u64) -> bool {
+        self.needs_workflows() && self.encoded_len() as u64 > share
+    }
+
     /// Refuses an entry for good if it alone exceeds the most that its worker can ever be charged.
     fn refusal_beyond(&self, share: u64) -> Option<ClientDisposition> {
-        let len = Some(self.encoded_len()).filter(|len| *len as u64 > share)?;
+        let len = self.is_too_large_for(share).then(|| self.encoded_len())?;
         let (kind, what) = match self {
             Entry::Step(step) => (RefusalKind::StepTooLarge, format!("step {:?}", step.name)),
             Entry::Output(_) => (RefusalKind::OutputTooLarge, "the output".to_owned()),
@@ -128,8 +133,8 @@ impl EntryAdmission<'_> {
     /// Charges all entries at once. One by one, the first could use up the quota in every try, and
     /// a task's entries are stored only together. One beyond the whole `share` is refused later.
     fn charge(&self, entries: &[Entry], account: &Account, share: u64) -> Result<Permit, Fault> {
-        let lens = entries.iter().map(|entry| entry.encoded_len() as u64);
-        let memory = account.try_take(lens.filter(|len| *len <= share).sum())?;
+        let charged = entries.iter().filter(|entry| !entry.is_too_large_for(share));
+        let memory = account.try_take(charged.map(|entry| entry.encoded_len() as u64).sum())?;
         self.auth.publish(self.access, entries.iter().map(Entry::weight).sum())?;
         Ok(memory)
     }
