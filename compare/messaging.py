@@ -41,7 +41,7 @@ W6 = Workload("w6", "work queue")
 
 def run_load(deployment: Deployment, workload: str, *, queues: int = 1, millis: int = 0, backlog: int = 0) -> dict[str, float]:
     command = [os.environ["COMPARE_LOAD_BIN"], deployment.system, workload, *(f"--url={url}" for url in deployment.urls)]
-    command += [f"--queues={queues}", f"--millis={millis}", f"--backlog={backlog}"]
+    command += [f"--queues={queues}", f"--millis={millis}", f"--backlog={backlog}", *deployment.load_flags]
     figures: dict[str, float] = json.loads(subprocess.check_output(command, timeout=LOAD_TIMEOUT_S))
     return figures
 
@@ -83,13 +83,30 @@ def compare(
 
 def standalone(settings: Settings) -> None:
     """Every system confirms a write at once, and syncs it within a second."""
-    systems: Systems = {DANUBE: partial(servers.danube, 1), "Redis": servers.redis, "NATS": partial(servers.nats, 1, "1s")}
+    systems: Systems = {
+        DANUBE: partial(servers.danube, 1, "event_stream"),
+        "Redis": partial(servers.redis, "everysec"),
+        "NATS": partial(servers.nats, 1, "1s"),
+    }
     compare("One broker", "", systems, [W1, W2, W3, W4, W6], [1, settings.many_queues], settings)
+
+
+def synced(settings: Settings) -> None:
+    """Every system syncs a publish before it confirms it."""
+    systems: Systems = {
+        DANUBE: partial(servers.danube, 1, "task_queue"),
+        "Redis": partial(servers.redis, "always"),
+        "NATS": partial(servers.nats, 1, "always"),
+    }
+    compare("One broker, with fsync", "Synced ", systems, [W1, W6], [1, settings.many_queues], settings)
 
 
 def replicated(settings: Settings) -> None:
     """Both systems keep three replicas, and sync every write."""
-    systems: Systems = {DANUBE: partial(servers.danube, CLUSTER_LEN), "NATS": partial(servers.nats, CLUSTER_LEN, "always")}
+    systems: Systems = {
+        DANUBE: partial(servers.danube, CLUSTER_LEN, "task_queue"),
+        "NATS": partial(servers.nats, CLUSTER_LEN, "always"),
+    }
     compare("Three brokers, with fsync", "Replicated ", systems, [W1, W2, W3, W6], [1], settings)
 
 
@@ -100,7 +117,7 @@ def disk(settings: Settings) -> None:
     """
     config = {"storage": {"journal_file_bytes": JOURNAL_FILE_BYTES}}
     systems: Systems = {
-        DANUBE: partial(servers.danube, CLUSTER_LEN, config=config),
+        DANUBE: partial(servers.danube, CLUSTER_LEN, "task_queue", config=config),
         "NATS": partial(servers.nats, CLUSTER_LEN, "1s"),
     }
     settled_s = settings.size(SETTLED_S, 1)

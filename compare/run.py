@@ -16,6 +16,7 @@ import fsyncs
 import machine
 import messaging
 import samples
+import scale.group
 import scripts
 from results import Results
 from settings import Settings
@@ -32,6 +33,7 @@ class Group:
 
 GROUPS = {
     "standalone": Group(messaging.standalone, ["Redis", "NATS"]),
+    "synced": Group(messaging.synced, ["Redis", "NATS"]),
     "replicated": Group(messaging.replicated, ["NATS"]),
     "fsyncs": Group(fsyncs.run),
     "disk": Group(messaging.disk, ["NATS"], fixed_rounds=1),
@@ -42,6 +44,7 @@ GROUPS = {
     "http": Group(scripts.http, ["Redis"]),
     "edge": Group(scripts.edge, ["Mosquitto", "NATS"]),
     "lakehouse": Group(scripts.lakehouse, ["PyIceberg", "SeaweedFS"]),
+    "scale": Group(scale.group.run),
 }
 
 

@@ -3,7 +3,7 @@
 import json
 import os
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -22,6 +22,8 @@ class Deployment:
     system: str
     urls: list[str]
     data_dirs: list[Path]
+    #: Further arguments of the load generator.
+    load_flags: Sequence[str] = ()
 
 
 @contextmanager
@@ -37,17 +39,20 @@ def danube_brokers(count: int, **options: Any) -> Iterator[list[Broker]]:
 
 
 @contextmanager
-def danube(count: int, **options: Any) -> Iterator[Deployment]:
+def danube(count: int, intent: str, **options: Any) -> Iterator[Deployment]:
+    """An `event_stream` syncs within a second, and a `task_queue` before it confirms."""
     with danube_brokers(count, **options) as brokers:
-        yield Deployment("danube", [broker.url for broker in brokers], [broker.data for broker in brokers])
+        yield Deployment(
+            "danube", [broker.url for broker in brokers], [broker.data for broker in brokers], [f"--intent={intent}"]
+        )
 
 
 @contextmanager
-def redis() -> Iterator[Deployment]:
-    """Runs a Redis that syncs every second, and is never stalled by a snapshot or a rewrite."""
+def redis(appendfsync: str) -> Iterator[Deployment]:
+    """Runs a Redis that is never stalled by a snapshot or a rewrite."""
     address = free_address()
     host, port = host_port(address)
-    persistence = ["--appendonly", "yes", "--appendfsync", "everysec", "--save", "", "--auto-aof-rewrite-percentage", "0"]
+    persistence = ["--appendonly", "yes", "--appendfsync", appendfsync, "--save", "", "--auto-aof-rewrite-percentage", "0"]
     with Process() as server:
         server.spawn(["redis-server", "--bind", host, "--port", port, *persistence], os.environ)
         server.wait_until(lambda: is_listening(address))

@@ -1,5 +1,4 @@
-//! Danube through `danube-sdk`. A standalone broker has event streams, which sync within a second.
-//! A cluster has task queues, which confirm after a majority's fsync.
+//! Danube through `danube-sdk`.
 
 use super::{
     BATCH_MAX, Connection, Consumer, PREFETCH, Producer, SETUP_CONCURRENCY, SUBSCRIPTION, Target,
@@ -54,12 +53,11 @@ impl Connection for Danube {
     type Consumer = Subscriber;
 
     async fn create_queues(target: &Target, queues: &[String]) -> Result<String> {
-        let intent = if target.urls.len() > 1 { "task_queue" } else { "event_stream" };
         // The library finds each topic's owner through any broker.
         let url = &target.urls[0];
         let channel = Connector::default().connect(url).await?;
         stream::iter(queues)
-            .map(|queue| create_queue(channel.clone(), queue, intent))
+            .map(|queue| create_queue(channel.clone(), queue, &target.intent))
             .buffer_unordered(SETUP_CONCURRENCY)
             .try_collect::<()>()
             .await?;

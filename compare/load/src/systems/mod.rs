@@ -22,6 +22,10 @@ pub struct Target {
     /// A server. Repeat it for each server of a cluster, whose queues are then replicated.
     #[arg(long = "url", required = true)]
     urls: Vec<String>,
+    /// The intent of Danube's topics, which decides when they sync. The other systems set that for
+    /// the whole server.
+    #[arg(long, default_value = "task_queue")]
+    intent: String,
 }
 
 /// One instance of a client library.

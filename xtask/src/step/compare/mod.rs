@@ -19,6 +19,8 @@ const LOAD_MANIFEST: &str = "compare/load/Cargo.toml";
 enum Group {
     /// One broker against Redis and NATS, over one queue and 1,000.
     Standalone,
+    /// The same with an fsync before each publish is confirmed, as on task queues.
+    Synced,
     /// Three brokers against NATS with three replicas, both with fsync.
     Replicated,
     /// The fsyncs in series that a publish, a lease, an ack and a whole task wait for.
@@ -39,6 +41,8 @@ enum Group {
     Edge,
     /// The Iceberg exporter against PyIceberg.
     Lakehouse,
+    /// Moves, failovers and restarts with a large backlog, many queues and many waiting tasks.
+    Scale,
 }
 
 impl Group {
@@ -47,14 +51,16 @@ impl Group {
     }
 
     fn uses_load_generator(self) -> bool {
-        matches!(self, Group::Standalone | Group::Replicated | Group::Disk)
+        matches!(self, Group::Standalone | Group::Synced | Group::Replicated | Group::Disk)
     }
 }
 
 #[derive(clap::Args)]
 pub struct Options {
     /// The groups to run.
-    #[arg(default_values = ["standalone", "replicated", "fsyncs", "disk", "python", "typescript"])]
+    #[arg(default_values = [
+        "standalone", "synced", "replicated", "fsyncs", "disk", "python", "typescript",
+    ])]
     groups: Vec<Group>,
     /// How often each system gets a turn at each workload.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]

@@ -26,8 +26,8 @@ pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
     let modules = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
     shell.set_var("PYTHONPATH", std::env::join_paths(modules)?);
     let program_dirs = match group {
-        Group::Fsyncs | Group::Lakehouse => vec![],
-        Group::Standalone => vec![redis(workspace)?, nats(workspace)?],
+        Group::Fsyncs | Group::Lakehouse | Group::Scale => vec![],
+        Group::Standalone | Group::Synced => vec![redis(workspace)?, nats(workspace)?],
         Group::Replicated | Group::Disk => vec![nats(workspace)?],
         Group::Python => vec![redis(workspace)?],
         Group::Typescript => {
