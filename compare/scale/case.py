@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from brokers import Broker
 
 from . import usage
-from .cluster import Cluster, Event, announce, stop, wait_until_moved
+from .cluster import Cluster, Event, announce, wait_until_moved
 from .rpc import TIMEOUT_S, Connection
 
 ENDINGS = {Event.STOP: "the process has ended", Event.UNLOAD: "the command has ended", Event.RESTART: "all brokers are ready"}
@@ -76,14 +76,14 @@ async def measure_event(case: Case, event: Event, watch_s: float) -> Broker:
     serving = [broker for broker in cluster.brokers if is_restart or broker is not victim]
     queues = [queue for owner, owned in placement.items() if is_restart or owner is victim for queue in owned]
     case.connection = cluster.connections[serving[0]]
-    leader = cluster.describe([cluster.leader()])
+    leader = cluster.describe([await cluster.leader()])
     announce(f"next is {event}: {cluster.describe([victim])} owns {len(placement[victim]):,} of the queues, and {leader} leads")
     await cluster.wait_until_quiet()
 
     async with asyncio.timeout(TIMEOUT_S), case.working(event), asyncio.TaskGroup() as group:
         if is_restart:
             announce("stopping all brokers")
-            await asyncio.gather(*(stop(broker, signal.SIGINT) for broker in serving))
+            await asyncio.gather(*(cluster.stop(broker, signal.SIGINT) for broker in serving))
         written_before = 0 if is_restart else usage.written_mb(serving)
         cpu_before = 0 if is_restart else usage.cpu_s(serving)
         announce(event)

@@ -1,11 +1,13 @@
 """The three brokers of a case, the events that happen to them, and the record of the figures."""
 
 import asyncio
+import json
 import signal
 import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
+from typing import Any
 
 from brokers import DANUBE as PROGRAM
 from brokers import Broker
@@ -46,19 +48,11 @@ async def wait_until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(POLL_S)
 
 
-async def stop(broker: Broker, how: signal.Signals) -> None:
-    process = broker.process
-    assert process
-    process.send_signal(how)
-    await wait_until(lambda: process.poll() is not None)
-    if how != signal.SIGKILL:
-        broker.finish()
-
-
 class Cluster:
     def __init__(self, brokers: list[Broker], title: str) -> None:
         self.brokers = brokers
         self.title = title
+        self.running = set(brokers)
         self.connections = {broker: Connection(broker.url) for broker in brokers}
         self.ids = {row["broker_addr"]: str(row["broker_id"]) for row in brokers[0].ctl_json("brokers", "list")}
 
@@ -73,9 +67,27 @@ class Cluster:
     def describe(self, brokers: Sequence[Broker]) -> str:
         return ", ".join(f"broker{self.brokers.index(broker)} (pid {usage.pid(broker)})" for broker in brokers)
 
-    def leader(self) -> Broker:
-        leader_id = str(self.brokers[0].ctl_json("cluster", "status")["consensus"]["leader_id"])
-        return next(broker for broker in self.brokers if self.ids[broker.url] == leader_id)
+    def status(self) -> Any:
+        return json.loads(self.brokers[0].ctl_until_done("cluster", "status", "--output", "json"))
+
+    async def leader(self) -> Broker:
+        async def attempt() -> Broker:
+            leader_id = str(self.status()["consensus"]["leader_id"])
+            for broker in self.brokers:
+                if self.ids[broker.url] == leader_id:
+                    return broker
+            raise Away("the cluster has no leader")
+
+        return await retry(attempt)
+
+    async def watch(self) -> None:
+        """Fails when a broker ends by itself, which the retries of the clients would hide."""
+        while True:
+            for broker in self.running:
+                assert broker.process
+                code = broker.process.poll()
+                assert code is None, f"{self.describe([broker])} has ended with {code}:\n{broker.output()[-4000:]}"
+            await asyncio.sleep(1)
 
     def at(self, url: str) -> Broker:
         return next(broker for broker in self.brokers if broker.url == url)
@@ -101,14 +113,23 @@ class Cluster:
         """Returns the time at which the process or the command has ended, or at which all brokers are ready."""
         match event:
             case Event.KILL:
-                await stop(victim, signal.SIGKILL)
+                await self.stop(victim, signal.SIGKILL)
             case Event.STOP:
-                await stop(victim, signal.SIGTERM)
+                await self.stop(victim, signal.SIGTERM)
             case Event.UNLOAD:
                 await self.unload(victim)
             case Event.RESTART:
                 await self.start(self.brokers)
         return time.monotonic()
+
+    async def stop(self, broker: Broker, how: signal.Signals) -> None:
+        self.running.remove(broker)
+        process = broker.process
+        assert process
+        process.send_signal(how)
+        await wait_until(lambda: process.poll() is not None)
+        if how != signal.SIGKILL:
+            broker.finish()
 
     async def unload(self, victim: Broker) -> None:
         arguments = ["ctl", "brokers", "unload", "--broker-id", self.ids[victim.url]]
@@ -118,14 +139,10 @@ class Cluster:
         assert await command.wait() == 0, f"`brokers unload` has exited with {command.returncode}"
 
     async def start(self, brokers: Sequence[Broker]) -> None:
-        def is_ready(broker: Broker) -> bool:
-            assert broker.process and broker.process.poll() is None, broker.output()[-4000:]
-            return "danube ready" in broker.output()
-
         for broker in brokers:
-            broker.launch()
+            self.running.add(broker.launch())
         announce(f"starting {self.describe(brokers)}")
-        await wait_until(lambda: all(map(is_ready, brokers)))
+        await wait_until(lambda: all("danube ready" in broker.output() for broker in brokers))
 
     async def recover(self, event: Event, victim: Broker) -> None:
         """Brings the victim back for the next event. Its former queues stay where they are."""
@@ -133,7 +150,13 @@ class Cluster:
             victim.ctl("brokers", "activate", "--broker-id", self.ids[victim.url])
         elif event is not Event.RESTART:
             await self.start([victim])
-        await wait_until(lambda: victim.ctl_json("cluster", "status")["health"] == "healthy")
+
+        async def require_health() -> None:
+            status = self.status()
+            if status["health"] != "healthy":
+                raise Away(f"the cluster is not healthy: {status['findings']}")
+
+        await retry(require_health)
 
 
 async def wait_until_moved(connection: Connection, topics: Sequence[str], former_owner: Broker) -> str:

@@ -61,15 +61,21 @@ class Trial:
             announce(f"set-up: {cluster.title}")
             for broker in brokers:
                 announce(f"{cluster.describe([broker])} is at {broker.url}, with its data and log in {broker.home}")
-            case = self.case(cluster, self.size)
-            began = time.monotonic()
-            await case.fill()
-            cluster.record("set-up: time", time.monotonic() - began, " s")
-            await measure_idle(case, self.watch_s)
-            for number, event in enumerate(self.events, 1):
-                victim = await measure_event(case, event, self.watch_s)
-                if number < len(self.events):
-                    await cluster.recover(event, victim)
+            async with asyncio.TaskGroup() as group:
+                watching = group.create_task(cluster.watch())
+                await self.run_phases(cluster)
+                watching.cancel()
+
+    async def run_phases(self, cluster: Cluster) -> None:
+        case = self.case(cluster, self.size)
+        began = time.monotonic()
+        await case.fill()
+        cluster.record("set-up: time", time.monotonic() - began, " s")
+        await measure_idle(case, self.watch_s)
+        for number, event in enumerate(self.events, 1):
+            victim = await measure_event(case, event, self.watch_s)
+            if number < len(self.events):
+                await cluster.recover(event, victim)
 
 
 def run(settings: Settings) -> None:

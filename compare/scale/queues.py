@@ -34,7 +34,7 @@ class Queues(Case):
         self.filled: dict[str, TaskQueue] = {}
 
     async def fill(self) -> None:
-        self.connection = self.cluster.connections[self.cluster.leader()]
+        self.connection = self.cluster.connections[await self.cluster.leader()]
         try:
             while len(self.names) < self.size:
                 await self.add_wave()

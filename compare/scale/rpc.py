@@ -16,18 +16,25 @@ TASKS = "/danube.task.v1.Tasks"
 #: How long a call or an event may take before its case fails.
 TIMEOUT_S = 900
 POLL_S = 0.05
+#: How often a call that keeps failing prints its error.
+REPORT_S = 20
 CONCURRENCY = 64
 
 
 async def retry(attempt: Callable[[], Awaitable[T]], timeout_s: float = TIMEOUT_S) -> T:
     """Repeats an attempt after transient errors, without a backoff that would add to the measured times."""
     deadline = time.monotonic() + timeout_s
+    reported = time.monotonic()
     while True:
         try:
             return await attempt()
-        except Away:
-            if time.monotonic() > deadline:
+        except Away as error:
+            now = time.monotonic()
+            if now > deadline:
                 raise
+            if now > reported + REPORT_S:
+                reported = now
+                print(f"still retrying: {error}", flush=True)
             await asyncio.sleep(POLL_S)
 
 
