@@ -25,6 +25,12 @@ def wait(ctx):
     return open(0, closefd=False).readline()
 """
 
+THRESHOLD_PROGRAM = """
+import gc, runpy
+gc.set_threshold({threshold}, 11, 12)
+runpy.run_module("danube_tasks", run_name="__main__")
+"""
+
 
 class Processes(unittest.TestCase):
     @classmethod
@@ -56,6 +62,11 @@ class Processes(unittest.TestCase):
 
     def output(self, program: str) -> str:
         return self.python("-c", textwrap.dedent(program)).communicate(timeout=PATIENCE_S)[0]
+
+    def test_the_command_raises_only_the_old_default_threshold_of_the_garbage_collector(self) -> None:
+        (self.home / "thresholds.py").write_text("import gc; print(gc.get_threshold(), flush=True)")
+        for threshold, expected in [(700, "(2000, 11, 12)"), (100, "(100, 11, 12)")]:
+            self.expect(self.python("-c", THRESHOLD_PROGRAM.format(threshold=threshold), "worker", "thresholds"), expected)
 
     def test_threads_and_event_loops_share_a_client(self) -> None:
         shared = Client(self.broker.url)

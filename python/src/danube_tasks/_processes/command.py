@@ -2,6 +2,7 @@
 
 import argparse
 import dataclasses
+import gc
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -26,6 +27,9 @@ from .reload import RELOADED_VARIABLE, Reloader, Sources, follow_watcher
 
 # A worker's relay stops after its tasks, when little of the process's time is left.
 _RELAY_GRACE_S = 1.0
+# The garbage collector's default first threshold before Python 3.13, and from then on.
+_OLD_GC_THRESHOLD = 700
+_GC_THRESHOLD = 2_000
 SHUTDOWN = """On Ctrl-C or SIGTERM, no new task starts, and running tasks have --grace to finish. Those that do not finish return
 to the queue without using an attempt. A second Ctrl-C ends the wait."""
 
@@ -88,7 +92,15 @@ def _load(application: Application, options: argparse.Namespace) -> dict[str, Wo
     return workers
 
 
+def _collect_less_often() -> None:
+    """At the old threshold, the pending requests of many tasks age quickly, and cause full collections that stall all tasks."""
+    if gc.get_threshold()[0] == _OLD_GC_THRESHOLD:
+        gc.set_threshold(_GC_THRESHOLD)
+
+
 def _work(application: Application, options: argparse.Namespace, launcher: Launcher, grace_s: float) -> None:
+    # Before the application's modules are imported, which may choose another threshold.
+    _collect_less_often()
     # A worker that several modules import runs once.
     workers = dict({id(worker): (name, worker) for name, worker in _load(application, options).items()}.values())
     if options.concurrency is not None:
