@@ -210,8 +210,8 @@ pub type DeclaredObjects = Map<ObjectKey, AppliedRecord>;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Applied {
-    owners: Map<String, DeclaredObjects>,
-    trail: Map<u64, TrailEntry>,
+    pub(super) owners: Map<String, DeclaredObjects>,
+    pub(super) trail: Map<u64, TrailEntry>,
     next_line: u64,
 }
 

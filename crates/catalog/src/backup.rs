@@ -2,6 +2,7 @@
 //!
 //! Invariant: at most one backup is in progress, and no two have the same number.
 
+use crate::owner_index::OwnerIndex;
 use crate::{Catalog, Storage, TopicRestores};
 use danube_core::fault::Fault;
 use danube_core::ids::{NodeId, WallMs};
@@ -175,6 +176,7 @@ impl Catalog {
         catalog.replication_mut().is_active = replicates;
         if !replicates {
             catalog.lower_persistence_to_wal();
+            catalog.owner_index = OwnerIndex::build(&catalog);
             return catalog;
         }
         // Replicas give what a write buffer gave: a second copy before the acknowledgement.

@@ -16,6 +16,7 @@ pub use balancer::Balancer;
 
 use crate::change::{AssignTopic, SetBrokerBusy};
 use crate::failover::PlacementGroup;
+use crate::owner_index::List;
 use crate::placement::PartitionCounts;
 use crate::{Catalog, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
@@ -175,8 +176,15 @@ impl<'a> LoadModel<'a> {
             .map(|(id, topic_activity, percent)| (id, activity * topic_activity + cpu * percent))
             .collect();
         let mut model = LoadModel { catalog, loads: loads.collect(), idle, active };
-        for (_, topic) in catalog.topics() {
-            model.add(topic.eventual_owner(), model.weight(topic), 1);
+        for (node, load) in &mut model.loads {
+            let staying = catalog.topics_owned(*node) - catalog.list_len(List::Leaving(*node));
+            load.topics = staying + catalog.list_len(List::Arriving(*node));
+            load.score += idle * load.topics as f64;
+        }
+        for (id, weight) in &model.active {
+            if let Some((_, topic)) = catalog.topic_by_id(*id) {
+                model.loads.entry(topic.eventual_owner()).and_modify(|load| load.score += weight);
+            }
         }
         model
     }
@@ -283,15 +291,19 @@ impl<'a> LoadModel<'a> {
     ) -> BTreeMap<NodeId, Vec<(f64, PlacementGroup<'a>)>> {
         let catalog = self.catalog;
         let stays = |(name, topic): &(&TopicName, &Topic)| {
+            // The reunion would undo the move of a part, or would have to follow it.
+            let is_split = catalog.moves_groups()
+                && catalog.group_of(topic.id).any(|(_, member)| member.owner != topic.owner);
+            // Moving it could keep its topic from ever being gathered and expired.
+            let may_expire = name.partition().is_some()
+                && self.weight(topic) <= self.idle
+                && catalog.unpaused_expiry_ms(name).is_some();
             topic.moving_to.is_some()
                 || is_audit_topic(name)
                 || catalog.load_manager().excludes(name)
                 || !may_move(topic)
-// Moving it could keep its topic from ever being gathered and expired.
-|| (
-    name.partition().is_some() && self.weight(topic) <= self.idle
-        && catalog.unpaused_expiry_ms(name).is_some()
-)
+                || is_split
+                || may_expire
         };
         let groups_of = |node: &NodeId| {
             let movable = catalog.placement_groups(*node).filter(|group| !group.iter().any(stays));

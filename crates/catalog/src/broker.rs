@@ -5,7 +5,6 @@ use crate::{Catalog, Map, Topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Incarnation, NodeId, Offset, TopicId, WallMs};
 use danube_core::intent::Persistence;
-use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,7 +44,7 @@ pub struct Broker {
     pub is_busy: bool,
     /// Number of failovers that have been started for this broker's topics.
     #[serde(default)]
-    pub(crate) failovers: u64,
+    pub failovers: u64,
     /// The topics that failed over from this broker, and whose remaining local messages it has not
     /// yet recovered.
     #[serde(rename = "tails", default, skip_serializing_if = "Map::is_empty")]
@@ -215,8 +214,8 @@ impl Catalog {
 
     /// Makes `owner` the topic's owner, increments the topic's epoch and clears any pending move or
     /// failover.
-    pub(crate) fn transfer_ownership(&mut self, name: &TopicName, owner: NodeId) {
-        let Some(topic) = self.topic_mut(name) else { return };
+    pub(crate) fn transfer_ownership(&mut self, id: TopicId, owner: NodeId) {
+        let Some(topic) = self.topics.by_id_mut(id) else { return };
         let before = std::mem::replace(&mut topic.owner, owner);
         topic.moving_to = None;
         topic.failover = None;
@@ -226,13 +225,13 @@ impl Catalog {
     }
 
     pub(crate) fn count_owned(&mut self, owner: NodeId, by: i64) {
-        match self.topics_owned(owner).saturating_add_signed(by) {
-            0 => {
-                self.owned.remove_mut(&owner);
-            }
-            count => {
-                self.owned.insert_mut(owner, count);
-            }
+        let count = self.topics_owned(owner).saturating_add_signed(by);
+        if count == 0 {
+            self.owned.remove_mut(&owner);
+        } else if let Some(stored) = self.owned.get_mut(&owner) {
+            *stored = count;
+        } else {
+            self.owned.insert_mut(owner, count);
         }
     }
 
@@ -249,6 +248,9 @@ impl Catalog {
                     failover.successor,
                     if self.replicates() { "the replicas" } else { "shared storage" }
                 )
+            }
+            (None, _) if self.is_failing_over(topic) => {
+                "another broker is about to take the topic over".to_owned()
             }
             (None, Persistence::Wal) => "its disk has the only copy".to_owned(),
             (None, _) => "no other broker can take the topic at the moment".to_owned(),

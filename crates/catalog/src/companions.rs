@@ -80,7 +80,7 @@ impl Companion {
     /// Earlier versions let users create dead-letter topics in the system namespace. Those have
     /// settings, which a companion never has. Stored changes were applied without this distinction
     /// for histories.
-    fn includes(self, topic: &Topic) -> bool {
+    pub(crate) fn includes(self, topic: &Topic) -> bool {
         self == Companion::History || topic.settings.is_none()
     }
 
@@ -136,6 +136,12 @@ pub fn finished_kept_ms(policy: &QueuePolicy) -> u64 {
 impl Catalog {
     /// Returns a companion of a queue or partition, if it has been created.
     pub fn companion(&self, queue: TopicId, kind: Companion) -> Option<&Topic> {
+        if self.topic_by_id(queue).is_some_and(|(name, _)| !is_companion_topic(name)) {
+            // This saves building the name and searching for it.
+            let found =
+                self.group_of(queue).find(|(name, _)| Companion::of(name) == Some((kind, queue)));
+            return found.map(|(_, companion)| companion);
+        }
         self.topic(&kind.topic(queue)).filter(|topic| kind.includes(topic))
     }
 
@@ -144,15 +150,6 @@ impl Catalog {
         Companion::ALL
             .into_iter()
             .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
-    }
-
-    /// Returns the queues and partitions that have such a companion, without visiting other topics.
-    pub fn queues_with(&self, kind: Companion) -> impl Iterator<Item = TopicId> {
-        self.topics
-            .range(kind.topic(TopicId(0))..)
-            .take_while(move |(name, _)| name.as_str().starts_with(kind.prefix()))
-            .filter(move |(_, topic)| kind.includes(topic))
-            .filter_map(|(name, _)| Companion::of(name).map(|(_, queue)| queue))
     }
 
     /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or
@@ -177,12 +174,9 @@ impl Catalog {
         if self.level < RESULTS_LEVEL {
             return;
         }
-        let touched: Vec<_> = match self.recent_changes.since(&before.recent_changes) {
-            Some(touched) => touched.filter_map(|id| self.topic_by_id(id)).collect(),
-            None => self.topics().collect(),
-        };
+        let touched = self.topics.changed_since(&before.topics);
         let mut outdated = Vec::new();
-        for (name, _) in touched {
+        for (name, _) in touched.into_iter().filter_map(|id| self.topic_by_id(id)) {
             let Some(queue) = self.topic(self.resolve_companion(name)) else { continue };
             for (kind, companion) in self.companions(queue.id) {
                 let wanted = kind.overrides_for(queue);

@@ -18,9 +18,11 @@ impl Catalog {
             return;
         }
         let is_upgrade = before.level < SPREAD_LEVEL;
-        let candidates: Vec<_> = match self.recent_changes.since(&before.recent_changes) {
-            Some(touched) if !is_upgrade => touched.filter_map(|id| self.topic_by_id(id)).collect(),
-            _ => self.topics().collect(),
+        let candidates: Vec<_> = if is_upgrade {
+            self.topics().collect()
+        } else {
+            let touched = self.topics.changed_since(&before.topics);
+            touched.into_iter().filter_map(|id| self.topic_by_id(id)).collect()
         };
         let changed = candidates.into_iter().filter(|(name, topic)| {
             let previous = before.topic_by_id(topic.id).map(|(_, topic)| topic.persistence());

@@ -3,6 +3,7 @@
 //! because their role needs no lookup.
 
 use crate::index::Index;
+use crate::topic_table::TopicTable;
 use crate::{Catalog, Map, Template, Topic};
 use danube_core::name::TopicName;
 use danube_core::pattern::TopicPattern;
@@ -17,7 +18,7 @@ pub(crate) struct DeadLetterSources {
 
 impl DeadLetterSources {
     pub(crate) fn build(
-        topics: &Map<TopicName, Topic>,
+        topics: &TopicTable,
         templates: &Map<TopicPattern, Template>,
     ) -> DeadLetterSources {
         let mut sources = DeadLetterSources::default();
@@ -107,13 +108,9 @@ impl Catalog {
 
     /// Updates the index for the topics and templates that have changed since `before`.
     pub(crate) fn index_dead_letter_sources(&mut self, before: &Catalog) {
-        let Some(touched) = self.recent_changes.since(&before.recent_changes) else {
-            self.dead_letter_sources = DeadLetterSources::build(&self.topics, &self.templates);
-            return;
-        };
         let mut sources = before.dead_letter_sources.clone();
         // In order of ID, a deleted topic is removed before a new one of the same name is added.
-        for id in touched.collect::<BTreeSet<_>>() {
+        for id in self.topics.changed_since(&before.topics) {
             if let Some((name, topic)) = before.topic_by_id(id) {
                 sources.remove_topic(name, topic);
             }

@@ -116,7 +116,7 @@ impl Catalog {
         }));
         let mut findings: Vec<_> = problems.iter().map(|problem| problem.finding.clone()).collect();
         let is_unshared = problems.iter().any(|found| found.kind == ProblemKind::StorageNotShared);
-        let pinned = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
+        let pinned = self.brokers().map(|(node, _)| self.pinned_count(node)).sum();
         let tolerance = self.fault_tolerance(members, is_log_exposed || is_unshared, pinned);
         let has_quorum = spare_voters(members).is_some();
         let votes = tolerance.finding(members);
@@ -183,7 +183,7 @@ impl Catalog {
             );
         }
         let mut command = format!("cluster remove-node --node-id {node}");
-        if let pinned @ 1.. = self.pinned_topics(node).count() {
+        if let pinned @ 1.. = self.pinned_count(node) {
             what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
             command = format!("topics force-move --accept-loss --broker-id {node}");
         }
@@ -196,7 +196,7 @@ impl Catalog {
     fn out_of_service(&self, node: NodeId, seconds: u64) -> Finding {
         let mut what =
             format!("Broker {node} responds, but has been out of service for {seconds} s.");
-        if let pinned @ 1.. = self.pinned_topics(node).count() {
+        if let pinned @ 1.. = self.pinned_count(node) {
             what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
         }
         finding(what, "it rejoins by itself once the cause is gone; read that broker's log")

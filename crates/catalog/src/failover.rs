@@ -8,40 +8,99 @@
 //! Invariant: a cancelled or reassigned failover never completes, because each attempt has its own
 //! number.
 
+use crate::owner_index::{List, fails_over};
 use crate::placement::PartitionCounts;
+use crate::topic_table::NamedTopic;
 use crate::{Broker, Catalog, Failover, Topic, UnreplicatedSuffix, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
 
 /// Topics that are placed on the same broker. See [`Catalog::placement_group`].
-pub(crate) type PlacementGroup<'a> = Vec<(&'a TopicName, &'a Topic)>;
+pub(crate) type PlacementGroup<'a> = Vec<NamedTopic<'a>>;
 
-/// Returns whether a placement group fails over automatically. Dead-letter topics follow their
-/// source topic: a broker uploads its whole journal, so remote storage has both.
-pub(crate) fn fails_over(group: &PlacementGroup<'_>) -> bool {
-    let deciding = group.iter().find(|(name, _)| !name.is_dead_letter()).or(group.first());
-    // An audit log never fails over: its broker continues it after returning.
-    deciding.is_some_and(|(name, topic)| {
-        topic.persistence().needs_object_store() && !is_audit_topic(name)
-    }) || group.iter().any(|(_, topic)| topic.failover.is_some())
+/// Which placement groups of a broker fail over.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Selection<'a> {
+    /// Those that remote storage has.
+    Recoverable,
+    /// All but audit logs, accepting the loss of data.
+    Forced,
+    /// Those that move with this topic, accepting the loss of data.
+    ForcedTopic(&'a TopicName),
+}
+
+impl Selection<'_> {
+    fn accepts_loss(self) -> bool {
+        !matches!(self, Selection::Recoverable)
+    }
+
+    fn includes(self, catalog: &Catalog, group: &PlacementGroup<'_>) -> bool {
+        match self {
+            Selection::Recoverable => fails_over(group.iter().copied()),
+            Selection::Forced => group.iter().any(|(name, _)| !is_audit_topic(name)),
+            Selection::ForcedTopic(selected) => {
+                group.iter().any(|(name, _)| catalog.moves_with(selected, name))
+            }
+        }
+    }
+}
+
+/// Returns the members that store messages, if there are any.
+fn stored_members(mut group: PlacementGroup<'_>) -> Option<PlacementGroup<'_>> {
+    group.retain(|(_, topic)| !topic.is_stateless());
+    (!group.is_empty()).then_some(group)
 }
 
 impl Catalog {
-    /// Returns whether `broker` owns a topic that has no successor yet and that
-    /// [`LoseBroker`](crate::change::LoseBroker) could assign to another broker.
+    /// Returns whether [`LoseBroker`](crate::change::LoseBroker) has work left: `broker` owns a
+    /// topic that has no successor yet and could get one, or is the target of a move.
     pub fn has_topics_awaiting_failover(&self, broker: NodeId) -> bool {
-        let is_stateless = |topic: &Topic| topic.owner == broker && topic.is_stateless();
-        let has_stateless = || self.topics().any(|(_, topic)| is_stateless(topic));
+        if self.moves_groups() && self.list_len(List::Arriving(broker)) > 0 {
+            return true;
+        }
         self.least_loaded(Some(broker)).is_some()
-            && (has_stateless() || !self.plan_failover(broker, false, fails_over).is_empty())
+            && (self.list_len(List::Stateless(broker)) > 0
+                || self.choose_failovers(broker, Selection::Recoverable).next().is_some())
+    }
+
+    /// Returns whether a successor is taking the topic over, or is about to be named because a
+    /// large failover is still being planned.
+    pub fn is_failing_over(&self, topic: &Topic) -> bool {
+        if topic.failover.is_some() {
+            return true;
+        }
+        if !self.moves_groups() || topic.is_stateless() || !self.is_declared_dead(topic.owner) {
+            return false;
+        }
+        let stored = self.unit_of(topic.id).filter(|(_, member)| !member.is_stateless());
+        fails_over(stored.clone())
+            && self.brokers().any(|(node, broker)| {
+                broker.accepts_topics() && !self.has_suffix_of(node, stored.clone())
+            })
     }
 
     /// Returns the topics of `broker` that cannot fail over because only its disk has their
     /// messages. Its audit log is excluded.
-    pub fn pinned_topics(&self, broker: NodeId) -> impl Iterator<Item = &TopicName> {
-        let pinned = self.persistent_groups(broker).filter(|group| !fails_over(group)).flatten();
-        pinned.map(|(name, _)| name).filter(|name| !is_audit_topic(name))
+    pub fn pinned_topics(
+        &self,
+        broker: NodeId,
+    ) -> Box<dyn Iterator<Item = &TopicName> + Send + '_> {
+        if self.moves_groups() {
+            return Box::new(self.listed(List::Pinned(broker)).map(|(name, _)| name));
+        }
+        let groups = self.placement_groups(broker).filter_map(stored_members);
+        let pinned = groups.filter(|group| !fails_over(group.iter().copied())).flatten();
+        Box::new(pinned.map(|(name, _)| name).filter(|name| !is_audit_topic(name)))
+    }
+
+    /// Returns the number of [pinned topics](Self::pinned_topics) of `broker`.
+    pub fn pinned_count(&self, broker: NodeId) -> usize {
+        if self.moves_groups() {
+            self.list_len(List::Pinned(broker)) as usize
+        } else {
+            self.pinned_topics(broker).count()
+        }
     }
 
     /// Returns the unreplicated suffix that `broker` may still have on disk for a topic that failed
@@ -62,98 +121,155 @@ impl Catalog {
         suffixes.any(|suffix| suffix.unshipped_from.is_some())
     }
 
-    /// Returns the placement groups of `broker`, restricted to topics that store messages.
-    fn persistent_groups(&self, broker: NodeId) -> impl Iterator<Item = PlacementGroup<'_>> {
-        self.placement_groups(broker).filter_map(|mut group| {
-            group.retain(|(_, topic)| !topic.is_stateless());
-            (!group.is_empty()).then_some(group)
-        })
+    /// Returns whether `node` has an unrecovered suffix of one of `topics`. Copying the topic there
+    /// would overwrite it.
+    pub(crate) fn has_suffix_of<'a>(
+        &self,
+        node: NodeId,
+        mut topics: impl Iterator<Item = NamedTopic<'a>>,
+    ) -> bool {
+        topics.any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some())
     }
 
-    /// Returns all topics of `broker`, grouped into placement groups.
+    /// Returns all topics of `broker`, grouped into placement groups and ordered by name.
     pub(crate) fn placement_groups(
         &self,
         broker: NodeId,
     ) -> impl Iterator<Item = PlacementGroup<'_>> {
         let mut groups: BTreeMap<TopicName, PlacementGroup<'_>> = BTreeMap::new();
-        for (name, topic) in self.topics() {
-            if topic.owner == broker {
-                groups.entry(self.placement_group(name)).or_default().push((name, topic));
-            }
+        for (name, topic) in self.topics_owned_by(broker) {
+            groups.entry(self.placement_group(name)).or_default().push((name, topic));
         }
-        groups.into_values()
+        groups.into_values().map(|mut group| {
+            group.sort_by_key(|(name, _)| *name);
+            group
+        })
     }
 
-    /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
-    /// has no usable successor yet. Each group goes to a broker that need not copy its segments,
-    /// then to the one with the fewest partitions of the same topic, and then with the fewest
-    /// topics.
-    pub(crate) fn plan_failover(
-        &self,
+    /// Returns whether a pending failover can stay as it is.
+    fn is_settled(&self, successor: NodeId, accepts_loss: bool, selection: Selection<'_>) -> bool {
+        self.broker(successor).is_some_and(Broker::accepts_topics)
+            && accepts_loss >= selection.accepts_loss()
+    }
+
+    /// Returns the groups of `broker` that may need a successor.
+    fn failover_candidates<'a>(
+        &'a self,
         broker: NodeId,
-        accepts_loss: bool,
-        is_selected: impl Fn(&PlacementGroup<'_>) -> bool,
-    ) -> Vec<(TopicName, Failover)> {
-        let attempt = self.broker(broker).map_or(0, |record| record.failovers) + 1;
-        let is_settled = |failover: Failover| {
-            self.broker(failover.successor).is_some_and(Broker::accepts_topics)
-                && failover.accepts_loss >= accepts_loss
-        };
+        selection: Selection<'a>,
+    ) -> Box<dyn Iterator<Item = PlacementGroup<'a>> + 'a> {
+        if !self.moves_groups() {
+            return Box::new(self.placement_groups(broker));
+        }
+        if let Selection::ForcedTopic(selected) = selection {
+            let topics = self.topics_moving_with(selected).into_iter();
+            return Box::new(self.units(topics.filter(move |(_, topic)| topic.owner == broker)));
+        }
+        Box::new(self.units(self.listed_where(move |list| match list {
+            List::Recoverable(owner) => owner == broker,
+            List::Pinned(owner) => owner == broker && selection.accepts_loss(),
+            List::FailingOver { owner, successor, accepts_loss } => {
+                owner == broker && !self.is_settled(successor, accepts_loss, selection)
+            }
+            _ => false,
+        })))
+    }
+
+    /// Returns the brokers that can succeed `broker`, each with its topic count. When a failover is
+    /// planned in several changes, that includes the topics from the earlier ones.
+    fn successor_loads(&self, broker: NodeId) -> BTreeMap<NodeId, u64> {
         let mut loads = self.eligible_brokers(broker);
-        let mut plan = Vec::new();
+        if self.moves_groups() {
+            for list in self.lists() {
+                if let List::FailingOver { successor, .. } = list {
+                    loads.entry(successor).and_modify(|load| *load += self.list_len(list));
+                }
+            }
+        }
+        loads
+    }
+
+    /// Chooses a successor for each selected group of `broker` that has no usable one yet. A part
+    /// of a split group goes to its queue. Other groups go to a broker that need not copy their
+    /// segments, then to the one with the fewest partitions of the same topic, and then with the
+    /// fewest topics.
+    fn choose_failovers<'a>(
+        &'a self,
+        broker: NodeId,
+        selection: Selection<'a>,
+    ) -> impl Iterator<Item = (PlacementGroup<'a>, Failover)> {
+        let attempt = self.broker(broker).map_or(0, |record| record.failovers) + 1;
+        let is_settled = move |failover: Failover| {
+            self.is_settled(failover.successor, failover.accepts_loss, selection)
+        };
+        let mut loads = self.successor_loads(broker);
         let mut counts = PartitionCounts::new(self);
-        for group in self.persistent_groups(broker).filter(is_selected) {
-            let Some((member, _)) = group.first() else { continue };
+        let groups = self.failover_candidates(broker, selection).filter_map(stored_members);
+        groups.filter(move |group| selection.includes(self, group)).filter_map(move |group| {
+            let (member, first) = *group.first()?;
             let failovers = || group.iter().map(|(_, topic)| topic.failover);
             if failovers().all(|failover| failover.is_some_and(is_settled)) {
-                continue;
+                return None;
             }
-            // Skip brokers with an unrecovered suffix of these topics: copying the topic there
-            // would overwrite it.
-            let has_suffix = |node| {
-                group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some())
-            };
-            let candidates = loads.iter_mut().filter(|(node, _)| !has_suffix(**node));
-            let Some((successor, load)) = candidates.min_by_key(|(node, load)| {
-                (!self.shares_replicas(broker, **node), counts.on(member, **node), **load)
-            }) else {
-                continue;
-            };
+            let reunion = self.reunion_target(first.id);
+            let candidates = loads
+                .iter_mut()
+                .filter(|(node, _)| !self.has_suffix_of(**node, group.iter().copied()));
+            let (successor, load) = candidates.min_by_key(|(node, load)| {
+                let must_copy = !self.shares_replicas(broker, **node);
+                (reunion != Some(**node), must_copy, counts.on(member, **node), **load)
+            })?;
             counts.record_move(member, broker, *successor);
             *load += group.len() as u64;
-            let accepts_loss =
-                accepts_loss || failovers().flatten().any(|failover| failover.accepts_loss);
-            let failover = Failover { successor: *successor, attempt, accepts_loss };
-            plan.extend(group.iter().map(|(name, _)| ((*name).clone(), failover)));
-        }
-        plan
+            let accepts_loss = selection.accepts_loss()
+                || failovers().flatten().any(|failover| failover.accepts_loss);
+            Some((group, Failover { successor: *successor, attempt, accepts_loss }))
+        })
     }
 
-    /// Records the planned failovers on their topics and returns the number of topics.
+    /// Starts the failover of the selected groups of `broker`, and returns the number of topics.
+    /// From [`GROUP_MOVE_LEVEL`](crate::GROUP_MOVE_LEVEL) on, it stops before `topics_max` is
+    /// exceeded.
     pub(crate) fn start_failovers(
         &mut self,
         broker: NodeId,
-        plan: &[(TopicName, Failover)],
-    ) -> u32 {
-        if let Some(record) = self.brokers.get_mut(&broker).filter(|_| !plan.is_empty()) {
-            record.failovers += 1;
+        selection: Selection<'_>,
+        topics_max: usize,
+    ) -> usize {
+        if self.least_loaded(Some(broker)).is_none() {
+            return 0;
         }
-        for (name, failover) in plan {
-            if let Some(topic) = self.topic_mut(name) {
-                topic.failover = Some(*failover);
-                topic.moving_to = None;
+        let mut plan = Vec::new();
+        for (group, failover) in self.choose_failovers(broker, selection) {
+            if self.moves_groups() && plan.len() + group.len() > topics_max {
+                break;
             }
+            plan.extend(group.iter().map(|(_, topic)| (topic.id, failover)));
         }
-        u32::try_from(plan.len()).unwrap_or(u32::MAX)
+        if !plan.is_empty() {
+            self.count_failover(broker);
+        }
+        for (id, failover) in &plan {
+            let topic = self.topics.by_id_mut(*id).expect("the plan listed it");
+            topic.failover = Some(*failover);
+            topic.moving_to = None;
+        }
+        plan.len()
+    }
+
+    /// Counts a new failover attempt for topics of `broker`, and returns its number.
+    pub(crate) fn count_failover(&mut self, broker: NodeId) -> u64 {
+        let Some(record) = self.brokers.get_mut(&broker) else { return 0 };
+        record.failovers += 1;
+        record.failovers
     }
 
     /// Cancels the pending failovers from `broker`, so that it keeps every topic that has not been
     /// taken over yet.
     pub(crate) fn cancel_failovers(&mut self, broker: NodeId) {
-        let pending =
-            self.topics().filter(|(_, topic)| topic.owner == broker && topic.failover.is_some());
-        for name in pending.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.topic_mut(&name).into_iter().for_each(|topic| topic.failover = None);
+        let pending: Vec<_> = self.failovers_from(broker).map(|(_, topic)| topic.id).collect();
+        for id in pending {
+            self.topics.by_id_mut(id).expect("the index listed it").failover = None;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! An index of how much each namespace keeps in the catalog. It is derived from the catalog's
 //! topics and subjects, and never stored.
 
+use crate::topic_table::TopicTable;
 use crate::{Map, SchemaVersion, Subject, Subscription, Topic, TopicOverrides, is_companion_topic};
 use danube_core::name::{ConsumerName, NamespaceName, SubscriptionName, TopicName};
 use danube_core::schema::SubjectName;
@@ -123,10 +124,7 @@ impl Topic {
 
 impl Footprints {
     /// Builds the index for a catalog that was read from a snapshot.
-    pub(crate) fn build(
-        topics: &Map<TopicName, Topic>,
-        subjects: &Map<SubjectName, Subject>,
-    ) -> Footprints {
+    pub(crate) fn build(topics: &TopicTable, subjects: &Map<SubjectName, Subject>) -> Footprints {
         let mut footprints = Footprints::default();
         for (name, topic) in topics.iter() {
             footprints.add_topic(name, topic);

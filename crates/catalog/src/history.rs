@@ -1,8 +1,9 @@
 //! Compares stored copies of a catalog, to find out which of them is the latest or went back in
 //! time, and detaches a copy from its cluster.
 
+use crate::owner_index::OwnerIndex;
 use crate::{Catalog, Map};
-use danube_core::{NodeId, TopicName};
+use danube_core::NodeId;
 
 impl Catalog {
     /// Returns whether this catalog records something that stored data may depend on and that
@@ -45,10 +46,11 @@ impl Catalog {
     /// other broker.
     #[must_use]
     pub fn into_standalone(mut self) -> Catalog {
-        let names: Vec<TopicName> = self.topics().map(|(name, _)| name.clone()).collect();
-        for name in names {
-            self.transfer_ownership(&name, NodeId::STANDALONE);
+        let ids: Vec<_> = self.topics().map(|(_, topic)| topic.id).collect();
+        for id in ids {
+            self.transfer_ownership(id, NodeId::STANDALONE);
         }
+        self.owner_index = OwnerIndex::build(&self);
         self.brokers = Map::new_sync();
         self
     }
@@ -58,14 +60,13 @@ impl Catalog {
 mod tests {
     use super::*;
     use crate::Topic;
-    use danube_core::{Delivery, TopicId, WallMs};
+    use danube_core::{Delivery, TopicId, TopicName, WallMs};
 
     fn with_topic(name: &str) -> (Catalog, TopicName) {
         let mut catalog = Catalog::default();
         let name = TopicName::parse(name).unwrap();
         let topic = Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
-        catalog.names.insert_mut(topic.id, name.clone());
-        catalog.topics.insert_mut(name.clone(), topic);
+        catalog.add_topic(&name, topic);
         catalog.next_topic = TopicId(2);
         (catalog, name)
     }
@@ -88,7 +89,7 @@ mod tests {
     fn a_later_state_is_ahead_and_wins_whenever_it_was_uploaded() {
         let (created, name) = with_topic("/default/a");
         let mut moved = created.clone();
-        moved.transfer_ownership(&name, NodeId(7));
+        moved.transfer_ownership(TopicId(1), NodeId(7));
         let mut subscribed = moved.clone();
         subscribed.topic_mut(&name).unwrap().next_subscription.0 += 1;
         for pair in [Catalog::default(), created.clone(), moved, subscribed].windows(2) {

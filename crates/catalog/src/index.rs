@@ -33,6 +33,11 @@ impl<G: Ord + Clone, K: Ord, V: Clone> Index<G, K, V> {
         }
     }
 
+    /// Returns the keys of all groups' entries.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.0.values().flat_map(Map::keys)
+    }
+
     /// Returns the entries of `group`, or `None` if it has none.
     pub(crate) fn group(&self, group: &G) -> Option<&Map<K, V>> {
         self.0.get(group)

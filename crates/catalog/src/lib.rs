@@ -33,7 +33,9 @@ mod diagnosis;
 mod document;
 mod failover;
 mod footprint;
+mod groups;
 mod history;
+mod id_map;
 mod index;
 mod issued_token;
 mod level;
@@ -43,9 +45,10 @@ mod log_end;
 mod namespace;
 mod object_fields;
 mod overrides;
+mod owner_index;
 mod pause;
 mod placement;
-mod recent_changes;
+mod recent_deletions;
 mod redundancy;
 mod replication;
 mod restore_plan;
@@ -63,6 +66,8 @@ mod tombstones;
 mod topic;
 mod topic_restore;
 mod topic_role;
+mod topic_table;
+mod units;
 mod wal;
 mod webhook;
 mod write_buffer;
@@ -111,6 +116,7 @@ pub use topic::{
 };
 pub use topic_restore::{RunningRestore, TOPIC_RESTORE_LEVEL, TopicRestores};
 pub use topic_role::TopicRole;
+pub use units::{GROUP_MOVE_LEVEL, OWNER_CHANGES_MAX};
 pub use wal::Wal;
 pub use webhook::{ReplacedSecret, WEBHOOK_LEVEL, WEBHOOK_STATE_LEVEL, Webhook, WebhookOrigin};
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
@@ -125,17 +131,19 @@ use danube_core::schema::SubjectName;
 use dead_letter_sources::DeadLetterSources;
 use deleted_queues::DeletedQueues;
 use footprint::Footprints;
+use groups::Groups;
 use log_end::ContentToken;
+use owner_index::OwnerIndex;
 use pause::Pauses;
-use recent_changes::RecentTopicChanges;
+use recent_deletions::RecentDeletions;
 use replication::Replication;
 use retained_limits::RetainedLimits;
 use security::Security;
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 use subject_uses::SubjectUses;
 use topic::TopicRef;
+use topic_table::TopicTable;
 
 /// An ordered map with structural sharing: clones are cheap, and a write copies only the path that
 /// it changes.
@@ -180,9 +188,9 @@ pub struct Catalog {
     /// The partition count of each topic that was created as partitioned. The partitions themselves
     /// are in `topics`.
     partitioned: Map<TopicName, u32>,
-    topics: Map<TopicName, Topic>,
-    /// Index from topic ID to name, derived from `topics`.
-    names: Map<TopicId, TopicName>,
+    topics: TopicTable,
+    groups: Groups,
+    owner_index: OwnerIndex,
     templates: Map<TopicPattern, Template>,
     pauses: Pauses,
     /// Index of what names each dead-letter topic, derived from `topics` and `templates`.
@@ -210,9 +218,10 @@ pub struct Catalog {
     load_manager: Arc<LoadManager>,
     wal: Wal,
     retained_limits: RetainedLimits,
-    /// Number of topics that each broker owns, derived from `topics`.
+    /// Number of topics that each broker owns, derived from `topics`. Unlike `owner_index`, it is
+    /// current in the middle of a change.
     owned: Map<NodeId, u64>,
-    recent_changes: RecentTopicChanges,
+    recent_deletions: RecentDeletions,
     content: ContentToken,
 }
 
@@ -233,8 +242,9 @@ impl Default for Catalog {
             logs_lost: 0,
             namespaces,
             partitioned: Map::new_sync(),
-            topics: Map::new_sync(),
-            names: Map::new_sync(),
+            topics: TopicTable::default(),
+            groups: Groups::default(),
+            owner_index: OwnerIndex::default(),
             templates: Map::new_sync(),
             pauses: Map::new_sync(),
             dead_letter_sources: DeadLetterSources::default(),
@@ -257,7 +267,7 @@ impl Default for Catalog {
             wal: Wal::default(),
             retained_limits: Map::new_sync(),
             owned: Map::new_sync(),
-            recent_changes: RecentTopicChanges::default(),
+            recent_deletions: RecentDeletions::default(),
             content: ContentToken::default(),
         }
     }
@@ -281,15 +291,19 @@ impl Catalog {
 
     /// Returns the topic or topic partition with this ID, and its name.
     pub fn topic_by_id(&self, id: TopicId) -> Option<(&TopicName, &Topic)> {
-        let name = self.names.get(&id)?;
-        self.topics.get_key_value(name)
+        self.topics.by_id(id)
+    }
+
+    /// Returns the number of topics and topic partitions, including internal ones.
+    pub fn topic_count(&self) -> usize {
+        self.topics.size()
     }
 
     /// Returns whether a topic with this ID existed and has been deleted. Returns false for an ID
     /// that is not assigned yet, which a lagging catalog may not have seen.
     pub fn was_deleted(&self, id: TopicId) -> bool {
         id < self.next_topic
-            && !self.names.contains_key(&id)
+            && self.topic_by_id(id).is_none()
             && !self.reserved_topic_ids().contains(&id)
     }
 
@@ -300,17 +314,18 @@ impl Catalog {
 
     /// Returns the topics and topic partitions whose ID is `first` or higher, in creation order.
     pub fn topics_from(&self, first: TopicId) -> impl Iterator<Item = (TopicId, &TopicName)> {
-        self.names.range(first..).map(|(id, name)| (*id, name))
+        self.topics.iter_from_id(first).map(|(name, topic)| (topic.id, name))
     }
 
     /// Returns the topics that a broker must re-examine after moving from the catalog `before` to
     /// this one: topics that were created, changed or deleted (including those both created and
     /// deleted), and topics whose namespace or schemas changed.
     pub fn affected_since(&self, before: &Catalog) -> BTreeSet<TopicId> {
-        let mut affected = match self.recent_changes.since(&before.recent_changes) {
-            Some(touched) => touched.collect(),
-            None => self.diff_topics(before),
-        };
+        let mut affected = BTreeSet::from_iter(self.topics.changed_since(&before.topics));
+        match self.recent_deletions.since(&before.recent_deletions) {
+            Some(deleted) => affected.extend(deleted),
+            None => affected.extend(self.short_lived_since(before)),
+        }
         if !self.namespaces.ptr_eq(&before.namespaces) {
             let limited = self
                 .namespaces()
@@ -319,31 +334,21 @@ impl Catalog {
             affected.extend(limited.map(|(_, topic)| topic.id));
         }
         if self.schemas_changed_since(before) {
-            let checked = self.topics().filter(|(_, topic)| topic.schema_subject.is_some());
-            affected.extend(checked.map(|(_, topic)| topic.id));
+            let checked = self.subject_uses.all_topics();
+            affected.extend(checked.filter_map(|name| self.topics.id_of(name)));
         }
         affected
     }
 
-    /// Returns the topics created, changed or deleted since the catalog `before`, by comparing all
-    /// topics.
-    fn diff_topics(&self, before: &Catalog) -> BTreeSet<TopicId> {
+    /// Returns the IDs that were assigned since the catalog `before` and have no topic any more.
+    fn short_lived_since(&self, before: &Catalog) -> impl Iterator<Item = TopicId> {
         // Accepting a lost log skips a million topic IDs. Do not enumerate them: the broker is
         // starting and has loaded none.
         let created =
             if self.logs_lost == before.logs_lost { self.next_topic } else { before.next_topic };
-        let created = (before.next_topic.0..created.0).map(TopicId);
-        let candidates = before.names.keys().copied().chain(created);
-        let reserved = self.reserved_topic_ids();
-        let deleted =
-            candidates.filter(|id| !self.names.contains_key(id) && !reserved.contains(id));
-        // Unchanged topics are structurally shared between the two catalogs, so comparing pointers
-        // is enough.
-        let is_same = |(name, topic): &(&TopicName, &Topic)| {
-            before.topic(name).is_some_and(|previous| std::ptr::eq(previous, *topic))
-        };
-        let others = self.topics().filter(|entry| !is_same(entry)).map(|(_, topic)| topic.id);
-        deleted.chain(others).collect()
+        let reserved = before.reserved_topic_ids();
+        let assigned = (reserved.start.0..reserved.end.0).chain(before.next_topic.0..created.0);
+        assigned.map(TopicId).filter(|id| self.was_deleted(*id))
     }
 
     /// Returns whether any schema subject has changed since the catalog `before`. Changes to which
@@ -392,7 +397,7 @@ impl Catalog {
     /// Returns the partition names of topic `base`, ordered by index. For a non-partitioned topic
     /// or a single partition, returns that name alone; for an unknown topic, an empty list.
     pub fn partitions(&self, base: &TopicName) -> Vec<TopicName> {
-        if self.topics.contains_key(base) {
+        if self.topics.id_of(base).is_some() {
             return vec![base.clone()];
         }
         let mut found: Vec<(u32, TopicName)> = self
@@ -515,7 +520,7 @@ impl Catalog {
         // A prefix that is too long to be a name matches no topic.
         let start = TopicName::parse(&format!("{prefix}{seek}")).ok();
         start
-            .map(|start| self.topics.range((Bound::Included(start), Bound::Unbounded)))
+            .map(|start| self.topics.iter_from_name(start))
             .into_iter()
             .flatten()
             .take_while(move |(name, _)| name.as_str().starts_with(&prefix))
@@ -587,9 +592,8 @@ impl Catalog {
         self.count_owned(topic.owner, 1);
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
         self.footprints.add_topic(name, &topic);
-        self.topics.insert_mut(name.clone(), topic);
-        self.names.insert_mut(id, name.clone());
-        self.recent_changes.add(id);
+        self.topics.insert(name.clone(), topic);
+        self.groups.add(&self.topics, id);
         TopicRef { name: name.clone(), id }
     }
 
@@ -601,14 +605,14 @@ impl Catalog {
         self.footprints.remove_topic(name, topic);
         self.subject_uses.set_topic(name, schema_subject.as_deref(), None);
         self.count_owned(owner, -1);
-        self.topics.remove_mut(name);
-        self.names.remove_mut(&id);
+        self.topics.remove(name);
+        self.groups.remove(&self.topics, id);
         for kind in Companion::ALL {
             if self.companion(id, kind).is_some() {
                 self.remove_topic(&kind.topic(id));
             }
         }
-        self.recent_changes.add(id);
+        self.recent_deletions.add(id);
         Some(TopicRef { name: name.clone(), id })
     }
 
@@ -617,9 +621,7 @@ impl Catalog {
     }
 
     pub(crate) fn topic_mut(&mut self, name: &TopicName) -> Option<&mut Topic> {
-        let topic = self.topics.get_mut(name)?;
-        self.recent_changes.add(topic.id);
-        Some(topic)
+        self.topics.by_id_mut(self.topics.id_of(name)?)
     }
 
     /// Creates a subscription that the existing `topic` lacks, as [`Topic::subscribe`] does.

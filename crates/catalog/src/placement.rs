@@ -9,8 +9,10 @@
 #[cfg(test)]
 mod tests;
 
+use crate::groups::{is_later_partition, names_in_group};
+use crate::topic_table::NamedTopic;
 use crate::{Catalog, Topic, is_audit_topic};
-use danube_core::ids::{NodeId, partition_of};
+use danube_core::ids::{NodeId, TopicId, partition_of};
 use danube_core::name::TopicName;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,16 +35,30 @@ impl<'a> PartitionCounts<'a> {
     /// Returns how many partitions `node` has of the topic that `member` is a partition or the
     /// dead-letter topic of. Returns 0 if that topic is not spread over brokers.
     pub(crate) fn on(&mut self, member: &TopicName, node: NodeId) -> u32 {
+        if self.is_unpartitioned(member) {
+            return 0;
+        }
         self.counts_of(member).get(&node).copied().unwrap_or(0)
     }
 
     /// Records the planned move of the placement group of `member`.
     pub(crate) fn record_move(&mut self, member: &TopicName, from: NodeId, to: NodeId) {
+        if self.is_unpartitioned(member) {
+            return;
+        }
         let counts = self.counts_of(member);
         if !counts.is_empty() {
             counts.entry(from).and_modify(|count| *count = count.saturating_sub(1));
             *counts.entry(to).or_default() += 1;
         }
+    }
+
+    /// Returns whether the name alone shows that there is nothing to count, as for most queues.
+    fn is_unpartitioned(&self, member: &TopicName) -> bool {
+        self.catalog.moves_groups()
+            && !member.is_dead_letter()
+            && !member.is_in(crate::SYSTEM_NAMESPACE)
+            && member.partition().is_none()
     }
 
     fn counts_of(&mut self, member: &TopicName) -> &mut BTreeMap<NodeId, u32> {
@@ -83,6 +99,18 @@ impl Catalog {
     pub fn moves_with(&self, selected: &TopicName, other: &TopicName) -> bool {
         self.resolve_companion(other).base() == *selected
             || self.placement_group(other) == self.placement_group(selected)
+    }
+
+    /// Returns the topics that [move with](Self::moves_with) `selected`, ordered by name.
+    pub(crate) fn topics_moving_with(&self, selected: &TopicName) -> Vec<NamedTopic<'_>> {
+        let key = self.placement_group(selected);
+        let related = names_in_group(&key).chain([selected.clone()]);
+        let found: BTreeMap<_, _> = related
+            .flat_map(|name| self.partitions(&name))
+            .filter_map(|name| self.topics.id_of(&name))
+            .flat_map(|id| self.group_of(id))
+            .collect();
+        found.into_iter().filter(|(name, _)| self.moves_with(selected, name)).collect()
     }
 
     /// Returns the brokers that own the partitions of the topic `name`.
@@ -126,9 +154,26 @@ impl Catalog {
                 let topic = self.topic(&first)?;
                 let is_apart =
                     self.spreads() && (is_later_partition(name) || is_later_partition(&first));
-                (!is_apart).then(|| topic.eventual_owner())
+                let owner = if first.placement_group() == name.placement_group() {
+                    self.owner_of_new_member(topic)
+                } else {
+                    topic.eventual_owner()
+                };
+                (!is_apart).then_some(owner)
             },
         )
+    }
+
+    /// Returns the owner of a new topic in the group of `member`. If groups move as units, the new
+    /// topic joins a pending move. Otherwise it waits at the target.
+    pub(crate) fn owner_of_new_member(&self, member: &Topic) -> NodeId {
+        if self.moves_groups() { member.owner } else { member.eventual_owner() }
+    }
+
+    /// Returns the broker that will have the queue from which the topic `id` is separated.
+    pub(crate) fn reunion_target(&self, id: TopicId) -> Option<NodeId> {
+        let queue = self.distant_queue_of(id).filter(|_| self.moves_groups())?;
+        Some(queue.failover.map_or(queue.eventual_owner(), |failover| failover.successor))
     }
 
     /// Returns the broker that should get `name`: of those that accept topics, the one with the
@@ -143,9 +188,9 @@ impl Catalog {
             .map(|(node, _)| node)
     }
 
-    /// Chooses a new owner for each of the given topics of broker `from`: the broker with the
-    /// fewest partitions of the same topic, and then with the fewest topics. A placement group
-    /// stays together. Returns `None` if no other broker accepts topics.
+    /// Chooses a new owner for each of the given topics of broker `from`, by the preferences of a
+    /// failover. A placement group stays together. Returns `None` if no other broker accepts
+    /// topics.
     pub fn choose_successors<'a>(
         &self,
         from: NodeId,
@@ -158,9 +203,21 @@ impl Catalog {
             let successor = match by_group.entry(self.placement_group(name)) {
                 Entry::Occupied(chosen) => *chosen.get(),
                 Entry::Vacant(new) => {
-                    let (least, _) = owned
-                        .iter()
-                        .min_by_key(|(node, load)| (counts.on(name, **node), **load))?;
+                    let id = self.topics.id_of(name);
+                    let reunion = id.and_then(|id| self.reunion_target(id));
+                    let (least, _) = owned.iter().min_by_key(|(node, load)| {
+                        let node = **node;
+                        let has_suffix =
+                            id.is_some_and(|id| self.has_suffix_of(node, self.unit_of(id)));
+                        let must_copy = !self.shares_replicas(from, node);
+                        (
+                            has_suffix,
+                            reunion != Some(node),
+                            must_copy,
+                            counts.on(name, node),
+                            **load,
+                        )
+                    })?;
                     counts.record_move(name, from, *least);
                     *new.insert(*least)
                 }
@@ -175,11 +232,10 @@ impl Catalog {
     /// Omits topics that no other broker accepts, and audit logs.
     pub fn plan_unload(&self, selected: &TopicName) -> Vec<(&Topic, NodeId)> {
         let owners = self.partition_owners(selected);
-        let moving = self.topics().filter(|(name, topic)| {
-            owners.contains(&topic.owner)
-                && self.moves_with(selected, name)
-                && !is_audit_topic(name)
-        });
+        let moving = self
+            .topics_moving_with(selected)
+            .into_iter()
+            .filter(|(name, topic)| owners.contains(&topic.owner) && !is_audit_topic(name));
         let (names, topics): (Vec<_>, Vec<_>) = moving.unzip();
         if let Some(owner) = owners.first().filter(|_| owners.len() == 1) {
             let successors = self.choose_successors(*owner, names.into_iter());
@@ -191,9 +247,4 @@ impl Catalog {
         };
         topics.into_iter().filter_map(|topic| Some((topic, next_after(topic.owner)?))).collect()
     }
-}
-
-/// Returns whether `name` is a partition other than partition 0.
-fn is_later_partition(name: &TopicName) -> bool {
-    name.partition().is_some_and(|(_, index)| index > 0)
 }

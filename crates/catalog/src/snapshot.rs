@@ -5,20 +5,26 @@
 //! Invariant: decoding an encoded catalog yields an equal catalog. Invalid input yields an error,
 //! never a partial catalog.
 
+mod delta;
+mod outline;
+
 use super::applied::Applied;
 use super::dead_letter_sources::DeadLetterSources;
 use super::deleted_queues::DeletedQueues;
 use super::footprint::Footprints;
+use super::groups::Groups;
 use super::log_end::ContentToken;
 use super::namespace::limits_before_level_4;
+use super::owner_index::OwnerIndex;
 use super::pause::Pauses;
-use super::recent_changes::RecentTopicChanges;
+use super::recent_deletions::RecentDeletions;
 use super::replication::Replication;
 use super::retained_limits::RetainedLimits;
 use super::subject_uses::SubjectUses;
+use super::topic_table::TopicTable;
 use super::{
-    BackupState, Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic,
-    Wal, WriteBuffer,
+    BackupState, Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Wal,
+    WriteBuffer,
 };
 use crate::level::{LEVEL, too_new};
 use crate::limits::Limits;
@@ -49,7 +55,7 @@ struct Snapshot {
     incarnation: Incarnation,
     namespaces: Map<NamespaceName, Namespace>,
     partitioned: Map<TopicName, u32>,
-    topics: Map<TopicName, Topic>,
+    topics: TopicTable,
     // Fields of later format levels are omitted while unused, so that older versions can read the
     // snapshot. Format level 3:
     #[serde(default = "first_schema", skip_serializing_if = "is_first_schema")]
@@ -154,13 +160,18 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-fn pack(snapshot: &Snapshot) -> Result<(Vec<u8>, usize), std::io::Error> {
+/// Returns the JSON of `value` as one LZ4 frame in Base64, and the size of that JSON.
+fn compress(value: &impl Serialize) -> Result<(String, usize), std::io::Error> {
     // Buffer the encoder, because the JSON serializer mostly writes a few bytes at a time.
     let mut buffered =
         std::io::BufWriter::new(Counted { inner: FrameEncoder::new(Vec::new()), len: 0 });
-    serde_json::to_writer(&mut buffered, snapshot)?;
+    serde_json::to_writer(&mut buffered, value)?;
     let Counted { inner, len } = buffered.into_inner()?;
-    let packed = BASE64_STANDARD.encode(inner.finish()?);
+    Ok((BASE64_STANDARD.encode(inner.finish()?), len))
+}
+
+fn pack(snapshot: &Snapshot) -> Result<(Vec<u8>, usize), std::io::Error> {
+    let (packed, len) = compress(snapshot)?;
     Ok((serde_json::to_vec(&SnapshotHeader { level: snapshot.level, packed: Some(packed) })?, len))
 }
 
@@ -179,7 +190,17 @@ impl Catalog {
 
     /// Like [`Catalog::encode`], and also returns the snapshot's size before compression.
     pub fn encode_with_len(&self) -> (Vec<u8>, usize) {
-        let snapshot = Snapshot {
+        let snapshot = self.snapshot_with(self.topics.clone());
+        if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
+            return pack(&snapshot).expect("plain data is written to memory");
+        }
+        let json = serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON");
+        let len = json.len();
+        (json, len)
+    }
+
+    fn snapshot_with(&self, topics: TopicTable) -> Snapshot {
+        Snapshot {
             level: self.level,
             next_topic: self.next_topic,
             incarnation: self.incarnation,
@@ -190,7 +211,7 @@ impl Catalog {
                 _ => self.namespaces.clone(),
             },
             partitioned: self.partitioned.clone(),
-            topics: self.topics.clone(),
+            topics,
             next_schema: self.next_schema,
             subjects: self.subjects.clone(),
             schema_changes: self.schema_changes,
@@ -209,16 +230,10 @@ impl Catalog {
             replication: Replication::clone(&self.replication),
             backups: self.backups().clone(),
             retained_limits: self.retained_limits.clone(),
-        };
-        if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
-            return pack(&snapshot).expect("plain data is written to memory");
         }
-        let json = serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON");
-        let len = json.len();
-        (json, len)
     }
 
-    /// Decodes a snapshot written by [`Catalog::encode`].
+    /// Decodes a snapshot written by [`Catalog::encode`], and the deltas that follow it.
     ///
     /// # Errors
     /// [`Unsupported`](crate::FaultKind::Unsupported), naming the required format level, if a later
@@ -233,6 +248,8 @@ impl Catalog {
     /// As [`Catalog::decode`].
     pub fn decode_with_len(bytes: &[u8]) -> Result<(Catalog, usize), Fault> {
         let damaged = |why: String| Fault::internal(format!("catalog snapshot is damaged: {why}"));
+        let mut records = bytes.split(|byte| *byte == delta::SEPARATOR);
+        let bytes = records.next().unwrap_or_default();
         // Check the level first: the rest of a later version's snapshot may be unreadable.
         let SnapshotHeader { level, packed } =
             serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
@@ -242,7 +259,7 @@ impl Catalog {
         let unpacked = packed.as_deref().map(unpack).transpose().map_err(damaged)?;
         let bytes = unpacked.as_deref().unwrap_or(bytes);
         let read: Snapshot = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
-        let mut names = Map::new_sync();
+        let read = delta::apply_records(read, records).map_err(damaged)?;
         let mut owned = BTreeMap::new();
         for (name, topic) in read.topics.iter() {
             if topic.id >= read.next_topic {
@@ -251,11 +268,6 @@ impl Catalog {
                     topic.id
                 )));
             }
-            if let Some(other) = names.get(&topic.id) {
-                let id = topic.id;
-                return Err(damaged(format!("topics `{other}` and `{name}` share id {id}")));
-            }
-            names.insert_mut(topic.id, name.clone());
             *owned.entry(topic.owner).or_insert(0_u64) += 1;
         }
         let mut schema_names = Map::new_sync();
@@ -280,7 +292,9 @@ impl Catalog {
             let lens = subject.versions.values().map(|version| version.definition.len() as u64);
             definitions_len = definitions_len.saturating_add(lens.sum());
         }
-        let catalog = Catalog {
+        let mut catalog = Catalog {
+            groups: Groups::build(&read.topics),
+            owner_index: OwnerIndex::default(),
             subject_uses: SubjectUses::build(read.topics.iter(), read.subjects.iter()),
             dead_letter_sources: DeadLetterSources::build(&read.topics, &read.templates),
             footprints: Footprints::build(&read.topics, &read.subjects),
@@ -293,7 +307,6 @@ impl Catalog {
             },
             partitioned: read.partitioned,
             topics: read.topics,
-            names,
             next_schema: read.next_schema,
             subjects: read.subjects,
             schema_names,
@@ -302,7 +315,7 @@ impl Catalog {
             applied: read.applied,
             log_opened: read.log_opened,
             logs_lost: read.logs_lost,
-            recent_changes: RecentTopicChanges::default(),
+            recent_deletions: RecentDeletions::default(),
             content: ContentToken::default(),
             templates: read.templates,
             pauses: read.pauses,
@@ -318,6 +331,7 @@ impl Catalog {
             retained_limits: read.retained_limits,
             owned: owned.into_iter().collect(),
         };
+        catalog.owner_index = OwnerIndex::build(&catalog);
         Ok((catalog, bytes.len()))
     }
 }

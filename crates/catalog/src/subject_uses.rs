@@ -42,6 +42,11 @@ impl SubjectUses {
         }
     }
 
+    /// Returns the topics that use any subject.
+    pub(crate) fn all_topics(&self) -> impl Iterator<Item = &TopicName> {
+        self.topics.keys()
+    }
+
     pub(crate) fn add_version(&mut self, name: &SubjectName, number: u32, version: &SchemaVersion) {
         for (target, pinned) in &version.references {
             self.references.insert(target.clone(), (name.clone(), number), *pinned);

@@ -246,7 +246,7 @@ fn an_unreadable_snapshot_says_why() {
         .assert_eq(&refusal(r#"{"level": 9, "flights": []}"#));
     expect!["catalog snapshot is damaged: EOF while parsing a value at line 1 column 0"]
         .assert_eq(&refusal(""));
-    expect!["catalog snapshot is damaged: topics `/default/jobs-part-0` and `/default/jobs-part-1` share id 1"]
+    expect!["catalog snapshot is damaged: topics `/default/jobs-part-0` and `/default/jobs-part-1` share id 1 at line 1 column 2400"]
         .assert_eq(&refusal(&text.replace(r#""id":2,"#, r#""id":1,"#)));
     expect![
         "catalog snapshot is damaged: topic `/default/jobs-2` has id 4, which was never assigned"
@@ -442,19 +442,14 @@ fn unassigned_topic_ids_do_not_count_as_deleted() {
 }
 
 #[test]
-fn affected_since_falls_back_to_a_full_comparison() {
+fn affected_since_is_exact_after_any_number_of_changes() {
     let ids = |range: std::ops::RangeInclusive<u32>| range.map(TopicId).collect::<BTreeSet<_>>();
     let start = Catalog::default();
     let mut now = start.clone();
     apply(&mut now, 1, create("/default/a", Some(1_000), None));
     let first = now.clone();
-    assert!(now.recent_changes.since(&start.recent_changes).is_some());
     apply(&mut now, 2, create("/default/b", Some(1_000), None));
     apply(&mut now, 3, create("/default/c", Some(1_000), None));
-    assert!(
-        now.recent_changes.since(&first.recent_changes).is_none(),
-        "the change history does not reach back that far"
-    );
     assert_eq!(now.affected_since(&first), ids(1_001..=3_000));
     assert_eq!(now.affected_since(&start), ids(1..=3_000));
     assert_eq!(now.affected_since(&now), BTreeSet::new());
@@ -465,6 +460,11 @@ fn affected_since_falls_back_to_a_full_comparison() {
         "a catalog from a snapshot shares no change history"
     );
     assert_eq!(read, now);
+    for name in ["/default/a", "/default/b", "/default/c"] {
+        apply(&mut now, 4, DeleteTopic { name: topic(name) }.into());
+        assert_eq!(now.affected_since(&start), ids(1..=3_000), "created and deleted in between");
+    }
+    assert!(now.recent_deletions.since(&start.recent_deletions).is_none());
 }
 
 #[test]

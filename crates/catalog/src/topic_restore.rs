@@ -132,7 +132,7 @@ impl Catalog {
         let ids = self.reserved_topic_ids();
         self.backups_mut().restores.running = None;
         for id in ids.start.0..ids.end.0 {
-            self.recent_changes.add(TopicId(id));
+            self.recent_deletions.add(TopicId(id));
         }
     }
 

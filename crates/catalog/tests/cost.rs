@@ -1,12 +1,13 @@
 //! Measures the bytes that changes allocate: creating topics and applying a manifest must cost
-//! linear memory, and rejecting a manifest a bounded amount.
+//! linear memory. Rejecting a manifest and a round of a failover must cost a bounded amount.
 
-use danube_catalog::Catalog;
 use danube_catalog::change::{
-    APPLY_STEPS_MAX, ApplySteps, Command, CreateTopic, Outcome, StepResult,
+    APPLY_STEPS_MAX, ApplySteps, Change, Command, CreateTopic, ForceMove, LEVEL, LoseBroker,
+    Outcome, RegisterBroker, StepResult,
 };
 use danube_catalog::manifest::{self, Manifest, PlanOptions, SchemaFacts, SchemaSource};
-use danube_core::{Delivery, Intent, SubjectName, TopicName, WallMs};
+use danube_catalog::{BrokerAddresses, Catalog, OWNER_CHANGES_MAX};
+use danube_core::{Delivery, Intent, NodeId, SubjectName, TopicName, WallMs};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use std::alloc::System;
 use std::collections::BTreeMap;
@@ -147,4 +148,40 @@ fn refusing_a_manifest_costs_no_more_as_it_grows() {
         });
         assert!(bytes < mib_max << 20, "{bytes} bytes for {open}");
     }
+}
+
+fn commit(catalog: &mut Catalog, node: NodeId, change: impl Into<Change>) {
+    catalog.apply(&Command::new(change.into(), WallMs(1)).from_node(node)).expect("accepted");
+}
+
+fn registration() -> RegisterBroker {
+    let [broker, admin, http, raft] = Default::default();
+    let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+    RegisterBroker { at, level: LEVEL, drained: false }
+}
+
+#[test]
+fn a_round_of_a_failover_costs_the_same_for_any_number_of_topics() {
+    let _turn = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let broker = NodeId(7);
+    let leader = NodeId(8);
+    let cost = |queues: usize| {
+        let mut catalog = Catalog::default();
+        commit(&mut catalog, broker, registration());
+        apply(&mut catalog, &expand("topics: [<{name: t#, intent: task_queue},>]", queues, ""));
+        commit(&mut catalog, leader, registration());
+        let before = catalog.clone();
+        let while_pinned = allocated_by(|| {
+            commit(&mut catalog, leader, LoseBroker { broker });
+            assert!(!catalog.has_topics_awaiting_failover(broker));
+            assert_eq!(catalog.pinned_count(broker), 2 * queues);
+        });
+        assert!(while_pinned < 16 << 10, "{while_pinned} bytes for {queues} queues");
+        allocated_by(|| {
+            commit(&mut catalog, leader, ForceMove { broker, topic: None });
+            assert_eq!(catalog.affected_since(&before).len(), OWNER_CHANGES_MAX);
+        })
+    };
+    let [few, many] = [1_100, 4_400].map(cost);
+    assert!(many < few + few / 20, "{few} bytes for 1,100 queues and {many} for 4,400");
 }

@@ -34,6 +34,7 @@ async fn check(
 ) -> Result<(), Fault> {
     let meta = catalog.meta();
     let mut effect = detector.on(Event::Check { must_fail_over }, &catalog.view());
+    let mut reported = None;
     loop {
         let members;
         let event = match effect {
@@ -46,10 +47,14 @@ async fn check(
                 Event::Liveness(&members)
             }
             Effect::DeclareDead(broker) => {
-                tracing::warn!(
-                    %broker,
-                    "a broker is unreachable; its topics fail over to other brokers where possible"
-                );
+                // A large failover takes many rounds.
+                if reported.replace(broker) != Some(broker) {
+                    tracing::warn!(
+                        %broker,
+                        "a broker is unreachable; its topics fail over to other brokers where \
+                         possible"
+                    );
+                }
                 match catalog.commit(LoseBroker { broker }).await? {
                     Outcome::BrokerChanged { moved } => Event::DeclaredDead { moved },
                     _ => Event::DeclaredDead { moved: 0 },

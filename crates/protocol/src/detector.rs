@@ -111,7 +111,10 @@ impl FailureDetector {
                     self.confirm_next()
                 }
             }
-            (Event::DeclaredDead { moved }, Some(dead)) if moved as usize >= LOSE_TOPICS_MAX => {
+            // A broker that has returned between two rounds keeps its topics.
+            (Event::DeclaredDead { moved }, Some(dead))
+                if moved as usize >= LOSE_TOPICS_MAX && view.is_declared_dead(dead) =>
+            {
                 self.declare_dead(dead)
             }
             (Event::DeclaredDead { .. }, Some(dead)) if dead == self.node => {
@@ -143,6 +146,29 @@ impl FailureDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_catalog::BrokerAddresses;
+    use danube_catalog::change::{Command, LEVEL, LoseBroker, RegisterBroker};
+    use danube_core::WallMs;
+
+    #[test]
+    fn a_full_round_is_repeated_at_once_unless_the_broker_has_returned() {
+        let node = NodeId(7);
+        let [broker, admin, http, raft] = Default::default();
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        let register = RegisterBroker { at, level: LEVEL, drained: false };
+        let mut alive = Catalog::default();
+        alive.apply(&Command::new(register.into(), WallMs(1)).from_node(node)).unwrap();
+        let mut dead = alive.clone();
+        dead.apply(&Command::new(LoseBroker { broker: node }.into(), WallMs(2))).unwrap();
+
+        let mut detector = FailureDetector::new(NodeId(8));
+        let silent = [Liveness { node, silent_ms: HEARTBEAT_TIMEOUT_MS, refused_connections: 0 }];
+        detector.on(Event::Liveness(&silent), &alive);
+        assert_eq!(detector.on(Event::Liveness(&silent), &alive), Effect::DeclareDead(node));
+        let full = Event::DeclaredDead { moved: LOSE_TOPICS_MAX as u32 };
+        assert_eq!(detector.on(full, &dead), Effect::DeclareDead(node));
+        assert_eq!(detector.on(full, &alive), Effect::Wait);
+    }
 
     #[test]
     fn refused_connections_are_detected_sooner_than_silence() {

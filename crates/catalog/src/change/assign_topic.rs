@@ -3,7 +3,7 @@
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, Topic};
 use danube_core::fault::Fault;
-use danube_core::ids::{Epoch, NodeId, TopicId, WallMs};
+use danube_core::ids::{Epoch, NodeId, TopicId};
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub(super) const OUTCOMES: &[&str] = &[
 
 /// Assigns a topic to a broker, either immediately or once its owner releases it. Each change of
 /// owner starts a new epoch, which fences writes from earlier ones.
+///
+/// A move is scheduled for the topic's whole [unit](Catalog::move_unit). Naming the present owner
+/// cancels it.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -36,16 +39,23 @@ pub struct AssignTopic {
     pub epoch: Epoch,
     /// The broker that will own the topic.
     pub to: NodeId,
-    /// Whether the current owner is gone, so the assignment need not wait for a release.
+    /// Whether the current owner is gone, so the assignment need not wait for a release. Only the
+    /// named topic is then transferred.
     pub is_free: bool,
 }
 
 impl AssignTopic {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let assigned_at = (catalog.level() >= super::TASKS_LEVEL).then_some(stamp.at);
-        let identifies_move = catalog.level() >= super::HANDOVER_LEVEL;
-        let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
-        if let Some(failover) = topic.failover {
+        self.assign(catalog, stamp)?;
+        Ok(assigned(catalog, self.topic))
+    }
+
+    /// Returns the number of topics whose owner or target changed. An error changes nothing.
+    pub(super) fn assign(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<u32, Fault> {
+        let level = catalog.level();
+        let (name, _) = at_epoch(catalog, self.topic, self.epoch)?;
+        let unit = catalog.move_unit(self.topic);
+        if let Some(failover) = unit.iter().find_map(|(_, member)| member.failover) {
             return Err(Fault::retry(format!(
                 "topic `{name}` cannot be assigned: broker {} is taking it over; try again after \
                  that",
@@ -53,33 +63,36 @@ impl AssignTopic {
             )));
         }
         if self.is_free {
-            catalog.transfer_ownership(&name, self.to);
-        } else if !(identifies_move && topic.moving_to == Some(self.to)) {
-            // The timestamp identifies the move, so it must increase despite clock skew.
-            let later = topic
-                .assigned_at
-                .filter(|_| identifies_move)
-                .map(|at| WallMs(at.0.saturating_add(1)));
-            topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
-            topic.assigned_at = assigned_at.max(later);
+            catalog.transfer_ownership(self.topic, self.to);
+            return Ok(1);
         }
-        Ok(assigned(catalog, name))
+        let members: Vec<_> = unit.iter().map(|(_, member)| member.id).collect();
+        let mut changed = 0;
+        for id in members {
+            let topic = catalog.topics.by_id_mut(id).expect("the unit listed it");
+            changed += u32::from(topic.eventual_owner() != self.to);
+            if level < super::HANDOVER_LEVEL {
+                topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
+                topic.assigned_at = (level >= super::TASKS_LEVEL).then_some(stamp.at);
+            } else if topic.moving_to != Some(self.to) {
+                topic.schedule_move(self.to, stamp.at);
+            }
+        }
+        Ok(changed)
     }
 }
 
 /// Returns the topic with this ID, or an error if it is missing or not at `epoch`.
 pub(super) fn at_epoch(
-    catalog: &mut Catalog,
+    catalog: &Catalog,
     id: TopicId,
     epoch: Epoch,
-) -> Result<(TopicName, &mut Topic), Fault> {
-    let Some((name, _)) = catalog.topic_by_id(id) else {
+) -> Result<(&TopicName, &Topic), Fault> {
+    let Some((name, topic)) = catalog.topic_by_id(id) else {
         return Err(Fault::not_found(format!(
             "topic number {id} cannot be assigned: it does not exist; it was deleted"
         )));
     };
-    let name = name.clone();
-    let topic = catalog.topic_mut(&name).expect("it was found by its ID");
     if topic.epoch != epoch {
         return Err(Fault::retry(format!(
             "topic `{name}` cannot be assigned: it is in epoch {}, not {epoch}; look up its \
@@ -91,10 +104,10 @@ pub(super) fn at_epoch(
 }
 
 /// Builds the `TopicAssigned` outcome from the topic's current state.
-pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
-    let topic = catalog.topic(&name).expect("it was found just now");
-    let Topic { id, owner, epoch, moving_to, .. } = *topic;
-    Outcome::TopicAssigned { topic: TopicRef { name, id }, owner, epoch, moving_to }
+pub(super) fn assigned(catalog: &Catalog, id: TopicId) -> Outcome {
+    let (name, topic) = catalog.topic_by_id(id).expect("it was found just now");
+    let Topic { owner, epoch, moving_to, .. } = *topic;
+    Outcome::TopicAssigned { topic: TopicRef { name: name.clone(), id }, owner, epoch, moving_to }
 }
 
 impl Catalog {
@@ -107,7 +120,11 @@ impl Catalog {
         partitions
             .flat_map(|topic| {
                 let companions = self.companions(topic.id).map(|(_, companion)| companion);
-                std::iter::once(topic).chain(companions)
+                // A companion in the partition's unit needs no move of its own.
+                let moves_alone = move |companion: &&Topic| {
+                    !self.moves_groups() || companion.owner != topic.owner
+                };
+                std::iter::once(topic).chain(companions.filter(moves_alone))
             })
             .filter(|topic| topic.owner != to)
             .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })

@@ -2,7 +2,8 @@
 
 use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
-use crate::{Catalog, is_audit_topic};
+use crate::failover::Selection;
+use crate::{Catalog, OWNER_CHANGES_MAX};
 use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use danube_core::name::TopicName;
@@ -18,6 +19,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 
 /// Starts failover of topics that would otherwise wait for their owner's disk, after an operator
 /// accepts the data loss. They resume from remote storage, or empty.
+///
+/// It is bounded like [`LoseBroker`](super::LoseBroker), and must be repeated in the same way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForceMove {
@@ -44,16 +47,12 @@ impl ForceMove {
                 "no other broker accepts topics; activate one: danube ctl brokers activate",
             ));
         }
-        let plan = catalog.plan_failover(broker, true, |group| {
-            group.iter().any(|(name, _)| match &self.topic {
-                Some(selected) => catalog.moves_with(selected, name),
-                None => !is_audit_topic(name),
-            })
-        });
+        let selection = self.topic.as_ref().map_or(Selection::Forced, Selection::ForcedTopic);
+        let moved = catalog.start_failovers(broker, selection, OWNER_CHANGES_MAX);
         catalog.accept_loss_of_all_replicas(broker);
         if self.topic.is_none() {
             catalog.declare_lost(broker);
         }
-        Ok(Outcome::BrokerChanged { moved: catalog.start_failovers(broker, &plan) })
+        Ok(Outcome::BrokerChanged { moved: moved as u32 })
     }
 }

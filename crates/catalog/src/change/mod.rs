@@ -12,6 +12,7 @@ mod admission;
 mod adopt_schema_subject;
 mod apply_steps;
 mod assign_topic;
+mod assign_topics;
 mod attach_consumer;
 mod branch_topic;
 mod cancel_tree;
@@ -21,6 +22,7 @@ mod configure_topic;
 mod configure_topic_schema;
 mod configure_wal;
 mod configure_write_buffer;
+mod cost;
 mod create_binding;
 mod create_namespace;
 mod create_role;
@@ -47,6 +49,7 @@ mod record_queue_ends;
 mod register_broker;
 mod register_schema;
 mod release_topic;
+mod release_topics;
 mod remove_broker;
 mod restore_topics;
 mod revoke_subject;
@@ -75,6 +78,7 @@ pub use add_partitions::AddPartitions;
 pub use adopt_schema_subject::{AdoptSchemaSubject, other_subject};
 pub use apply_steps::{APPLY_STEPS_MAX, ApplyStep, ApplySteps, StepResult};
 pub use assign_topic::AssignTopic;
+pub use assign_topics::AssignTopics;
 pub use attach_consumer::{AttachConsumer, KEY_FILTER_LEN_MAX, KEY_FILTERS_MAX};
 pub use branch_topic::BranchTopic;
 pub use cancel_tree::CancelTree;
@@ -110,6 +114,7 @@ pub use record_queue_ends::{QueueEnd, RecordQueueEnds};
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
 pub use release_topic::{HANDOVER_LEVEL, Handover, ReleaseTopic};
+pub use release_topics::{ReleaseTopics, ReleasedTopic};
 pub use remove_broker::RemoveBroker;
 pub use restore_topics::{RestoreTopics, RestoredContent};
 pub use revoke_subject::RevokeSubject;
@@ -278,7 +283,9 @@ pub enum Change {
     OpenLog(OpenLog),
     AcceptLog(AcceptLog),
     AssignTopic(AssignTopic),
+    AssignTopics(AssignTopics),
     ReleaseTopic(ReleaseTopic),
+    ReleaseTopics(ReleaseTopics),
     SetTemplate(SetTemplate),
     DeleteTemplate(DeleteTemplate),
     ExpireTopics(ExpireTopics),
@@ -447,6 +454,7 @@ impl Change {
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
             Change::ConfigureWal(_) => 14,
+            Change::AssignTopics(_) | Change::ReleaseTopics(_) => crate::GROUP_MOVE_LEVEL,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
@@ -511,7 +519,9 @@ impl Change {
             Change::SetPaused(_) => set_paused::OUTCOMES,
             Change::RestoreTopics(_) => restore_topics::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
+            Change::AssignTopics(_) => assign_topics::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
+            Change::ReleaseTopics(_) => release_topics::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
             Change::DeleteTemplate(_) => delete_template::OUTCOMES,
             Change::ExpireTopics(_) => expire_topics::OUTCOMES,
@@ -600,7 +610,9 @@ impl Change {
             | Change::UpdateBackups(_)
             | Change::RestoreTopics(_)
             | Change::AssignTopic(_)
+            | Change::AssignTopics(_)
             | Change::ReleaseTopic(_)
+            | Change::ReleaseTopics(_)
             | Change::ExpireTopics(_)
             | Change::RegisterBroker(_)
             | Change::TakeOver(_)
@@ -664,7 +676,9 @@ impl Change {
             Change::SetPaused(change) => change.apply(catalog, stamp),
             Change::RestoreTopics(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
+            Change::AssignTopics(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
+            Change::ReleaseTopics(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
             Change::DeleteTemplate(change) => change.apply(catalog, stamp),
             Change::ExpireTopics(change) => change.apply(catalog, stamp),
@@ -735,7 +749,9 @@ change_from!(
     RecordQueueEnds,
     RecordLogEnd,
     AssignTopic,
+    AssignTopics,
     ReleaseTopic,
+    ReleaseTopics,
     SetTemplate,
     DeleteTemplate,
     ExpireTopics,
@@ -802,9 +818,12 @@ impl Catalog {
         }
         next.level = next.level.max(command.level);
         next.end_interrupted_restore();
-        next.align_dead_letter_persistence(self);
-        next.align_companions(self);
-        next.index_dead_letter_sources(self);
+        if !(self.moves_groups() && command.change.changes_only_owners()) {
+            next.align_dead_letter_persistence(self);
+            next.align_companions(self);
+            next.index_dead_letter_sources(self);
+        }
+        next.align_units(self, command.stamp.at);
         *self = next;
         Ok(outcome)
     }

@@ -17,7 +17,9 @@ pub(super) const OUTCOMES: &[&str] = &[
 ];
 
 /// Transfers a topic to the broker chosen by [`AssignTopic`](super::AssignTopic). The owner
-/// proposes this once all its log writes have completed.
+/// proposes this once all its log writes have completed. From
+/// [`GROUP_MOVE_LEVEL`](crate::GROUP_MOVE_LEVEL) on, it proposes
+/// [`ReleaseTopics`](super::ReleaseTopics) instead.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -76,7 +78,7 @@ impl ReleaseTopic {
                  not have its log"
             )));
         }
-        catalog.transfer_ownership(&name, to);
-        Ok(assigned(catalog, name))
+        catalog.transfer_ownership(self.topic, to);
+        Ok(assigned(catalog, self.topic))
     }
 }

@@ -2,9 +2,11 @@
 
 use super::{Outcome, Stamp};
 use crate::restored_ids::LOST_LOG_OFFSET_GAP;
-use crate::{Catalog, LostOffsets, OnWaitTimeout, RestoredEnd, Topic, UnreplicatedSuffix};
+use crate::{
+    Catalog, Failover, LostOffsets, OnWaitTimeout, RestoredEnd, Topic, UnreplicatedSuffix,
+};
 use danube_core::fault::Fault;
-use danube_core::ids::{Epoch, Incarnation, Offset, TopicId};
+use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, TopicId};
 use danube_core::intent::Persistence;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,9 @@ const END_CHECK_LEVEL: u32 = 21;
 ///
 /// A topic is also skipped if the restored log went back in time and that loss was not accepted.
 /// The proposer checks this too, but its catalog replica may lack the owner's last record.
+///
+/// The members of a [unit](Catalog::move_unit) that store messages are transferred together or not
+/// at all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOver {
@@ -76,18 +81,11 @@ impl TakeOver {
         let buffer_refuses =
             buffer.is_some_and(|buffer| buffer.on_wait_timeout == OnWaitTimeout::Fail);
         let mut moved = 0;
-        for copied in &self.topics {
-            let Some((name, topic)) = catalog.topic_by_id(copied.topic) else { continue };
-            let pending = topic.failover.filter(|failover| {
-                (failover.successor, failover.attempt, topic.epoch)
-                    == (stamp.node, copied.attempt, copied.epoch)
-            });
-            let Some(failover) = pending else { continue };
-            let went_back =
-                self.log_end.is_some_and(|end| end < catalog.uploaded_end_of(topic.owner));
-            if went_back && !failover.accepts_loss && catalog.level >= END_CHECK_LEVEL {
+        for copied in self.whole_units(catalog, stamp.node) {
+            // This fails for a topic that is listed a second time.
+            let Some((topic, failover)) = self.pending(catalog, copied, stamp.node) else {
                 continue;
-            }
+            };
             let is_complete = match topic.persistence() {
                 _ if failover.accepts_loss => false,
                 Persistence::Tier => true,
@@ -100,17 +98,52 @@ impl TakeOver {
                 restored: restored.filter(|_| is_complete),
                 lost: copied.lost,
             };
-            let name = name.clone();
             let owner = topic.owner;
             if let Some(former) = catalog.brokers.get_mut(&owner) {
                 former.unreplicated_suffixes.insert_mut(copied.topic, suffix);
             }
-            if let Some(topic) = catalog.topic_mut(&name) {
+            if let Some(topic) = catalog.topics.by_id_mut(copied.topic) {
                 topic.first_offset = topic.first_offset_after(copied.end);
             }
-            catalog.transfer_ownership(&name, stamp.node);
+            catalog.transfer_ownership(copied.topic, stamp.node);
             moved += 1;
         }
         Ok(Outcome::BrokerChanged { moved })
+    }
+
+    /// Returns the record and the failover of a copied topic, if `successor` may take it over.
+    fn pending<'a>(
+        &self,
+        catalog: &'a Catalog,
+        copied: &CopiedTopic,
+        successor: NodeId,
+    ) -> Option<(&'a Topic, Failover)> {
+        let (_, topic) = catalog.topic_by_id(copied.topic)?;
+        let failover = topic.failover?;
+        let is_current = failover.successor == successor
+            && failover.attempt == copied.attempt
+            && topic.epoch == copied.epoch;
+        let went_back = self.log_end.is_some_and(|end| end < catalog.uploaded_end_of(topic.owner));
+        let loses_data = went_back && !failover.accepts_loss && catalog.level >= END_CHECK_LEVEL;
+        (is_current && !loses_data).then_some((topic, failover))
+    }
+
+    /// Returns the copied topics, except those of units that would leave stored messages behind.
+    fn whole_units(&self, catalog: &Catalog, successor: NodeId) -> Vec<&CopiedTopic> {
+        let mut valid: Vec<_> = self
+            .topics
+            .iter()
+            .filter(|copied| self.pending(catalog, copied, successor).is_some())
+            .collect();
+        if catalog.moves_groups() {
+            let mut ids: Vec<_> = valid.iter().map(|copied| copied.topic).collect();
+            ids.sort_unstable();
+            valid.retain(|copied| {
+                catalog.unit_of(copied.topic).all(|(_, member)| {
+                    member.is_stateless() || ids.binary_search(&member.id).is_ok()
+                })
+            });
+        }
+        valid
     }
 }

@@ -152,7 +152,7 @@ impl UpdateQueue {
         let restored = found.map(|(_, queue)| queue).filter(|queue| queue.restored_from.is_some());
         let first_unused = restored.map(|queue| queue.first_offset);
         let (name, owner) = found
-            .map(|(name, queue)| (name.clone(), queue.eventual_owner()))
+            .map(|(name, queue)| (name.clone(), catalog.owner_of_new_member(queue)))
             .ok_or_else(|| Fault::not_found(format!("there is no queue with the number {id}")))?;
         let mut created = Vec::new();
         let mut keep = |kind: Companion| -> Result<(), Fault> {

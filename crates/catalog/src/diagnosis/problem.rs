@@ -43,11 +43,13 @@ pub enum ProblemKind {
     ReplicaDiverged,
     /// A broker reaches another one only through a third.
     LinkDown,
+    /// A queue's results, steps or output are on another broker than the queue.
+    QueueSplit,
     Recovering,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 15] = [
+    pub const ALL: [ProblemKind; 16] = [
         ProblemKind::NoQuorum,
         ProblemKind::LogFailing,
         ProblemKind::CatalogFailing,
@@ -62,6 +64,7 @@ impl ProblemKind {
         ProblemKind::UnderReplicated,
         ProblemKind::ReplicaDiverged,
         ProblemKind::LinkDown,
+        ProblemKind::QueueSplit,
         ProblemKind::Recovering,
     ];
 
@@ -82,6 +85,7 @@ impl ProblemKind {
             ProblemKind::UnderReplicated => "under_replicated",
             ProblemKind::ReplicaDiverged => "replica_diverged",
             ProblemKind::LinkDown => "link_down",
+            ProblemKind::QueueSplit => "queue_split",
             ProblemKind::Recovering => "recovering",
         }
     }
@@ -109,6 +113,7 @@ impl ProblemKind {
                 "has set aside writes that the other replicas may have lost"
             }
             ProblemKind::LinkDown => "cannot reach every broker directly",
+            ProblemKind::QueueSplit => "has queues that are apart from their results or steps",
             ProblemKind::Recovering => "is republishing messages after a failover",
         };
         match broker {

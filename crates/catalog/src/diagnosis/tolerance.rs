@@ -47,8 +47,7 @@ impl Catalog {
                 && members.iter().any(|member| member.node == *node && member.is_alive)
         };
         let is_in_use = |owner: &NodeId| {
-            !self.is_declared_dead(*owner)
-                || self.topics().any(|(_, topic)| topic.owner == *owner && topic.failover.is_some())
+            !self.is_declared_dead(*owner) || self.failovers_from(*owner).next().is_some()
         };
         let live_copies =
             |owner| self.recorded_replica_set(owner).members.into_iter().filter(is_alive).count();

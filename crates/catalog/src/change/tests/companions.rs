@@ -60,7 +60,6 @@ fn companions_are_closed_to_clients_and_follow_their_queue() {
         assert!(!catalog.pattern_selects(&pattern("/**"), &name), "{name}");
         assert!(catalog.moves_with(&topic(JOBS), &name), "{name}");
         assert!(catalog.admit(&DeleteTopic { name }.into()).is_err());
-        assert_eq!(catalog.queues_with(kind).collect::<Vec<_>>(), [QUEUE]);
     }
     let deleted = with_companions([DeleteTopic { name: topic(JOBS) }.into()]);
     assert_eq!(deleted.companions(QUEUE).count(), 0);

@@ -221,7 +221,7 @@ fn check_subjects(catalog: &Catalog) {
 /// Asserts that `affected_since` reports every topic that a full comparison finds changed.
 fn check_affected(now: &Catalog, before: &Catalog) {
     let affected = now.affected_since(before);
-    assert!(now.diff_topics(before).is_subset(&affected));
+    assert!(now.short_lived_since(before).all(|id| affected.contains(&id)));
     let state_of = |catalog: &Catalog, id: TopicId| {
         let (name, topic) = catalog.topic_by_id(id)?;
         let subject = topic.schema_subject.as_deref().and_then(|name| catalog.subject(name));
@@ -318,6 +318,7 @@ proptest! {
             }
             check_affected(&catalog, &before);
             check_affected(&catalog, &halfway);
+            stored_copies::check_delta(&halfway, &catalog);
             if at == snapshot_at {
                 halfway = catalog.clone();
                 follower = Catalog::decode(&follower.encode()).expect("our own snapshot");

@@ -1,0 +1,86 @@
+//! Tests of the deltas and outlines that remote logs store.
+
+use super::failover::takeover_change;
+use super::*;
+use crate::{BrokerAddresses, Topic};
+use danube_core::NodeId;
+
+/// Numbers a snapshot that is too small to get a number by itself.
+const FIRST_STATE: &[u8] = b"\x1e{\"number\":1}";
+const GOLDEN: &str = "../../../../../docs/formats/golden/catalog-delta.txt";
+
+/// Asserts that the delta between two catalogs leads from one to the other.
+pub(super) fn check_delta(before: &Catalog, after: &Catalog) {
+    let before = Catalog { level: LEVEL, ..before.clone() };
+    let after = Catalog { level: LEVEL, ..after.clone() };
+    let stored = [&before.encode(), FIRST_STATE, &after.encode_delta(&before, 2).0].concat();
+    assert_eq!(Catalog::decode(&stored), Ok(after));
+}
+
+fn then(catalog: &Catalog, node: u64, change: impl Into<Change>) -> Catalog {
+    let mut next = catalog.clone();
+    next.apply(&Command::new(change.into(), WallMs(5)).from_node(NodeId(node))).unwrap();
+    next
+}
+
+/// Returns the states in which a topic is absent, is created on broker 7, has a subscription, and
+/// has failed over to broker 8.
+fn states() -> [Catalog; 4] {
+    let mut empty = Catalog::default();
+    for node in [7, 8] {
+        let [broker, admin, http, raft] = Default::default();
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        empty = then(&empty, node, RegisterBroker { at, level: LEVEL, drained: false });
+    }
+    let create = CreateTopic {
+        name: topic("/default/t"),
+        partitions: None,
+        intent: None,
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let created = then(&empty, 7, create);
+    let subscribed = then(&created, 7, attach(1, "s", "c"));
+    let dead = then(&subscribed, 8, LoseBroker { broker: NodeId(7) });
+    let forced = then(&dead, 8, ForceMove { broker: NodeId(7), topic: Some(topic("/default/t")) });
+    let taken = then(&forced, 8, takeover_change(&forced, 8, 40));
+    [empty, created, subscribed, taken]
+}
+
+#[test]
+fn deltas_carry_a_failover_and_the_recovery_of_its_suffix() {
+    let [.., subscribed, taken] = states();
+    assert!(taken.unreplicated_suffix(NodeId(7), TopicId(1)).is_some());
+    check_delta(&subscribed, &taken);
+    check_delta(&taken, &then(&taken, 7, ForgetTails { topics: vec![TopicId(1)] }));
+}
+
+#[test]
+fn an_outline_shows_whether_a_catalog_has_gone_back() {
+    let states = states();
+    for (index, state) in states.iter().enumerate() {
+        let bytes = state.encode_outline(NodeId(7));
+        assert!(Catalog::decode(&bytes).is_err(), "nothing may be restored from an outline");
+        let outline = Catalog::decode_outline(&bytes).unwrap();
+        for (other_index, other) in states.iter().enumerate() {
+            assert_eq!(outline.is_ahead_of(other), index > other_index);
+        }
+        let ownership = |(_, topic): (&TopicName, &Topic)| (topic.owner, topic.epoch);
+        assert!(outline.topics().map(ownership).eq(state.topics().map(ownership)));
+
+        let released = Catalog { level: 20, ..state.clone() };
+        assert_eq!(released.encode_outline(NodeId(7)), released.encode());
+        assert!(Catalog::decode_outline(&released.encode()).is_ok());
+    }
+}
+
+#[test]
+fn a_delta_and_an_outline_match_the_golden_file() {
+    let [.., subscribed, taken] = states();
+    let delta = String::from_utf8(taken.encode_delta(&subscribed, 2).0).unwrap();
+    let outline = String::from_utf8(taken.encode_outline(NodeId(7))).unwrap();
+    let delta = delta.strip_prefix('\x1e').unwrap();
+    expect_test::expect_file![GOLDEN].assert_eq(&format!("{delta}\n{outline}\n"));
+}
