@@ -116,7 +116,7 @@ impl Meta {
     pub async fn propose_command(&self, command: Command) -> Result<Outcome, Fault> {
         self.view().check_level(&command)?;
         self.view().admit(&command.change)?;
-        let command = self.view().with_queue_ends(command.from_node(self.node())).encode();
+        let command = self.view().with_queue_ends(command.from_node(self.node())).encode().into();
         let (reply, reply_rx) = oneshot::channel();
         let proposal = async {
             let request = NodeRequest::Propose { command, reply };

@@ -41,6 +41,7 @@ mod restore;
 mod seed_promotion;
 mod startup_wait;
 mod state_machine;
+mod stored_command;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -23,6 +23,7 @@ use crate::recovery::recover;
 use crate::seed_promotion;
 use crate::startup_wait::WaitReporter;
 use crate::state_machine::{CatalogStateMachine, Raft};
+use crate::stored_command::StoredCommand;
 use crate::types::CommandBatch;
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
@@ -56,7 +57,7 @@ const STANDALONE_NODE: u64 = NodeId::STANDALONE.0;
 pub(crate) enum NodeRequest {
     /// Commit and apply an encoded catalog command.
     Propose {
-        command: serde_json::Value,
+        command: StoredCommand,
         reply: oneshot::Sender<Result<Outcome, Fault>>,
     },
     Close,
@@ -426,7 +427,7 @@ async fn serve(cluster: &Arc<RaftCluster>, mut requests: mpsc::Receiver<NodeRequ
         for request in waiting.drain(..) {
             match request {
                 NodeRequest::Propose { command, reply } => {
-                    let bytes = command.to_string().len();
+                    let bytes = command.as_str().len();
                     if batch_bytes + bytes > APPEND_BYTES_MAX && !commands.is_empty() {
                         write(cluster, take(&mut commands), take(&mut replies)).await;
                         batch_bytes = 0;
@@ -454,7 +455,7 @@ async fn serve(cluster: &Arc<RaftCluster>, mut requests: mpsc::Receiver<NodeRequ
 /// Commits a batch of commands and sends each proposer its result.
 async fn write(
     cluster: &RaftCluster,
-    commands: Vec<serde_json::Value>,
+    commands: Vec<StoredCommand>,
     replies: Vec<oneshot::Sender<Result<Outcome, Fault>>>,
 ) {
     let written = tokio::select! {

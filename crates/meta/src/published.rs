@@ -106,7 +106,11 @@ impl PublishedState {
     /// watchers are notified only if `needs_action` is set.
     pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, needs_action: bool) {
         let view = Arc::new(catalog.clone());
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = view;
+        // Readers must not wait while the previous version is freed.
+        let _previous = std::mem::replace(
+            &mut *self.view.write().unwrap_or_else(PoisonError::into_inner),
+            view,
+        );
         let next = catalog.next_topic();
         self.next_topic.send_if_modified(|current| std::mem::replace(current, next) != next);
         let changes = catalog.security_changes();

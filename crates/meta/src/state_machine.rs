@@ -7,9 +7,10 @@
 use crate::compaction::LogGrowth;
 use crate::file::{CatalogFile, CatalogFileError, stored_len};
 use crate::published::PublishedState;
-use crate::types::{CommandBatch, Entry, LogId, Membership, Snapshot, SnapshotMeta, Types};
-use danube_catalog::Catalog;
+use crate::stored_command::StoredCommand;
+use crate::types::{Entry, LogId, Membership, Snapshot, SnapshotMeta, Types};
 use danube_catalog::change::{Command, Outcome};
+use danube_catalog::{Catalog, OWNER_CHANGES_MAX};
 use danube_core::{Fault, FaultKind};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -33,6 +34,8 @@ pub(crate) struct CatalogStateMachine {
     published: Arc<PublishedState>,
     state: AppliedState,
     growth: watch::Sender<LogGrowth>,
+    /// The catalog that a long change has replaced, until the new one is published.
+    replaced: Option<Catalog>,
 }
 
 /// The catalog, last applied log id and membership that make up a snapshot. Cheap to clone.
@@ -53,17 +56,6 @@ impl AppliedState {
 
     fn revision(&self) -> u64 {
         self.applied.map_or(0, |applied| applied.index)
-    }
-
-    /// Applies each command of a batch and returns their results. The outer error means that a
-    /// command could not be decoded.
-    fn apply_batch(&mut self, batch: &CommandBatch) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
-        let mut results = Vec::with_capacity(batch.commands.len());
-        for stored in &batch.commands {
-            let command = Command::decode(stored)?;
-            results.push(self.catalog.apply(&command));
-        }
-        Ok(results)
     }
 }
 
@@ -89,7 +81,7 @@ impl CatalogStateMachine {
         };
         published.publish(&state.catalog, state.revision(), true);
         let growth = watch::Sender::new(LogGrowth::after_snapshot(len));
-        Ok(Ok(CatalogStateMachine { file, published, state, growth }))
+        Ok(Ok(CatalogStateMachine { file, published, state, growth, replaced: None }))
     }
 
     /// Subscribes to the amount of log that was applied since the last snapshot.
@@ -99,25 +91,54 @@ impl CatalogStateMachine {
 
     /// Applies one Raft log entry atomically. The outer error means that a command could not be
     /// decoded, which stops the state machine.
-    fn apply_entry(&mut self, entry: Entry) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
+    async fn apply_entry(&mut self, entry: Entry) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
         let id = entry.log_id;
-        // Work on a copy, so that an entry is applied entirely or not at all.
-        let mut next = self.state.clone();
-        next.applied = Some(id);
         let results = match entry.payload {
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Membership(membership) => {
-                next.membership = Membership::new(Some(id), membership);
+                self.state.membership = Membership::new(Some(id), membership);
                 Vec::new()
             }
-            EntryPayload::Normal(batch) => next.apply_batch(&batch).map_err(|fault| {
-                let message = format!("catalog stopped at log entry {}: {fault}", id.index);
-                Fault::new(fault.kind, message)
-            })?,
+            EntryPayload::Normal(batch) => {
+                self.apply_commands(&batch.commands).await.map_err(|fault| {
+                    let message = format!("catalog stopped at log entry {}: {fault}", id.index);
+                    Fault::new(fault.kind, message)
+                })?
+            }
         };
-        self.state = next;
+        self.state.applied = Some(id);
         Ok(results)
     }
+
+    /// Applies all commands or none, and returns their results. Work that grows with the number of
+    /// topics runs on another thread, so that heartbeats and votes continue.
+    async fn apply_commands(
+        &mut self,
+        stored: &[StoredCommand],
+    ) -> Result<Vec<Result<Outcome, Fault>>, Fault> {
+        let commands: Vec<Command> =
+            stored.iter().map(StoredCommand::decode).collect::<Result<_, _>>()?;
+        let mut catalog = self.state.catalog.clone();
+        let is_long = catalog.topic_count() > OWNER_CHANGES_MAX
+            && commands.iter().any(|command| command.change.may_visit_all_topics(&catalog));
+        let apply = move || {
+            let results = commands.iter().map(|command| catalog.apply(command)).collect();
+            (catalog, results)
+        };
+        let (catalog, results) = if is_long {
+            self.replaced.get_or_insert_with(|| self.state.catalog.clone());
+            tokio::task::spawn_blocking(apply).await.map_err(raft_stopped_fault)?
+        } else {
+            apply()
+        };
+        self.state.catalog = catalog;
+        Ok(results)
+    }
+}
+
+/// Frees a version of the catalog that may share little with the current one.
+fn drop_in_background(catalog: Catalog) {
+    tokio::task::spawn_blocking(move || drop(catalog));
 }
 
 impl RaftStateMachine<Types> for CatalogStateMachine {
@@ -139,15 +160,20 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         let mut count = 0;
         let mut bytes = 0;
         let mut yielded_at = 0;
+        let mut has_moved_topics = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            if bytes - yielded_at >= APPLY_SLICE_BYTES {
+            // A small entry can change the owners of thousands of topics.
+            if bytes - yielded_at >= APPLY_SLICE_BYTES || has_moved_topics {
                 yielded_at = bytes;
                 tokio::task::yield_now().await;
             }
             bytes += stored_len(&entry);
-            match self.apply_entry(entry) {
+            match self.apply_entry(entry).await {
                 Ok(results) => {
                     count += 1;
+                    has_moved_topics = results
+                        .iter()
+                        .any(|result| matches!(result, Ok(Outcome::BrokerChanged { moved: 1.. })));
                     changed |= results.iter().any(Result::is_ok);
                     needs_notification |= results.iter().flatten().any(Outcome::needs_notification);
                     responses.extend(responder.map(|responder| (responder, results)));
@@ -161,7 +187,12 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         }
         self.growth.send_modify(|growth| growth.add(count, bytes));
         if changed {
+            needs_notification = needs_notification
+                || self.state.catalog.has_regrouped_since(&self.published.view());
             self.published.publish(&self.state.catalog, self.state.revision(), needs_notification);
+        }
+        if let Some(replaced) = self.replaced.take() {
+            drop_in_background(replaced);
         }
         // Only now, because a proposer expects to see its change.
         for (responder, results) in responses {
@@ -181,7 +212,10 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, bytes: Vec<u8>) -> io::Result<()> {
-        let (state, len) = AppliedState::read(meta, &bytes).map_err(|fault| {
+        let read_meta = meta.clone();
+        let read = move || (AppliedState::read(&read_meta, &bytes), bytes);
+        let (decoded, bytes) = tokio::task::spawn_blocking(read).await?;
+        let (state, len) = decoded.map_err(|fault| {
             self.published.stop(fault.clone());
             io::Error::other(fault)
         })?;
@@ -191,7 +225,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         let stored_bytes = bytes.len();
         let saved = tokio::task::spawn_blocking(move || file.save_snapshot(&meta, level, &bytes));
         saved.await?.map_err(io::Error::other)?;
-        self.state = state;
+        let replaced = std::mem::replace(&mut self.state, state);
         // A snapshot that is still being built reports its size when it is done.
         self.growth.send_modify(|growth| {
             *growth = LogGrowth {
@@ -201,11 +235,15 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         });
         self.published.set_snapshot_bytes(stored_bytes);
         self.published.publish(&self.state.catalog, self.state.revision(), true);
+        drop_in_background(replaced.catalog);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let found = self.file.snapshot().map_err(io::Error::other)?;
+        let file = Arc::clone(&self.file);
+        let found = tokio::task::spawn_blocking(move || file.snapshot())
+            .await?
+            .map_err(io::Error::other)?;
         Ok(found.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

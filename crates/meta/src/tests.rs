@@ -236,7 +236,7 @@ async fn a_batch_of_proposals_is_limited_by_bytes() {
     let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
     let sizes = file.entries(..).expect("the log is intact").into_iter().map(|entry| {
         let openraft::EntryPayload::Normal(batch) = entry.payload else { return 0 };
-        batch.commands.iter().map(|command| command.to_string().len()).sum()
+        batch.commands.iter().map(|command| command.as_str().len()).sum()
     });
     let sizes: Vec<usize> = sizes.collect();
     assert!(sizes.iter().sum::<usize>() > APPEND_BYTES_MAX, "{sizes:?}");
@@ -315,7 +315,8 @@ async fn command_of_a_newer_level_stops_the_catalog_permanently() {
     let confirmed = fill(&meta, 0, 3).await;
     let (reply, response) = oneshot::channel();
     let level = danube_catalog::change::LEVEL + 1;
-    let command = serde_json::json!({"level": level, "stamp": {"at": 1}, "change": {"fly": {}}});
+    let command =
+        serde_json::json!({"level": level, "stamp": {"at": 1}, "change": {"fly": {}}}).into();
     meta.requests
         .send(NodeRequest::Propose { command, reply })
         .await
@@ -334,12 +335,60 @@ async fn command_of_a_newer_level_stops_the_catalog_permanently() {
 }
 
 #[tokio::test]
+async fn a_change_that_visits_many_topics_is_applied_in_order_and_replayed() {
+    use danube_catalog::change::{CreateTopic, FinalizeUpgrade};
+    let dir = tempfile::tempdir().expect("a directory");
+    let meta = open(dir.path()).await;
+    for name in ["/default/a", "/default/b", "/default/c"] {
+        let partitioned = CreateTopic { partitions: Some(1_000), ..create(name) };
+        meta.propose(partitioned, WallMs(1)).await.expect("created");
+    }
+    let (long, next) = tokio::join!(
+        meta.propose(FinalizeUpgrade {}, WallMs(2)),
+        meta.propose(create("/default/d"), WallMs(2))
+    );
+    long.and(next).expect("both are applied");
+    let confirmed = meta.view();
+    assert_eq!(confirmed.topic_count(), 3_001);
+    meta.close().await;
+    let meta = open(dir.path()).await;
+    assert_eq!(meta.view(), confirmed);
+    meta.close().await;
+}
+
+#[tokio::test]
+async fn watchers_are_notified_of_a_new_topic_that_joins_a_move() {
+    use danube_catalog::change::{AssignTopic, AssignTopics};
+    let dir = tempfile::tempdir().expect("a directory");
+    let meta = open(dir.path()).await;
+    meta.propose(create("/default/t"), WallMs(1)).await.expect("created");
+    let moves = meta
+        .view()
+        .topics()
+        .map(|(_, topic)| AssignTopic {
+            topic: topic.id,
+            epoch: topic.epoch,
+            to: danube_core::NodeId(2),
+            is_free: false,
+        })
+        .collect();
+    meta.propose(AssignTopics { moves }, WallMs(2)).await.expect("assigned");
+    let revisions = meta.watch();
+    for (name, notifies) in [("/default/other", false), ("/default/t-dlq", true)] {
+        meta.propose(create(name), WallMs(3)).await.expect("created");
+        assert_eq!(revisions.has_changed().expect("it is open"), notifies, "{name}");
+    }
+    meta.close().await;
+}
+
+#[tokio::test]
 async fn a_batch_with_an_unreadable_command_is_not_applied_in_part() {
     let dir = tempfile::tempdir().expect("a directory");
     let (raft, published) = start_raft(dir.path()).await;
     let good =
         danube_catalog::change::Command::new(create("/default/t").into(), WallMs(1)).encode();
-    let batch = CommandBatch { commands: vec![good, serde_json::json!({"level": 1})] };
+    let batch =
+        CommandBatch { commands: vec![good.into(), serde_json::json!({"level": 1}).into()] };
     assert!(raft.client_write(batch).await.is_err());
     assert!(published.stopped().is_some());
     assert_eq!(*published.view(), Catalog::default());

@@ -1,6 +1,7 @@
 //! openraft type configuration and aliases.
 
 use crate::raft_proto::{Decoded, EntryData, GroupTypes};
+use crate::stored_command::StoredCommand;
 use danube_catalog::change::Outcome;
 use danube_core::Fault;
 use danube_wire::peer as proto;
@@ -26,12 +27,12 @@ impl GroupTypes for Types {}
 #[serde(deny_unknown_fields)]
 pub(crate) struct CommandBatch {
     /// Commands encoded by [`Command::encode`](danube_catalog::change::Command::encode).
-    pub commands: Vec<serde_json::Value>,
+    pub commands: Vec<StoredCommand>,
 }
 
 impl EntryData for CommandBatch {
     fn encode(&self) -> proto::Commands {
-        let commands = self.commands.iter().map(|command| command.to_string().into());
+        let commands = self.commands.iter().map(|command| command.as_str().to_owned().into());
         proto::Commands { commands: commands.collect() }
     }
 

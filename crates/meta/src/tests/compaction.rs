@@ -63,7 +63,7 @@ async fn building_loading_and_installing_a_snapshot_record_its_uncompressed_size
     let commands = (0..1_000).map(|at| {
         let mut command = Command::new(create(&format!("/default/t{at}")).into(), WallMs(1));
         command.level = danube_catalog::RESULTS_LEVEL;
-        command.encode()
+        command.encode().into()
     });
     let payload = EntryPayload::Normal(CommandBatch { commands: commands.collect() });
     let entry = Entry { log_id: crate::raft_proto::log_id(0, 0, 0), payload };

@@ -44,7 +44,7 @@ async fn an_append_is_limited_by_bytes_but_has_at_least_one_entry() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = Arc::new(CatalogFile::open(dir.path(), 1).expect("the file opens"));
     for (index, len) in (0..).zip([100_000, 100_000, 100_000, 600_000, 10, 10]) {
-        let batch = CommandBatch { commands: vec!["x".repeat(len).into()] };
+        let batch = CommandBatch { commands: vec![serde_json::json!("x".repeat(len)).into()] };
         let entry = Entry { log_id: id(1, index), payload: EntryPayload::Normal(batch) };
         file.append(&[entry]).expect("written");
     }
@@ -73,7 +73,7 @@ fn the_stored_form_of_the_records_is_pinned() {
     check(blank, &Entry { log_id: id(2, 7), payload: EntryPayload::Blank });
     let command =
         danube_catalog::change::Command::new(StartIncarnation {}.into(), WallMs(5)).encode();
-    let batch = CommandBatch { commands: vec![command] };
+    let batch = CommandBatch { commands: vec![command.into()] };
     check(commands, &Entry { log_id: id(2, 8), payload: EntryPayload::Normal(batch) });
     let single_voter =
         crate::raft_proto::members(vec![[1].into()], BTreeMap::from([(1, BasicNode::new(""))]));
