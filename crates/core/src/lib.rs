@@ -8,6 +8,7 @@
 //! effects are returned as values, so tests never sleep and a run is reproducible from its seed.
 
 pub mod choice;
+pub mod chunk_map;
 pub mod delivery;
 pub mod edge;
 pub mod failure_cause;

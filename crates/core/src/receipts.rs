@@ -8,6 +8,7 @@
 //! Invariant: a copy is skipped only if a copy of the same message is in the log. Forgetting a
 //! receipt can duplicate a dead letter, but never lose one.
 
+use crate::chunk_map::ChunkMap;
 use crate::delivery::ProgressRecord;
 use crate::delivery::records::{DedupEntry, TaskStep};
 use crate::ids::{Offset, SubscriptionId, TopicId, WallMs};
@@ -24,7 +25,7 @@ const REMOVED_MAX: usize = 16_384;
 const KEPT_MS: u64 = 600_000;
 
 /// The entries of the pseudo-subscription `RECEIPTS` or `SEEKS`.
-pub type StoredEntries = BTreeMap<KeyHash, DedupEntry>;
+pub type StoredEntries = ChunkMap<KeyHash, DedupEntry>;
 
 /// The identity of a dead-letter copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,7 +213,7 @@ mod tests {
         let after_seek = Receipt { generation: 9, ..first };
         assert!(write(log, after_seek, 0));
         assert!(!write(log, first, 0) && !write(log, after_seek, 0));
-        let (key, entry) = log.tasks().keys.first_key_value().expect("stored");
+        let (key, entry) = log.tasks().keys.iter().next().expect("stored");
         assert_eq!(key.0, [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 5]);
         assert_eq!(Receipt::from_entry(key, entry), after_seek);
         assert!(write(log, Receipt { fingerprint: 78, ..first }, 0));

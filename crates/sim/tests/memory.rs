@@ -1,17 +1,21 @@
 //! Heap use of a subscription per message, as counted by the allocator.
 //!
-//! The counter covers the whole process, but concurrent tests allocate little compared with a
-//! million messages.
+//! The counter covers the whole process, so the tests take turns.
 
+use danube_core::delivery::task_log::{EntryRole, LogKind, StepWait};
 use danube_core::delivery::{
-    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+    AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage,
+    ParkOptions, Progress,
 };
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
 #[global_allocator]
 static HEAP: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
+
+static TURN: Mutex<()> = Mutex::new(());
 
 const MILLION: u64 = 1_000_000;
 
@@ -69,6 +73,7 @@ fn measure_heap<T>(messages: u64, build: impl FnOnce() -> T) -> (u64, T) {
 
 #[test]
 fn an_unsettled_message_uses_less_than_64_bytes() {
+    let _turn = TURN.lock();
     let keys: Vec<Arc<str>> = (0..10_000).map(|n| Arc::from(format!("key-{n}"))).collect();
     let window_max = MILLION as u32;
     let (bytes, mut engine) =
@@ -84,7 +89,11 @@ fn an_unsettled_message_uses_less_than_64_bytes() {
         engine.step(Tick(0), event, &mut effects);
         effects.clear();
     }
-    let (bytes, restarted) = measure_heap(MILLION / 2, || engine.progress().clone());
+    let (bytes, restarted) = measure_heap(MILLION / 2, || {
+        let mut restarted = Progress::default();
+        engine.progress().steps().for_each(|step| restarted.apply(&step));
+        restarted
+    });
     println!("acknowledged out of order: {bytes} bytes a message");
     assert_eq!(restarted.finished_above_cursor().count() as u64, MILLION / 2);
     assert!(bytes < 64, "{bytes} bytes for an out-of-order ack");
@@ -133,4 +142,68 @@ fn a_million_delayed_and_one_that_is_not() -> DeliveryEngine {
         );
     }
     engine
+}
+
+#[test]
+fn a_task_that_waits_with_a_step_uses_less_than_256_bytes_in_the_engine_and_the_log() {
+    const TASKS: u64 = 50_000;
+    let _turn = TURN.lock();
+    let (bytes, (engine, stored)) = measure_heap(TASKS, || waiting_with_a_step(TASKS));
+    println!("waiting with a step: {bytes} bytes a task");
+    assert_eq!(stored.tasks().saved.parks().count() as u64, TASKS);
+    assert!(bytes < 256, "{bytes} bytes for a waiting task");
+    assert!(stored.tasks().limited_bytes() as u64 <= 240 * TASKS);
+
+    let (bytes, _copy) = measure_heap(TASKS, || engine.progress().clone());
+    assert_eq!(bytes, 0, "a load or a checkpoint must not copy the tasks");
+}
+
+/// Lets each task record a step and wait with a timeout. Also returns the log's own progress.
+fn waiting_with_a_step(tasks: u64) -> (DeliveryEngine, Progress) {
+    let config = EngineConfig::new(SubscriptionType::Shared, FailurePolicy::default(), 64);
+    let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(tasks));
+    let mut stored = Progress::default();
+    let consumer = ConsumerId(1);
+    let mut events = VecDeque::from([
+        EngineEvent::Opened { consumer, capacity: 64 },
+        EngineEvent::WorkerOpened { consumer, concurrency: 64 },
+    ]);
+    let mut effects = Vec::new();
+    while let Some(event) = events.pop_front() {
+        engine.step(Tick(0), event, &mut effects);
+        for effect in effects.drain(..) {
+            match effect {
+                EngineEffect::Fetch { from, max } => {
+                    let next = from.plus(max.into());
+                    let item =
+                        |offset| FetchedMessage { offset, key: Arc::default(), len: 1, task: None };
+                    let items = (from.0..next.0).map(Offset).map(item).collect();
+                    events.push_back(EngineEvent::Fetched { items, next });
+                }
+                EngineEffect::Deliver { offset, .. } => {
+                    events.push_back(EngineEvent::Drained { consumer, count: 1 });
+                    events.extend(record_and_wait(&engine, offset));
+                }
+                EngineEffect::Record(step) => stored.apply(&step),
+                _ => {}
+            }
+        }
+    }
+    (engine, stored)
+}
+
+fn record_and_wait(engine: &DeliveryEngine, offset: Offset) -> [EngineEvent; 2] {
+    let lease = engine.lease(offset).expect("a worker has the task");
+    let attempt =
+        Some(AttemptId { number: lease.attempt, consumer: lease.consumer, epoch: lease.epoch });
+    let mut draft = engine.draft_log(offset, attempt).expect("it is leased");
+    draft.add_step(0, EntryRole::Step, 200).expect("it fits");
+    draft.place(LogKind::Steps, offset);
+    let park = Box::new(ParkOptions {
+        wait: Some(StepWait { seen: 1, ..StepWait::default() }),
+        timeout_ms: Some(3_600_000),
+        reason: r#"waiting for signal "approval""#.into(),
+        ..ParkOptions::default()
+    });
+    [EngineEvent::Logged(Box::new(draft)), EngineEvent::Parked { offset, attempt, park }]
 }

@@ -134,7 +134,7 @@ impl Family {
         let mut has_work = false;
         self.for_each_table(|_, logs| {
             has_work |= logs.owing_tasks().next().is_some()
-                || logs.iter().any(|(_, log)| log.counts.open_children() > 0);
+                || logs.parents().any(|(_, log)| log.counts.open_children() > 0);
         });
         has_work
     }
@@ -154,7 +154,7 @@ impl Family {
         let mut parents = Vec::new();
         self.for_each_table(|subscription, logs| {
             spawns.extend(logs.spawns().map(|(id, spawn)| Spawn::new(subscription, id, spawn)));
-            let open = logs.iter().filter(|(_, log)| log.counts.open_children() > 0);
+            let open = logs.parents().filter(|(_, log)| log.counts.open_children() > 0);
             parents.extend(open.map(|(task, _)| ParentId { subscription, task }));
         });
         (spawns, parents)

@@ -35,7 +35,7 @@ pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, 
     if after == 0 {
         family.barrier().await?;
     }
-    let log = family.find(parent.subscription, |logs| logs.get(parent.task).copied());
+    let log = family.find(parent.subscription, |logs| logs.get(parent.task));
     let open = log.filter(|log| log.counts.open_children() > 0);
     let Some((head, stamp)) = open.and_then(|log| log.heads().steps.zip(Stamp::of(&log))) else {
         return Ok(None);
@@ -122,7 +122,7 @@ pub(super) async fn call(
 pub(super) async fn append(family: &Family, append: Append) -> Result<bool, Fault> {
     let Append { parent, stamp, outcomes, memory: _memory } = append;
     let queue = family.handle().await?;
-    let log = family.find(parent.subscription, |logs| logs.get(parent.task).copied());
+    let log = family.find(parent.subscription, |logs| logs.get(parent.task));
     let Some(log) = log.filter(|log| Stamp::of(log) == Some(stamp)) else { return Ok(false) };
     queue.append_outcomes(parent.subscription, parent.task, log.version(), outcomes).await
 }

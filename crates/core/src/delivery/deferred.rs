@@ -4,7 +4,8 @@
 //! A deferred message has no slot and no cached body, so it counts against neither the unacked
 //! window nor the look-ahead; a timed entry takes 16 bytes. When its wait ends, the message is
 //! *recalled*: read from the log again and evaluated like a new one. Stale entries are therefore
-//! harmless, and nothing here is journaled.
+//! harmless. The timers are rebuilt after a restart, from the log or from
+//! [known waits](super::known_waits).
 //!
 //! Invariant: a message is never delivered early. Its delivery time is compared only with
 //! wall-clock readings that the broker has reported, never with an extrapolated time.
@@ -208,7 +209,10 @@ impl DeliveryEngine {
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
             by_time.pop();
         }
-        if by_time.len() as u64 / 2 > progress.backlog(self.tail) {
+        // Stale entries alone must not stop the reading of the log.
+        let len = by_time.len();
+        let live_min = if len < DEFERRED_MAX { len / 2 } else { len - len / 16 };
+        if live_min as u64 > progress.backlog(self.tail) {
             let mut kept = std::mem::take(by_time).into_vec();
             kept.retain(|Reverse((_, offset))| !progress.is_finished(*offset));
             // Keep only the earliest entry per offset: a message recalled too early is deferred

@@ -7,14 +7,17 @@
 //! Invariant: a message is in at most one state, and in none if it will end without a delivery as
 //! soon as the subscription reads it.
 
+mod waiting;
+
 use super::hold::RECHECK_OVERDUE_MS;
 use super::slot::{SlotId, SlotState};
 use super::survey::{Survey, SurveyedTask};
 use super::task_log::Awaited;
-use super::{DeliveryEngine, EngineEffect};
+use super::{DeliveryEngine, EngineEffect, Progress};
 use crate::ids::{Offset, Tick, WallMs};
 use std::iter::Sum;
 use std::ops::{Add, Range};
+use waiting::WaitingTasks;
 
 /// The unfinished messages of one or more subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,6 +48,14 @@ pub struct Depth {
 }
 
 impl Depth {
+    /// Estimates the depth below `end` from the journal alone. A message counts as ready unless it
+    /// is known to wait for its delivery time or its step log.
+    pub fn estimate(progress: &Progress, end: Offset, now: WallMs) -> Depth {
+        let waiting = WaitingTasks::count(progress, &Survey::default(), now).depth;
+        let ready = progress.backlog(end).saturating_sub(waiting.total());
+        Depth { ready, is_estimate: true, ..waiting }
+    }
+
     /// Returns the number of messages in all states.
     pub fn total(&self) -> u64 {
         self.ready + self.running + self.delayed + self.parked + self.blocked + self.paused
@@ -112,7 +123,7 @@ struct Tally<'a> {
     engine: &'a DeliveryEngine,
     now: Tick,
     wall: WallMs,
-    /// The messages that have a lease, a failure or saved state, in order.
+    /// The messages that have journaled state, in order, without those that the count has passed.
     touched: &'a [Offset],
     count: DepthCount,
     /// The messages that are in no state.
@@ -123,18 +134,22 @@ impl DeliveryEngine {
     /// Counts the backlog by state. `survey` should cover it below `end`. A later message was
     /// published during the count, and is left out unless it has been read.
     pub fn depth(&self, now: Tick, survey: &mut Survey, end: Offset) -> DepthCount {
-        let touched = self.touched();
+        let waiting = WaitingTasks::count(&self.progress, survey, self.wall(now));
+        let others = self.touched_besides(&waiting);
+        let mut touched = waiting.counted;
+        touched.extend(&others);
+        touched.sort();
         let mut tally = Tally {
             engine: self,
             now,
             wall: self.wall(now),
             touched: &touched,
-            count: DepthCount::default(),
+            count: DepthCount { depth: waiting.depth, first_ready: None },
             omitted: 0,
         };
         let end = end.min(self.tail);
         let surveyed = tally.add_untouched(survey.tasks(), end);
-        for offset in &touched {
+        for offset in &others {
             let state = self.state(now, *offset, survey.get(*offset), true);
             let is_held = self.hold(*offset).is_some() && !matches!(state, State::Ended);
             tally.count.depth.held += u64::from(is_held);
@@ -170,12 +185,13 @@ impl DeliveryEngine {
         self.untrack(id, out);
     }
 
-    fn touched(&self) -> Vec<Offset> {
-        let tasks = self.progress.tasks();
-        let recorded = tasks.leases.keys().chain(tasks.saved.keys());
-        let mut offsets: Vec<_> =
-            recorded.chain(self.deferred.ready_since.keys()).copied().collect();
+    /// Returns the messages with a lease, a failure or saved state that `waiting` has not counted.
+    fn touched_besides(&self, waiting: &WaitingTasks) -> Vec<Offset> {
+        let leased = self.progress.tasks().leases.keys();
+        let mut offsets: Vec<_> = leased.chain(self.deferred.ready_since.keys()).copied().collect();
         offsets.extend(self.progress.failures().map(|(offset, _)| offset));
+        offsets.retain(|offset| waiting.counted.binary_search(offset).is_err());
+        offsets.extend(&waiting.uncounted);
         offsets.sort();
         offsets.dedup();
         offsets
@@ -236,7 +252,8 @@ impl DeliveryEngine {
         if retry_at.is_some_and(|at| wall < at) {
             return State::Retrying;
         }
-        let ready_at = task.map(|task| task.ready_at);
+        let ready_at =
+            task.map(|task| task.ready_at).or_else(|| self.progress.delivery_time(offset));
         if ready_at.is_some_and(|at| wall < at) {
             return State::NotDue;
         }
@@ -280,8 +297,14 @@ impl Tally<'_> {
         }
     }
 
-    fn is_touched(&self, offset: Offset) -> bool {
-        self.touched.binary_search(&offset).is_ok()
+    /// Calls must come in offset order.
+    fn is_touched(&mut self, offset: Offset) -> bool {
+        while let [first, later @ ..] = self.touched
+            && *first < offset
+        {
+            self.touched = later;
+        }
+        self.touched.first() == Some(&offset)
     }
 
     /// Adds the untouched messages below `end`. Returns how many of `tasks` are unfinished.

@@ -78,6 +78,11 @@ impl ReadAhead {
         self.retry
     }
 
+    /// Returns whether no fetch is outstanding or waits for its retry.
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_none() && self.retry.is_none()
+    }
+
     pub fn is_fetching(&self) -> bool {
         self.pending.is_some()
     }
@@ -92,8 +97,7 @@ impl DeliveryEngine {
     /// Requests the next log read if there are unread messages and the read-ahead limit allows it.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let capacity = self.fetch_capacity();
-        let is_waiting = self.reader.pending.is_some() || self.reader.retry.is_some();
-        if capacity == 0 || is_waiting || self.tail <= self.reader.next {
+        if capacity == 0 || !self.reader.is_idle() || self.tail <= self.reader.next {
             return;
         }
         if !self.members.any_open() && self.expiries.is_none() && !self.reads_unattended() {
@@ -231,7 +235,9 @@ impl DeliveryEngine {
         is_recalled: bool,
         out: &mut Vec<EngineEffect>,
     ) {
-        self.count_unattended_read(item.len);
+        if !self.members.any_open() {
+            self.unattended.count(item.len);
+        }
         if !self.needs_slot(now, &item, is_recalled, out) {
             return self.release_untracked(item.offset, out);
         }
@@ -298,9 +304,12 @@ impl DeliveryEngine {
         if task.is_some_and(|task| self.deduplicate(offset, task, out)) {
             return false;
         }
-        if let Some(at) = task.and_then(|task| task.deliver_at) {
+        if let Some(task) = task
+            && let Some(at) = task.deliver_at
+        {
             let is_unpaced = is_unpaced || self.admit_overdue_in_order(now, at, offset);
             if self.defer_if_not_due(at, offset, is_unpaced) {
+                self.record_delivery_time(offset, task, out);
                 return false;
             }
         }

@@ -5,11 +5,10 @@
 
 use super::notes::TaskNote;
 use super::records::{EndReason, Lease};
-use super::task_log::{LogHeads, TaskLog};
+use super::task_log::LogHeads;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, WallMs};
 use crate::task::TaskState;
-use crate::task::lineage::ids;
 use std::sync::Arc;
 
 /// The end of an attempt or of a task.
@@ -64,17 +63,15 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let saved = self.progress.tasks().saved.get(&offset);
-        let status = saved.map(|saved| (Arc::clone(&saved.status), saved.reported));
+        let status = saved.map(|saved| (saved.status, saved.reported));
         let lease = self.lease(offset).cloned();
         let is_retried = matches!(ending, Ending::Failed { is_final: false, .. });
         let notes = if is_retried { Vec::new() } else { self.notes(offset) };
         let mut lineage = Vec::new();
         if ending == Ending::Unacked(EndReason::Cancelled) {
-            let ancestors = self.ancestors.get(&offset).into_iter().flat_map(|list| ids(list));
-            lineage.extend(self.roots.get(&offset).map(ToString::to_string));
-            lineage.extend(ancestors.map(str::to_owned));
+            lineage.extend(self.lineages.ids(offset).map(str::to_owned));
         }
-        let heads = self.task_log(offset).map(TaskLog::heads).unwrap_or_default();
+        let heads = self.task_log(offset).map(|log| log.heads()).unwrap_or_default();
         let entry = HistoryEntry { offset, ending, lease, status, notes, lineage, heads };
         out.push(EngineEffect::History(Box::new(entry)));
     }

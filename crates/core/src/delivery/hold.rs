@@ -35,12 +35,12 @@ impl Hold {
 
 impl TaskRecords {
     pub fn hold(&self, task: Offset) -> Option<&Hold> {
-        self.saved.get(&task)?.hold.as_deref()
+        self.saved.hold(task)
     }
 
     /// Returns the held tasks, in the order of their offsets.
     pub fn holds(&self) -> impl Iterator<Item = (Offset, &Hold)> {
-        self.saved.iter().filter_map(|(task, saved)| Some((*task, saved.hold.as_deref()?)))
+        self.saved.holds()
     }
 }
 

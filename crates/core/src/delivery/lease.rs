@@ -35,7 +35,7 @@ impl DeliveryEngine {
         self.seek_lease_epoch = self.lease_epoch;
         for (offset, lease) in self.progress.tasks().leases.clone() {
             if let Some(root) = &lease.root {
-                self.roots.insert(offset, root.clone());
+                self.lineages.set_root(offset, root);
             }
             let key = self.dispatcher.key_id(&lease.key);
             let id = self.slots.insert(offset, key, lease.attempt, 0);
@@ -108,7 +108,7 @@ impl DeliveryEngine {
         }
         let slot = self.slots.get(id);
         let key = self.dispatcher.key(slot.key);
-        let root = self.roots.get(&slot.offset).cloned();
+        let root = self.lineages.root(slot.offset).cloned();
         let lease = Lease { consumer, attempt, epoch, since, until, key, root };
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
     }

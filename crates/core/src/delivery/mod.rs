@@ -15,11 +15,11 @@
 //!
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
-//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`].
+//! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`].
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
-//!   [`lease_token`], [`lease_offer`].
+//!   [`lease_token`], [`lease_offer`], [`lineages`].
 //! - Durable steps and output: [`task_log`].
 //! - Tasks that kill their workers: [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
@@ -46,12 +46,13 @@ pub mod glob;
 pub mod history;
 mod hold;
 mod index;
+mod known_waits;
 mod late_receipt;
 mod lease;
 mod lease_offer;
 mod lease_receipt;
 mod lease_token;
-mod lineage_map;
+mod lineages;
 mod list;
 pub mod members;
 pub mod notes;
@@ -97,6 +98,7 @@ pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOption
 pub use failing::{FAILING_LEN_MAX, FailingMessage};
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
+pub use known_waits::MANY_WAITS;
 pub use lease::RECONNECT_GRACE_MS_MAX;
 pub use lease_offer::{LeaseOffer, TakenOffer, WaitingPull};
 pub use lease_receipt::LeaseReceipt;
@@ -118,6 +120,7 @@ pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
+use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::lazy_box::LazyBox;
 use crate::policy::{FailurePolicy, SubscriptionType};
@@ -128,15 +131,16 @@ use deferred::DeferredMessages;
 use dispatcher::{DispatchDecision, Dispatcher};
 use expiry::Expiries;
 use fetch::ReadAhead;
-use lineage_map::LineageMap;
+use lineages::Lineages;
 use on_nack::RetryDelay;
 use poison::DeadLetterFailure;
-use records::{TaskStep, take_range};
+use records::TaskStep;
 use slot::{SlotId, SlotState, Slots, StreamId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stream::{ConsumerStreams, SendEntry};
 use timers::SlotTimers;
+use unattended::UnattendedReads;
 
 /// Default memory budget for the cached message bodies of one subscription, in bytes.
 pub const BODY_BYTES_MAX: u64 = 16 << 20;
@@ -171,6 +175,9 @@ pub struct EngineConfig {
     pub is_paused: bool,
     /// How the namespace's share of memory restricts the reading of new messages.
     pub state_limit: StateLimit,
+    /// The number of waiting tasks from which on a restart does not read their messages first.
+    /// `None` while a broker of an earlier release may get the state, which grows for this.
+    pub many_waits: Option<u32>,
 }
 
 impl EngineConfig {
@@ -188,6 +195,7 @@ impl EngineConfig {
             outcome_records: OutcomeRecords::None,
             is_paused: false,
             state_limit: StateLimit::None,
+            many_waits: None,
         };
         config.set_window(window_max);
         config
@@ -199,6 +207,10 @@ impl EngineConfig {
         let has_one_consumer =
             matches!(self.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         has_one_consumer && self.window_max <= 1
+    }
+
+    fn are_many_waits(&self, count: usize) -> bool {
+        self.many_waits.is_some_and(|many| count >= many as usize)
     }
 
     /// Sets the limit on unacknowledged messages, and raises the read-ahead limit if it is too
@@ -277,24 +289,18 @@ pub struct DeliveryEngine {
     death_is_recent_until: Tick,
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
-    allows_unattended_reads: bool,
-    /// The size of the messages that were read since a consumer was last connected.
-    unattended_bytes: u32,
+    unattended: UnattendedReads,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
     asked_leases_max: u32,
     /// For each pending message whose pulled delivery has ended, the delivery that may still ack
     /// it.
-    ended_pulls: LazyBox<BTreeMap<Offset, Option<AttemptId>>>,
+    ended_pulls: LazyBox<ChunkMap<Offset, Option<AttemptId>>>,
     deferred: LazyBox<DeferredMessages>,
     /// Set once the topic has had a task with an expiry time.
     expiries: Option<Box<Expiries>>,
-    /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
-    /// task tree.
-    roots: LazyBox<LineageMap>,
-    /// Maps each pending task that has been read to the list of its ancestors, if it has a parent.
-    ancestors: LazyBox<LineageMap>,
+    lineages: LazyBox<Lineages>,
     /// Deduplication keys, ordered by the earliest time at which they can expire.
     dedup_expiries: LazyBox<BTreeSet<(WallMs, KeyHash)>>,
 }
@@ -345,15 +351,13 @@ impl DeliveryEngine {
             uses_leases: false,
             death_is_recent_until: Tick(0),
             reports_attempts: false,
-            allows_unattended_reads: false,
-            unattended_bytes: 0,
+            unattended: UnattendedReads::default(),
             pull: PullDemand::default(),
             asked_leases_max: 0,
             ended_pulls: LazyBox::default(),
             deferred: LazyBox::default(),
             expiries: None,
-            roots: LazyBox::default(),
-            ancestors: LazyBox::default(),
+            lineages: LazyBox::default(),
         }
     }
 
@@ -405,6 +409,7 @@ impl DeliveryEngine {
         }
         // Journal the finished offsets before the deliveries that they make possible.
         self.record_finished_range(out);
+        self.pass_known_waits();
         self.dispatch(now, out);
         self.record_finished_range(out);
         self.evict_newest(out);
@@ -802,14 +807,11 @@ impl DeliveryEngine {
             self.end_logs(first, end, task_log::ParentEnd::Done, out);
         }
         self.progress.apply(&ProgressStep::Finished { first, end });
-        if let Some(roots) = self.roots.allocated_mut() {
-            roots.remove_range(first, end);
-        }
-        if let Some(ancestors) = self.ancestors.allocated_mut() {
-            ancestors.remove_range(first, end);
+        if let Some(lineages) = self.lineages.allocated_mut() {
+            lineages.finish(first, end);
         }
         if let Some(ended_pulls) = self.ended_pulls.allocated_mut() {
-            take_range(ended_pulls, first, end, drop);
+            ended_pulls.remove_range(first, end, drop);
         }
         if let Some(deferred) = self.deferred.allocated_mut() {
             deferred.finish(first, end);
@@ -846,8 +848,7 @@ impl DeliveryEngine {
 /// cursor, it allows for `lookahead_max` pending messages plus those that were waiting for
 /// redelivery or parked.
 fn maybe_delivered_end(progress: &Progress, lookahead_max: u32) -> Offset {
-    let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
-    let delayed = delayed + progress.tasks().saved.len();
+    let delayed = progress.failure_totals().delayed + progress.tasks().saved.len();
     let mut end = progress.cursor().plus(u64::from(lookahead_max) + delayed as u64);
     for (first, finished_end) in progress.finished_above_cursor() {
         if end <= first {

@@ -11,10 +11,10 @@
 //! it had timed out.
 
 use super::history::Ending;
-use super::records::{EndReason, TaskStep, take_range};
+use super::records::{EndReason, TaskStep};
 use super::{DeliveryEngine, EngineEffect};
+use crate::chunk_map::ChunkMap;
 use crate::ids::{Offset, WallMs};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of notes of one task. The oldest are forgotten first.
@@ -105,13 +105,13 @@ fn newest_that_fit(notes: &[TaskNote], used_bytes: usize) -> &[TaskNote] {
 /// The notes of a subscription's unfinished tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TaskNotes {
-    by_task: BTreeMap<Offset, Arc<[TaskNote]>>,
+    by_task: ChunkMap<Offset, Arc<[TaskNote]>>,
     bytes: usize,
 }
 
 impl TaskNotes {
     pub(super) const fn new() -> TaskNotes {
-        TaskNotes { by_task: BTreeMap::new(), bytes: 0 }
+        TaskNotes { by_task: ChunkMap::new(), bytes: 0 }
     }
 
     /// Returns their size in the journal.
@@ -138,7 +138,7 @@ impl TaskNotes {
 
     #[inline]
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
-        take_range(&mut self.by_task, first, end, |notes| self.bytes -= bytes_of(&notes));
+        self.by_task.remove_range(first, end, |notes| self.bytes -= bytes_of(&notes));
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {

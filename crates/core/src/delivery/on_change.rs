@@ -23,9 +23,8 @@ impl DeliveryEngine {
         self.seek_lease_epoch = self.lease_epoch;
         self.maybe_delivered_end = Offset(0);
         self.catch_up_end = self.tail;
-        (self.deferred, self.roots, self.dedup_expiries, self.first_tail) = Default::default();
+        (self.deferred, self.lineages, self.dedup_expiries, self.first_tail) = Default::default();
         self.ended_pulls = Default::default();
-        self.ancestors = Default::default();
         self.expiries = self.expiries.as_ref().map(|_| Box::default());
         self.bodies.reset();
         self.reader.seek(to);

@@ -33,7 +33,7 @@ pub enum NoDraft {
 impl DeliveryEngine {
     /// Returns the state of an unfinished task's logs, if it has any or has waited for them.
     #[inline]
-    pub fn task_log(&self, task: Offset) -> Option<&TaskLog> {
+    pub fn task_log(&self, task: Offset) -> Option<TaskLog> {
         self.progress.tasks().logs.get(task)
     }
 
@@ -43,7 +43,7 @@ impl DeliveryEngine {
     /// The reason why that is not possible now.
     pub fn draft_log(&self, task: Offset, author: Option<AttemptId>) -> Result<LogDraft, NoDraft> {
         self.check_author(task, author)?;
-        Ok(LogDraft::new(task, self.task_log(task), author))
+        Ok(LogDraft::new(task, self.task_log(task).as_ref(), author))
     }
 
     /// Begins the draft that confirms a pending spawn, unless the log with its entry has ended.
@@ -51,7 +51,7 @@ impl DeliveryEngine {
     /// A task that is to be dead-lettered takes it too, and waits for it.
     pub fn draft_confirmation(&self, spawn: &PendingSpawn) -> Option<LogDraft> {
         let has_ended = spawn.is_detached || self.progress.is_finished(spawn.task);
-        (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task), None))
+        (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task).as_ref(), None))
     }
 
     fn check_author(&self, task: Offset, author: Option<AttemptId>) -> Result<(), NoDraft> {
@@ -83,13 +83,15 @@ impl DeliveryEngine {
             Err(NoDraft::DeadLettering) if draft.confirmed_spawn().is_some() => true,
             Err(_) => return EventOutcome::Stale,
         };
-        let Some(steps) = draft.commit(self.task_log(task)) else { return EventOutcome::Unchanged };
+        let Some(steps) = draft.commit(self.task_log(task).as_ref()) else {
+            return EventOutcome::Unchanged;
+        };
         steps.into_iter().for_each(|step| self.record(step.into(), out));
         self.drop_replaced_deferrals(draft, out);
         if has_failed && let Some(id) = self.slots.find(task) {
             self.dead_letter(id, out);
         }
-        let is_reached = |log: &TaskLog| log.wait.is_some_and(|wait| wait.is_reached(&log.counts));
+        let is_reached = |log: TaskLog| log.wait.is_some_and(|wait| wait.is_reached(&log.counts));
         if draft.has_signal() || self.task_log(task).is_some_and(is_reached) {
             self.end_wait(task, Arc::clone(&draft.principal), Arc::clone(&draft.detail), out);
         }
@@ -114,7 +116,8 @@ impl DeliveryEngine {
         }
         // A worker relies on the entries that it has read.
         let is_in_use = rewrite.is_cut() && self.lease(task).is_some();
-        let Some(mut steps) = rewrite.commit(self.task_log(task)).filter(|_| !is_in_use) else {
+        let Some(mut steps) = rewrite.commit(self.task_log(task).as_ref()).filter(|_| !is_in_use)
+        else {
             return EventOutcome::Unchanged;
         };
         self.suspend_deferrals(rewrite, &mut steps);
@@ -139,7 +142,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let Some(current) = self.task_log(copy.task()) else { return EventOutcome::Stale };
-        let Some(log) = copy.commit(current) else { return EventOutcome::Unchanged };
+        let Some(log) = copy.commit(&current) else { return EventOutcome::Unchanged };
         self.record_log(copy.task(), log, out);
         EventOutcome::Applied
     }
@@ -180,7 +183,7 @@ impl DeliveryEngine {
         wait: Option<StepWait>,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
-        let before = self.task_log(task).copied().unwrap_or_default();
+        let before = self.task_log(task).unwrap_or_default();
         let stored = wait.map(|wait| match wait.outcomes {
             0 => LogWait { outcomes: 0 },
             outcomes => LogWait { outcomes: outcomes.saturating_add(wait.outcomes_seen) },
@@ -260,7 +263,7 @@ impl DeliveryEngine {
 
     /// Lets all attempts count again, because their numbers start anew.
     pub(super) fn reset_retry_base(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
-        if let Some(&log) = self.task_log(task).filter(|log| log.retry_base > 0) {
+        if let Some(log) = self.task_log(task).filter(|log| log.retry_base > 0) {
             self.record_log(task, TaskLog { retry_base: 0, ..log }, out);
         }
     }
@@ -268,7 +271,7 @@ impl DeliveryEngine {
     /// Drops the pending spawns of a task that is being cancelled, and keeps its log until the
     /// cancellation has been passed on to the children that may be published already.
     pub(super) fn cancel_children(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
-        let Some(&log) = self.task_log(task) else { return };
+        let Some(log) = self.task_log(task) else { return };
         if let Some(chain) = log.steps.filter(|_| log.counts.open_children() > 0) {
             let cancelled = CancelledLog { oldest: chain.oldest, head: chain.head() };
             self.record(TaskStep::Cancelling(task, Some(cancelled)).into(), out);

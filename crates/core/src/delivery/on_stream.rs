@@ -26,7 +26,7 @@ impl DeliveryEngine {
         // If this replaces a stream of the same consumer, its messages are redelivered and it keeps
         // its position in the attach order.
         self.end_stream(now, consumer, false, out);
-        self.unattended_bytes = 0;
+        self.unattended.on_consumer_opened();
         let number = self.streams.open(consumer, capacity, self.bodies.send_queue_bytes_max());
         self.dispatcher.capacity_changed(number, capacity > 0);
         self.reattach_leases(now, consumer, number);

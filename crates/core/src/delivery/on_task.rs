@@ -14,7 +14,7 @@ use super::task_log::ParentEnd;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::policy::SubscriptionType;
-use crate::task::{QueuePolicy, answer, lineage};
+use crate::task::{QueuePolicy, answer};
 use std::sync::Arc;
 
 impl DeliveryEngine {
@@ -24,18 +24,9 @@ impl DeliveryEngine {
         root_offset: Option<Offset>,
         out: &mut Vec<EngineEffect>,
     ) {
-        let tree = self
-            .roots
-            .iter()
-            .filter(|(_, task_root)| ***task_root == *root)
-            .map(|(offset, _)| *offset);
-        let descendants = self
-            .ancestors
-            .iter()
-            .filter(|(_, list)| lineage::ids(list).any(|id| id == root))
-            .map(|(offset, _)| *offset);
+        let descendants = self.lineages.descendants(root);
         let root_offset = root_offset.filter(|offset| *offset < self.tail);
-        for offset in tree.chain(descendants).chain(root_offset).collect::<Vec<_>>() {
+        for offset in descendants.chain(root_offset).collect::<Vec<_>>() {
             self.finish_unacked(offset, EndReason::Cancelled, out);
         }
     }
@@ -124,6 +115,9 @@ impl DeliveryEngine {
             }
             saved.is_yes_or_no = is_yes_or_no && wait.is_none();
         });
+        if let Some(deferred) = self.deferred.allocated_mut() {
+            deferred.ready_since.remove(&offset);
+        }
         if is_over {
             self.deferred.release(offset);
             self.note_ready(offset, self.clock.1);
@@ -201,7 +195,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
         change: impl FnOnce(&mut SavedTaskState),
     ) {
-        let mut saved = self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default();
+        let mut saved = self.progress.tasks().saved.get(&offset).unwrap_or_default();
         change(&mut saved);
         self.record(TaskStep::Saved(offset, saved).into(), out);
     }

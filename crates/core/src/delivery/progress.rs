@@ -6,10 +6,16 @@
 //! Invariant: applying records is deterministic, and applying the same record twice in a row is
 //! idempotent.
 
-use super::records::{TaskRecords, TaskStep, take_range};
+mod failures;
+
+pub use failures::FailureTotals;
+
+use super::records::{SHORT_RECORD_BYTES, TaskRecords, TaskStep};
+use crate::chunk_map::ChunkMap;
 use crate::ids::{Offset, SubscriptionId};
 use crate::lazy_box::LazyBox;
-use std::collections::BTreeMap;
+use failures::Failures;
+use std::ops::Range;
 
 /// A journal record of one change to a subscription's durable state, such as an ack or a failed
 /// delivery.
@@ -87,6 +93,8 @@ pub struct Attempts {
 
 /// The durable state of a subscription: its cursor, the ranges beyond the cursor that were
 /// acknowledged out of order, failed attempts and task state.
+///
+/// A clone shares the large tables with its original, so it is cheap at any size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
     /// The offset of the oldest pending message. All earlier ones are acknowledged or otherwise
@@ -94,11 +102,11 @@ pub struct Progress {
     cursor: Offset,
     /// Offset ranges beyond the cursor that were settled out of order, mapping each start to its
     /// exclusive end. Adjacent ranges are merged.
-    finished: BTreeMap<Offset, Offset>,
+    finished: ChunkMap<Offset, Offset>,
     /// Total number of messages beyond the cursor that were settled out of order.
     finished_len: u64,
     /// The delivery history of pending messages that have failed or were redelivered, by offset.
-    attempts: BTreeMap<Offset, Attempts>,
+    attempts: LazyBox<Failures>,
     tasks: LazyBox<TaskRecords>,
 }
 
@@ -120,15 +128,14 @@ impl Progress {
     /// Returns whether the message at `offset` will not be delivered again, because it was
     /// acknowledged, dead-lettered, dropped or skipped.
     pub fn is_finished(&self, offset: Offset) -> bool {
-        offset < self.cursor
-            || self.finished.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
+        offset < self.cursor || self.finished.floor(&offset).is_some_and(|(_, end)| offset < *end)
     }
 
     /// Returns the first offset at or after `offset` that is not yet acknowledged or otherwise
     /// settled.
     pub fn first_unfinished(&self, offset: Offset) -> Offset {
         let offset = offset.max(self.cursor);
-        match self.finished.range(..=offset).next_back() {
+        match self.finished.floor(&offset) {
             // Adjacent ranges are merged, so the offset after a range is unfinished.
             Some((_, end)) if offset < *end => *end,
             _ => offset,
@@ -143,7 +150,7 @@ impl Progress {
 
     /// Returns the persisted delivery history of the pending message at `offset`, if it has any.
     pub fn attempts(&self, offset: Offset) -> Option<&Attempts> {
-        self.attempts.get(&offset)
+        self.attempts.by_offset().get(&offset)
     }
 
     /// Returns the subscription's task state: leases, checkpoints and deduplication keys.
@@ -153,7 +160,24 @@ impl Progress {
 
     /// Iterates over the pending messages that have a persisted delivery history, in offset order.
     pub fn failures(&self) -> impl DoubleEndedIterator<Item = (Offset, &Attempts)> {
-        self.attempts.iter().map(|(offset, attempts)| (*offset, attempts))
+        self.attempts.by_offset().iter().map(|(offset, attempts)| (*offset, attempts))
+    }
+
+    pub fn failure_totals(&self) -> FailureTotals {
+        self.attempts.totals()
+    }
+
+    /// Returns the unfinished tasks in `range` that have failed, or have saved state or logs. Of
+    /// each kind, it returns the first `len_max`, so a task can occur more than once.
+    pub fn interrupted_in(
+        &self,
+        range: Range<Offset>,
+        len_max: usize,
+    ) -> impl Iterator<Item = Offset> {
+        let failed = self.attempts.by_offset().range(range.clone()).map(|(offset, _)| *offset);
+        let logged = self.tasks.logs.tasks_in(range.start, range.end);
+        let saved = self.tasks.saved.tasks_in(range);
+        failed.take(len_max).chain(logged.take(len_max)).chain(saved.take(len_max))
     }
 
     /// Iterates over the offset ranges beyond the cursor that were settled out of order, each as
@@ -179,29 +203,38 @@ impl Progress {
         tail.0.saturating_sub(self.cursor.0).saturating_sub(self.finished_len)
     }
 
+    /// Returns the number of settled offsets, including all below the cursor.
+    pub fn finished_count(&self) -> u64 {
+        self.cursor.0.saturating_add(self.finished_len)
+    }
+
     /// Returns a snapshot of the subscription's durable state as a list of journal changes, which
     /// overwrite any earlier state. Write them when it is uncertain which earlier records reached
     /// the disk.
     pub fn snapshot_steps(&self) -> Vec<ProgressStep> {
-        let mut steps = vec![ProgressStep::Moved { cursor: self.cursor }];
-        steps.extend(
-            self.finished
-                .iter()
-                .map(|(first, end)| ProgressStep::Finished { first: *first, end: *end }),
-        );
-        for (offset, attempts) in &self.attempts {
-            steps.push(ProgressStep::Failed {
-                offset: *offset,
-                attempt: attempts.count,
-                blocked: attempts.blocked,
-                reason: attempts.reason.clone(),
-            });
-            if attempts.delay_ms > 0 {
-                steps.push(ProgressStep::Delayed { offset: *offset, delay_ms: attempts.delay_ms });
-            }
-        }
-        steps.extend(self.tasks.snapshot_steps().map(ProgressStep::from));
-        steps
+        self.steps().collect()
+    }
+
+    /// Yields the [snapshot](Self::snapshot_steps) one step at a time.
+    pub fn steps(&self) -> impl Iterator<Item = ProgressStep> {
+        let finished =
+            self.finished_above_cursor().map(|(first, end)| ProgressStep::Finished { first, end });
+        let failures = self.failures().flat_map(|(offset, attempts)| {
+            let Attempts { count: attempt, blocked, reason, delay_ms } = attempts.clone();
+            let delayed = (delay_ms > 0).then_some(ProgressStep::Delayed { offset, delay_ms });
+            [ProgressStep::Failed { offset, attempt, blocked, reason }].into_iter().chain(delayed)
+        });
+        std::iter::once(ProgressStep::Moved { cursor: self.cursor })
+            .chain(finished)
+            .chain(failures)
+            .chain(self.tasks.snapshot_steps().map(ProgressStep::from))
+    }
+
+    /// Estimates the journal size of the [snapshot](Self::snapshot_steps), without visiting it.
+    pub fn stored_bytes(&self) -> usize {
+        let failures = self.failure_totals();
+        let records = 1 + self.finished.len() + failures.messages + failures.delayed;
+        records * SHORT_RECORD_BYTES + failures.reason_bytes + self.tasks.stored_bytes()
     }
 
     /// Applies one journal record to the subscription's durable state.
@@ -221,26 +254,28 @@ impl Progress {
                         reason: reason.clone(),
                         delay_ms: 0,
                     };
-                    self.attempts.insert(*offset, attempts);
+                    self.attempts.set(*offset, attempts);
                 }
             }
             ProgressStep::Delivered { offset, attempt: 0 } => {
-                self.attempts.remove(offset);
+                if let Some(failures) = self.attempts.allocated_mut() {
+                    failures.remove(*offset);
+                }
                 if let Some(tasks) = self.tasks.allocated_mut() {
                     tasks.rejected.remove(offset);
                 }
             }
             ProgressStep::Delivered { offset, attempt } => {
                 if !self.is_finished(*offset) {
-                    let attempts = self.attempts.entry(*offset).or_default();
-                    attempts.count = *attempt;
-                    attempts.blocked = false;
-                    attempts.delay_ms = 0;
+                    let before = self.attempts(*offset).cloned().unwrap_or_default();
+                    let attempts =
+                        Attempts { count: *attempt, blocked: false, delay_ms: 0, ..before };
+                    self.attempts.set(*offset, attempts);
                 }
             }
             ProgressStep::Delayed { offset, delay_ms } => {
-                if let Some(attempts) = self.attempts.get_mut(offset) {
-                    attempts.delay_ms = *delay_ms;
+                if let Some(before) = self.attempts(*offset).cloned() {
+                    self.attempts.set(*offset, Attempts { delay_ms: *delay_ms, ..before });
                 }
             }
             ProgressStep::Moved { cursor } => *self = Progress::at(*cursor),
@@ -266,7 +301,9 @@ impl Progress {
         if first >= end {
             return;
         }
-        take_range(&mut self.attempts, first, end, drop);
+        if let Some(failures) = self.attempts.allocated_mut() {
+            failures.finish(first, end);
+        }
         if let Some(tasks) = self.tasks.allocated_mut() {
             tasks.finish(first, end);
         }
@@ -287,7 +324,7 @@ impl Progress {
     /// Removes all settled offset ranges that overlap or touch `first..end`, and returns the single
     /// range that covers them and `first..end`.
     fn merge_ranges(&mut self, mut first: Offset, mut end: Offset) -> (Offset, Offset) {
-        while let Some((&left, &right)) = self.finished.range(..=end).next_back() {
+        while let Some(&(left, right)) = self.finished.floor(&end) {
             if right < first {
                 break;
             }

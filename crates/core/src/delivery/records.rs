@@ -5,9 +5,11 @@
 //! finished message has no lease or checkpoint.
 
 mod outcomes;
+mod saved;
 
 pub(super) use outcomes::ENDED_RANGES_MAX;
 pub use outcomes::{EndedRange, OutcomeScope, Outcomes};
+pub use saved::SavedTasks;
 
 use super::lease_token::LeaseToken;
 use super::notes::{TaskNote, TaskNotes};
@@ -15,6 +17,7 @@ use super::task_log::{
     CancelledLog, Deferral, DeferralId, FirstLog, Handover, LogTable, ParentEnd, PendingSpawn,
     SpawnId, TaskLog,
 };
+use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
 use crate::task::{DiscardReason, KeyHash, TaskState};
@@ -24,6 +27,10 @@ use std::sync::Arc;
 /// Maximum number of messages for which a subscription remembers why they ended without an ack, one
 /// by one. The lowest offsets become [ranges](EndedRange).
 pub(super) const END_REASONS_MAX: usize = 16_384;
+/// The approximate journal size of a record with an offset and one other number.
+pub(super) const SHORT_RECORD_BYTES: usize = 22;
+/// The same for a deduplication key, and for a lease without its texts.
+const LONG_RECORD_BYTES: usize = 44;
 
 /// A journaled change to the task state of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +61,7 @@ pub enum TaskStep {
     /// Replaces the suspicion against the task at this offset.
     Suspected(Offset, Suspicion),
     /// The redelivery delay of the task at this offset ends at this time, also after a restart.
+    /// For a task without attempts, it is the delivery time that its message has.
     RetriesAt(Offset, WallMs),
     /// Replaces the state of the step log and the output of the task at this offset.
     Logged(Offset, Box<TaskLog>),
@@ -245,11 +253,9 @@ pub struct TaskRecords {
     /// The token of each lease for which one is [recorded](TaskStep::Held).
     pub lease_tokens: BTreeMap<Offset, LeaseToken>,
     /// The checkpoint, status text and park state of tasks that have not ended, by message offset.
-    pub saved: BTreeMap<Offset, SavedTaskState>,
-    /// Approximate total journal size, in bytes, of the saved state of all tasks.
-    pub saved_bytes: usize,
+    pub saved: SavedTasks,
     /// For each deduplication key, the latest task accepted with it.
-    pub keys: BTreeMap<KeyHash, DedupEntry>,
+    pub keys: ChunkMap<KeyHash, DedupEntry>,
     /// Why each of the most recent messages that ended without an ack did so, by offset.
     pub end_reasons: BTreeMap<Offset, EndReason>,
     /// The older end reasons, and those of messages that ended in bulk.
@@ -259,11 +265,12 @@ pub struct TaskRecords {
     /// Who has parked, answered or unblocked the unfinished tasks.
     pub notes: TaskNotes,
     /// The unfinished tasks that are recorded as [started](TaskStep::Started).
-    pub started: BTreeMap<Offset, ()>,
+    pub started: ChunkMap<Offset, ()>,
     /// The unfinished tasks that have lost a worker, or are on standby.
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
-    /// The ends of the redelivery delays that a restart must not prolong.
-    pub retry_times: LazyBox<BTreeMap<Offset, WallMs>>,
+    /// The ends of the redelivery delays that a restart must not prolong, and the delivery
+    /// times of a long delayed backlog.
+    pub due_times: LazyBox<ChunkMap<Offset, WallMs>>,
     /// The step logs and the output of the unfinished tasks, and the pending spawns.
     pub logs: LazyBox<LogTable>,
 }
@@ -274,16 +281,15 @@ impl SharedDefault for TaskRecords {
             leases: BTreeMap::new(),
             lease_text_bytes: 0,
             lease_tokens: BTreeMap::new(),
-            saved: BTreeMap::new(),
-            saved_bytes: 0,
-            keys: BTreeMap::new(),
+            saved: SavedTasks::EMPTY,
+            keys: ChunkMap::new(),
             end_reasons: BTreeMap::new(),
             outcomes: Outcomes::EMPTY,
             rejected: BTreeMap::new(),
             notes: TaskNotes::new(),
-            started: BTreeMap::new(),
+            started: ChunkMap::new(),
             suspicions: LazyBox::UNALLOCATED,
-            retry_times: LazyBox::UNALLOCATED,
+            due_times: LazyBox::UNALLOCATED,
             logs: LazyBox::UNALLOCATED,
         };
         &EMPTY
@@ -303,18 +309,15 @@ impl TaskRecords {
                     self.lease_tokens.insert(offset, token);
                 }
             }
-            TaskStep::Saved(offset, saved) => {
-                self.saved_bytes += saved.bytes();
-                self.saved_bytes -= self.saved.insert(offset, saved).map_or(0, |old| old.bytes());
-            }
+            TaskStep::Saved(offset, saved) => self.saved.set(offset, saved),
             TaskStep::Noted(offset, notes) => self.notes.set(offset, notes),
             TaskStep::Dedup(key, Some(entry)) => drop(self.keys.insert(key, entry)),
             TaskStep::Dedup(key, None) => drop(self.keys.remove(&key)),
             TaskStep::Rejected(offset) => _ = self.rejected.insert(offset, ()),
             TaskStep::Started(offset) => _ = self.started.insert(offset, ()),
             TaskStep::Suspected(offset, suspicion) => self.set_suspicion(offset, suspicion),
-            TaskStep::RetriesAt(offset, at) => _ = self.retry_times.insert(offset, at),
-            TaskStep::Logged(offset, log) => self.logs.set(offset, *log),
+            TaskStep::RetriesAt(offset, at) => _ = self.due_times.insert(offset, at),
+            TaskStep::Logged(offset, log) => self.logs.set(offset, &log),
             TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
             TaskStep::Cancelling(offset, log) => self.logs.set_cancellation(offset, log),
             TaskStep::HandingOver(offset, handover) => self.logs.set_handover(offset, handover),
@@ -352,8 +355,8 @@ impl TaskRecords {
         if let Some(suspicion) = self.suspicions.get(&offset).copied() {
             self.set_suspicion(offset, suspicion.without_lease());
         }
-        if let Some(retry_times) = self.retry_times.allocated_mut() {
-            retry_times.remove(&offset);
+        if let Some(due_times) = self.due_times.allocated_mut() {
+            due_times.remove(&offset);
         }
         self.lease_tokens.remove(&offset);
         self.lease_text_bytes -= self.leases.remove(&offset).map_or(0, |lease| lease.text_bytes());
@@ -362,19 +365,19 @@ impl TaskRecords {
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.leases, first, end, |old| self.lease_text_bytes -= old.text_bytes());
         take_range(&mut self.lease_tokens, first, end, drop);
-        take_range(&mut self.started, first, end, drop);
+        self.started.remove_range(first, end, drop);
         take_range(&mut self.rejected, first, end, drop);
         if let Some(suspicions) = self.suspicions.allocated_mut() {
             take_range(suspicions, first, end, drop);
         }
-        if let Some(retry_times) = self.retry_times.allocated_mut() {
-            take_range(retry_times, first, end, drop);
+        if let Some(due_times) = self.due_times.allocated_mut() {
+            due_times.remove_range(first, end, drop);
         }
         if let Some(logs) = self.logs.allocated_mut() {
             logs.finish(first, end);
         }
         self.notes.finish(first, end);
-        take_range(&mut self.saved, first, end, |saved| self.saved_bytes -= saved.bytes());
+        self.saved.finish(first, end);
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
@@ -383,16 +386,14 @@ impl TaskRecords {
             self.leases.iter().map(|(offset, value)| TaskStep::Leased(*offset, value.clone()));
         let tokens =
             self.lease_tokens.iter().map(|(offset, token)| TaskStep::Held(*offset, *token));
-        let saved =
-            self.saved.iter().map(|(offset, value)| TaskStep::Saved(*offset, value.clone()));
+        let saved = self.saved.iter().map(|(offset, value)| TaskStep::Saved(offset, value));
         let keys = self.keys.iter().map(|(key, value)| TaskStep::Dedup(*key, Some(*value)));
         let end_reasons =
             self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
         let rejected = self.rejected.keys().copied().map(TaskStep::Rejected);
         let suspicions =
             self.suspicions.iter().map(|(offset, value)| TaskStep::Suspected(*offset, *value));
-        let retry_times =
-            self.retry_times.iter().map(|(offset, at)| TaskStep::RetriesAt(*offset, *at));
+        let due_times = self.due_times.iter().map(|(offset, at)| TaskStep::RetriesAt(*offset, *at));
         leases
             .chain(tokens)
             .chain(saved)
@@ -403,19 +404,35 @@ impl TaskRecords {
             .chain(rejected)
             .chain(started)
             .chain(suspicions)
-            .chain(retry_times)
+            .chain(due_times)
             .chain(self.logs.snapshot_steps())
     }
 
     /// Returns the size of the state that counts against a topic's limit on saved task state.
     pub fn limited_bytes(&self) -> usize {
-        self.saved_bytes + self.logs.bytes()
+        self.saved.bytes() + self.logs.bytes()
+    }
+
+    /// Estimates the journal size of the snapshot.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let short_records = self.lease_tokens.len()
+            + self.end_reasons.len()
+            + self.outcomes.record_count()
+            + self.rejected.len()
+            + self.started.len()
+            + self.suspicions.len()
+            + self.due_times.len();
+        short_records * SHORT_RECORD_BYTES
+            + (self.leases.len() + self.keys.len()) * LONG_RECORD_BYTES
+            + self.lease_text_bytes
+            + self.notes.bytes()
+            + self.limited_bytes()
     }
 
     /// Returns since when, until when and why the task at `offset` is parked (suspended), or `None`
     /// if it is not.
     pub fn parked(&self, offset: Offset) -> Option<&ParkState> {
-        self.saved.get(&offset)?.parked.as_ref()
+        self.saved.parked(offset)
     }
 }
 

@@ -62,7 +62,7 @@ impl DeliveryEngine {
 
     /// Returns the estimated memory of the keys and lineages of the messages that were read.
     pub fn key_bytes(&self) -> usize {
-        self.dispatcher.key_bytes() + self.roots.bytes() + self.ancestors.bytes()
+        self.dispatcher.key_bytes() + self.lineages.bytes()
     }
 
     /// Returns whether the limit keeps messages from being read.
@@ -99,7 +99,7 @@ impl DeliveryEngine {
         self.progress.attempts(offset).is_some()
             || self.lease(offset).is_some()
             || self.progress.tasks().saved.contains_key(&offset)
-            || self.task_log(offset).is_some()
+            || self.progress.tasks().logs.contains(offset)
     }
 
     pub(super) fn reason_len_max(&self) -> usize {

@@ -51,7 +51,7 @@ impl Survey {
     /// Returns the offset from which the log must be read next, or `None` if the survey covers the
     /// backlog below `end`. Starts over if the cursor was moved back.
     pub fn next_unread(&mut self, progress: &Progress, end: Offset) -> Option<Offset> {
-        let finished = u64::MAX - progress.backlog(Offset(u64::MAX));
+        let finished = progress.finished_count();
         if finished < self.finished {
             *self = Survey::default();
         }
@@ -77,8 +77,9 @@ impl Survey {
     /// Returns whether a count with this survey visits more than `limit` tasks.
     pub fn visits_more_than(&self, progress: &Progress, limit: usize) -> bool {
         let tasks = progress.tasks();
-        let visited = self.tasks.len() + tasks.leases.len() + tasks.saved.len();
-        visited > limit || progress.failures().nth(limit - visited).is_some()
+        let delayed = self.tasks.len().max(tasks.due_times.len());
+        let started = tasks.leases.len() + tasks.saved.len() + progress.failure_totals().messages;
+        delayed + started > limit
     }
 
     /// Adds a task that was stored at `stored_at`. Tasks must come in offset order, and one that
@@ -122,6 +123,11 @@ impl Survey {
                 task.expires_at = CANCELLED;
             }
         }
+    }
+
+    /// Returns the offset from which on no message has been read.
+    pub(super) fn end(&self) -> Offset {
+        self.end
     }
 
     pub(super) fn tasks(&self) -> &[SurveyedTask] {

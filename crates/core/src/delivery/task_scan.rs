@@ -170,7 +170,7 @@ impl DeliveryEngine {
         if scan.filter.includes_finished {
             return scan.select(self.latest_candidates(start, scan).into_iter().rev(), status);
         }
-        let saved = self.progress.tasks().saved.range(scan.offsets.clone()).map(|(task, _)| *task);
+        let saved = self.progress.tasks().saved.tasks_in(scan.offsets.clone());
         match scan.filter.state {
             _ if scan.filter.input.is_some() => scan.select(saved, status),
             StateFilter::Held | StateFilter::Only(TaskState::Parked) => scan.select(saved, status),

@@ -88,8 +88,8 @@ impl DeliveryEngine {
             duplicate_of: self.progress.tasks().outcomes.original_of(offset),
             rank: RunnerRank::default(),
             notes: self.notes(offset),
-            log: self.task_log(offset).copied().map(Box::new),
-            saved: self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default(),
+            log: self.task_log(offset).map(Box::new),
+            saved: self.progress.tasks().saved.get(&offset).unwrap_or_default(),
         }
     }
 
@@ -107,7 +107,7 @@ impl DeliveryEngine {
     /// is journaled, the delay starts again with the engine.
     pub(super) fn restored_retry_at(&self, now: Tick, offset: Offset, delay_ms: u64) -> Tick {
         let started_at = self.started_at.unwrap_or(now);
-        let left_ms = match self.progress.tasks().retry_times.get(&offset) {
+        let left_ms = match self.progress.tasks().due_times.get(&offset) {
             Some(at) if delay_ms > 0 => at.0.saturating_sub(self.wall(started_at).0),
             _ => delay_ms,
         };
@@ -218,8 +218,7 @@ impl DeliveryEngine {
             .progress
             .tasks()
             .saved
-            .keys()
-            .copied()
+            .tasks_in(..)
             .filter(|offset| self.parked(*offset).is_some());
         let failed = self.progress.failures().map(|(offset, _)| offset);
         let next = |offset: &Offset| Some(self.progress.first_unfinished(offset.next()));

@@ -366,8 +366,7 @@ pub struct DeliveryStats {
 }
 
 impl DeliveryEngine {
-    /// Returns the subscription's statistics, in time linear in the number of failed messages and
-    /// consumers.
+    /// Returns the subscription's statistics, in time linear in the number of consumers.
     pub fn stats(&self, now: Tick) -> DeliveryStats {
         let counts = self.slots.counts();
         let consumers = self.streams.len();
@@ -377,7 +376,7 @@ impl DeliveryEngine {
             queued: counts.queued.into(),
             in_flight: counts.in_flight.into(),
             waiting_redelivery: counts.delayed.into(),
-            blocked: count(self.progress.failures().filter(|(_, a)| a.blocked).count()),
+            blocked: count(self.progress.failure_totals().blocked),
             dead_lettering: counts.dead_lettering.into(),
             consumers: count(consumers),
             expected: count(self.members.live(now).saturating_sub(consumers)),
@@ -483,9 +482,7 @@ impl DeliveryEngine {
             Some((at, offset)) => {
                 WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
             }
-            None => {
-                self.park_reason(*tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0)
-            }
+            None => self.park_reason(tasks.saved.parks().next()?.0),
         })
     }
 

@@ -76,6 +76,9 @@ impl Driver {
         seed: u64,
         mutant: Option<Mutant>,
     ) -> Driver {
+        if matches!(mode, Mode::Tasks | Mode::Logs) && seed % 2 == 1 {
+            config.many_waits = Some(1);
+        }
         let ledger = Ledger::new(config.clone(), mode == Mode::Tasks);
         if mutant == Some(Mutant::DelaysFillTheWindow) {
             config.delayed_max = 0;
@@ -167,6 +170,12 @@ impl Driver {
         }
         let checkpoint = replay(&env.progress.snapshot_steps());
         self.engine = DeliveryEngine::new(config, checkpoint, env.tail());
+        // A broker reads the lineages of the delayed tasks that the engine may pass over.
+        for offset in env.progress.tasks().due_times.keys() {
+            if let Some(record) = &env.log[offset.0 as usize] {
+                self.engine.track_lineage(*offset, &record.task);
+            }
+        }
         let reorders = self.reorders.then_some(EngineEvent::Reorders);
         let uses_expiry = self.uses_expiry.then_some(EngineEvent::UsesExpiry);
         self.send(reorders.into_iter().chain(uses_expiry));

@@ -62,6 +62,8 @@ pub struct Environment {
     pub bodies: BTreeSet<Offset>,
     /// The most bodies that were cached at once.
     pub bodies_max: usize,
+    /// The number of messages that the engine has read from the log.
+    pub messages_read: usize,
     /// Messages with a pending write to the dead-letter topic.
     pub dead_letters: BTreeSet<Offset>,
     pub(super) journal: Vec<ProgressStep>,

@@ -147,6 +147,7 @@ impl Driver {
             self.env.unreadable_until = self.env.wall + READ_RETRY_MS;
         }
         let mut items = self.env.read(read.from, next);
+        self.env.messages_read += items.len();
         if is_reversed {
             items.reverse();
         }

@@ -6,6 +6,7 @@
 mod delays;
 mod expiry;
 mod holds;
+mod known_waits;
 mod logs;
 mod mutants;
 mod offers;

@@ -335,7 +335,8 @@ fn a_parked_task_resumes_with_the_default_on_timeout_and_rejects_a_late_answer()
     );
     queue.join(1, 1);
     assert_eq!(queue.next().attempt.number, 1);
-    assert_eq!(queue.env.progress.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
+    let saved = queue.env.progress.tasks().saved.get(&offset).expect("it has an answer");
+    assert_eq!(saved.answer.as_deref(), Some(&b"no"[..]));
 }
 
 #[test]

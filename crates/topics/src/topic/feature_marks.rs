@@ -8,10 +8,10 @@
 
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_core::receipts::StoredEntries;
 use danube_core::task::KeyHash;
 use danube_core::{Offset, SubscriptionId};
 use danube_store::TopicLog;
-use std::collections::BTreeMap;
 
 /// A flag recording that a topic has used a task feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +53,6 @@ impl FeatureMark {
 
 /// Returns the broker's internal entries in a topic's log: feature marks, and how far each schedule
 /// has fired.
-pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, DedupEntry> {
+pub fn task_keys(log: &TopicLog) -> StoredEntries {
     log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
 }

@@ -32,8 +32,9 @@ pub(crate) fn last_firings(log: &TopicLog) -> BTreeMap<KeyHash, WallMs> {
     let is_schedule = |key: &KeyHash| {
         !FeatureMark::ALL.map(FeatureMark::key).contains(key) && *key != ResultsMark::KEY
     };
-    let entries = task_keys(log).into_iter().filter(|(key, _)| is_schedule(key));
-    entries.map(|(key, entry)| (key, entry.until)).collect()
+    let keys = task_keys(log);
+    let entries = keys.iter().filter(|(key, _)| is_schedule(key));
+    entries.map(|(key, entry)| (*key, entry.until)).collect()
 }
 
 impl TopicHandle {

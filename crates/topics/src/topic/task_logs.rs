@@ -410,7 +410,7 @@ impl TopicHandle {
             let task = settlement.first;
             let Some(wait) = outcome_wait(settlement) else { continue };
             let stored = queue.read_subscription(record.id, record.start, |progress| {
-                progress.tasks().logs.get(task).copied()
+                progress.tasks().logs.get(task)
             });
             let Some(stored) = stored.filter(|log| log.counts.outcomes > 0) else { continue };
             let unseen = match stored.heads().steps {

@@ -18,7 +18,7 @@ fn lacking_spawns(logs: &LogTable) -> Vec<(Offset, LogHead)> {
     for (_, spawn) in logs.spawns().filter(|(_, spawn)| !spawn.is_detached) {
         *pending.entry(spawn.task).or_default() += 1;
     }
-    logs.iter()
+    logs.parents()
         .filter(|(task, log)| log.counts.unconfirmed > pending.get(task).copied().unwrap_or(0))
         .filter_map(|(task, log)| Some((task, log.heads().steps?)))
         .collect()
@@ -88,6 +88,7 @@ impl Topics {
         }
         // The dead letter may go to another broker, whose sync does not cover these records.
         target.barrier().await?;
+        self.deps.spawn_board.post_dead_parents(queue.id);
         let last = last.ok_or_else(|| Fault::internal("records of the step log are missing"))?;
         Ok(DeadCopy { last, is_workflow })
     }

@@ -18,7 +18,7 @@ fn parked(log: &TopicLog, topic: &Topic) -> usize {
     let mut count = 0;
     for record in topic.subscriptions.values() {
         count += log.read_subscription(record.id, record.start, |progress| {
-            progress.tasks().saved.values().filter(|saved| saved.parked.is_some()).count()
+            progress.tasks().saved.parks().count()
         });
     }
     count

@@ -64,6 +64,10 @@ impl Outcomes {
         self.originals.get(&offset).copied()
     }
 
+    pub(super) fn record_count(&self) -> usize {
+        self.ranges.len() + self.originals.len()
+    }
+
     pub(super) fn add_original(&mut self, offset: Offset, original: Offset) {
         self.originals.insert(offset, original);
         if self.originals.len() > END_REASONS_MAX {

@@ -1,6 +1,6 @@
 //! What a task that waits for its step log is waiting for, as operators are shown it.
 
-use super::TaskLog;
+use super::{LogWait, TaskLog};
 use crate::delivery::records::ParkState;
 
 /// How the worker libraries begin the reason of a wait for signals. Their names follow as JSON
@@ -36,16 +36,21 @@ impl Awaited {
 impl TaskLog {
     /// Returns what the task waits for in its current `park`, or `None` if that is an answer.
     pub fn awaited(&self, park: &ParkState) -> Option<Awaited> {
-        let wait = self.wait?;
+        Some(self.wait?.awaited(park))
+    }
+}
+
+impl LogWait {
+    pub(in crate::delivery) fn awaited(self, park: &ParkState) -> Awaited {
         // Any signal ends any wait, so only the reason tells a sleep from a wait with a timeout.
-        Some(if park.reason.starts_with(SIGNAL_REASON) {
+        if park.reason.starts_with(SIGNAL_REASON) {
             Awaited::Signal
-        } else if wait.outcomes > 0 {
+        } else if self.outcomes > 0 {
             Awaited::Children
         } else if park.until.is_some() {
             Awaited::Time
         } else {
             Awaited::Signal
-        })
+        }
     }
 }

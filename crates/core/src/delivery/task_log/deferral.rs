@@ -7,12 +7,13 @@
 //! not name, or in favour of its equal.
 
 use super::{PendingSpawn, SpawnId};
+use crate::chunk_map::ChunkMap;
 use crate::delivery::records::{EndReason, TaskStep};
 use crate::fault::Fault;
 use crate::ids::Offset;
 use crate::task::{DiscardReason, KeyHash, TaskState};
 use crate::text::excerpt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// An upper bound of the journal size of a [`Deferral`].
 pub(super) const DEFERRAL_BYTES: usize = 80;
@@ -146,12 +147,12 @@ impl Deferral {
 /// The deferrals of one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Deferrals {
-    all: BTreeMap<DeferralId, Deferral>,
+    all: ChunkMap<DeferralId, Deferral>,
     due: BTreeSet<DeferralId>,
 }
 
 impl Deferrals {
-    pub(super) const EMPTY: Deferrals = Deferrals { all: BTreeMap::new(), due: BTreeSet::new() };
+    pub(super) const EMPTY: Deferrals = Deferrals { all: ChunkMap::new(), due: BTreeSet::new() };
 
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -116,7 +116,7 @@ impl LogTable {
         }
         self.by_task
             .range(first..end.max(first))
-            .filter_map(|(task, log)| Some((*task, log.handover(how)?)))
+            .filter_map(|(task, log)| Some((*task, log.unpack().handover(how)?)))
             .filter(|(task, new)| self.handover(*task).is_none_or(|old| old.head != new.head))
             .collect()
     }

@@ -13,8 +13,10 @@ mod deferral;
 mod draft;
 mod handover;
 mod output_copy;
+mod packed;
 mod rewrite;
 mod signal_names;
+mod summary;
 
 pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
@@ -24,12 +26,16 @@ pub use handover::{FirstLog, Handover, HandoverKind, Predecessor};
 pub use output_copy::OutputCopy;
 pub use rewrite::LogRewrite;
 pub use signal_names::SignalNames;
+pub use summary::KeptLogs;
 
-use super::records::{EndReason, TaskStep, take_range};
+use super::records::{EndReason, TaskStep};
+use crate::chunk_map::ChunkMap;
 use crate::ids::{Offset, TopicId};
 use crate::lazy_box::SharedDefault;
 use crate::task::DiscardReason;
+use packed::PackedLog;
 use std::collections::BTreeMap;
+use summary::LogSummary;
 
 /// Maximum size of the messages of a spawn, and by default of the value of a step or a signal, in
 /// bytes.
@@ -219,7 +225,7 @@ impl TaskLog {
     }
 
     /// Returns whether the task can still get the steps of a task that it retries.
-    pub fn may_inherit(&self) -> bool {
+    pub fn may_inherit(self) -> bool {
         self.steps.is_none() && !self.is_rewritten
     }
 
@@ -308,11 +314,11 @@ pub struct CancelledLog {
 /// The logs of a subscription's unfinished tasks, its pending spawns and its pending cancellations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogTable {
-    by_task: BTreeMap<Offset, TaskLog>,
+    by_task: ChunkMap<Offset, PackedLog, LogSummary>,
     log_bytes: usize,
     spawns: BTreeMap<SpawnId, PendingSpawn>,
     cancellations: BTreeMap<Offset, CancelledLog>,
-    handovers: BTreeMap<Offset, Handover>,
+    handovers: ChunkMap<Offset, Handover>,
     first_logs: BTreeMap<Offset, FirstLog>,
     pub deferrals: Deferrals,
 }
@@ -320,11 +326,11 @@ pub struct LogTable {
 impl SharedDefault for LogTable {
     fn shared_default() -> &'static LogTable {
         static EMPTY: LogTable = LogTable {
-            by_task: BTreeMap::new(),
+            by_task: ChunkMap::new(),
             log_bytes: 0,
             spawns: BTreeMap::new(),
             cancellations: BTreeMap::new(),
-            handovers: BTreeMap::new(),
+            handovers: ChunkMap::new(),
             first_logs: BTreeMap::new(),
             deferrals: Deferrals::EMPTY,
         };
@@ -334,8 +340,19 @@ impl SharedDefault for LogTable {
 
 impl LogTable {
     #[inline]
-    pub fn get(&self, task: Offset) -> Option<&TaskLog> {
-        if self.log_bytes == 0 { None } else { self.by_task.get(&task) }
+    pub fn get(&self, task: Offset) -> Option<TaskLog> {
+        self.by_task.get(&task).map(PackedLog::unpack)
+    }
+
+    /// Returns whether a task has logs, or has waited for them.
+    #[inline]
+    pub fn contains(&self, task: Offset) -> bool {
+        self.by_task.contains_key(&task)
+    }
+
+    /// Returns the number of tasks that the table [contains](Self::contains).
+    pub fn task_count(&self) -> usize {
+        self.by_task.len()
     }
 
     /// Returns whether a task has steps or output.
@@ -344,8 +361,8 @@ impl LogTable {
         self.get(task).is_some_and(|log| !log.heads().is_empty())
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Offset, &TaskLog)> {
-        self.by_task.iter().map(|(task, log)| (*task, log))
+    pub fn iter(&self) -> impl Iterator<Item = (Offset, TaskLog)> {
+        self.by_task.iter().map(|(task, log)| (*task, log.unpack()))
     }
 
     pub(super) fn tasks_in(&self, first: Offset, end: Offset) -> impl Iterator<Item = Offset> {
@@ -376,13 +393,13 @@ impl LogTable {
 
     /// Returns whether a pending spawn's entry is in the log of no unfinished task.
     pub fn is_orphaned(&self, spawn: &PendingSpawn) -> bool {
-        spawn.is_detached || self.get(spawn.task).is_none()
+        spawn.is_detached || !self.contains(spawn.task)
     }
 
     /// Returns the lowest record of the steps topic that a task, a deferral, or a pending spawn,
     /// cancellation or handover, needs.
     pub fn oldest_record(&self) -> Option<Offset> {
-        let logs = self.by_task.values().filter_map(|log| Some(log.steps?.oldest));
+        let logs = self.oldest_kept(LogKind::Steps).into_iter();
         let spawns = self.spawns.values().map(|spawn| spawn.record);
         let deferrals = self.deferrals.iter().map(|(_, deferral)| deferral.spawn.record);
         let cancellations = self.cancellations.values().map(|log| log.oldest);
@@ -394,7 +411,7 @@ impl LogTable {
 
     /// Returns the lowest record of the output topic that a workflow needs.
     pub fn oldest_output(&self) -> Option<Offset> {
-        self.by_task.values().filter_map(|log| Some(log.kept(LogKind::Output)?.oldest)).min()
+        self.oldest_kept(LogKind::Output)
     }
 
     /// Returns an upper bound of the table's size in the journal.
@@ -407,9 +424,11 @@ impl LogTable {
             + self.deferrals.bytes()
     }
 
-    pub(super) fn set(&mut self, task: Offset, log: TaskLog) {
+    pub(super) fn set(&mut self, task: Offset, log: &TaskLog) {
         self.log_bytes += log.bytes();
-        self.log_bytes -= self.by_task.insert(task, log).map_or(0, |old| old.bytes());
+        if let Some(replaced) = self.by_task.insert(task, PackedLog::new(log)) {
+            self.log_bytes -= replaced.unpack().bytes();
+        }
     }
 
     pub(super) fn set_spawn(&mut self, id: SpawnId, spawn: Option<PendingSpawn>) {
@@ -429,15 +448,17 @@ impl LogTable {
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
         // Only a gap in the log, or the frame of a dead letter, finishes a task without the engine.
         let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
-        self.handovers.extend(self.missing_handovers(first, end, lost));
-        take_range(&mut self.by_task, first, end, |log| self.log_bytes -= log.bytes());
+        for (task, handover) in self.missing_handovers(first, end, lost) {
+            self.handovers.insert(task, handover);
+        }
+        self.by_task.remove_range(first, end, |log| self.log_bytes -= log.unpack().bytes());
         if !self.deferrals.is_empty() {
             self.deferrals.end(first, end, lost);
         }
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
-        let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(*log)));
+        let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(log)));
         let spawns = self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn)));
         let first_logs = self
             .first_logs(Offset(0))

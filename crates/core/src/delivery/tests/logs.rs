@@ -116,7 +116,7 @@ impl Queue {
     }
 
     fn log(&self) -> TaskLog {
-        self.engine.task_log(TASK).copied().unwrap_or_default()
+        self.engine.task_log(TASK).unwrap_or_default()
     }
 
     fn draft(&self, author: Option<AttemptId>) -> LogDraft {

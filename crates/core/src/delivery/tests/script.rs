@@ -67,7 +67,7 @@ fn plain_deliveries_allocate_no_optional_state() {
     assert_eq!(engine.progress.cursor(), Offset(3));
     assert!(std::ptr::eq(engine.progress.tasks(), records::TaskRecords::shared_default()));
     assert!(engine.deferred.allocated_mut().is_none());
-    assert!(engine.roots.allocated_mut().is_none());
+    assert!(engine.lineages.allocated_mut().is_none());
     assert!(engine.ended_pulls.allocated_mut().is_none());
     assert!(engine.failed_copies.allocated_mut().is_none());
     assert!(engine.dedup_expiries.allocated_mut().is_none());

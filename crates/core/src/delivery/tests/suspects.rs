@@ -161,7 +161,7 @@ fn the_last_attempt_is_marked_under_each_policy_and_nacks_allocate_no_suspicion(
         assert_eq!(queue.engine.lease(TASK), None);
         let mut tasks = queue.engine.progress().tasks().clone();
         assert!(tasks.suspicions.allocated_mut().is_none());
-        assert!(tasks.retry_times.allocated_mut().is_none());
+        assert!(tasks.due_times.allocated_mut().is_none());
     }
 }
 

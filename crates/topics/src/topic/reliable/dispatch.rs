@@ -347,14 +347,16 @@ impl Dispatch for ReliableTopic {
         let restate = || {
             let features = FeatureMark::ALL.into_iter().filter(|mark| self.marks[*mark as usize]);
             let subscriptions = self.subscriptions.all().iter();
-            subscriptions
-                .flat_map(ReliableSubscription::restate)
-                .chain(seek_records(log, &self.subscriptions))
+            let wanted: Vec<_> = subscriptions
+                .map(|sub| (sub.id, sub.engine.progress().clone()))
                 .chain(self.logs.iter().flat_map(|staging| staging.restate()))
+                .collect();
+            let others = seek_records(log, &self.subscriptions)
+                .into_iter()
                 .chain(self.logs.iter().flat_map(|staging| staging.restate_adoptions(log)))
                 .chain(mark)
-                .chain(features.map(FeatureMark::record))
-                .collect()
+                .chain(features.map(FeatureMark::record));
+            log.restate(&wanted, others.collect())
         };
         self.watchers.on_progress(&self.progress.steps);
         let link = HistoryLink { deps: &self.deps, topic, completions: &self.completions };

@@ -76,7 +76,7 @@ impl ReliableTopic {
     ) -> bool {
         let Some(sub) = self.subscriptions.get(subscription) else { return false };
         let logs = &sub.engine.progress().tasks().logs;
-        if !is_staged && logs.iter().next().is_none() {
+        if !is_staged && logs.task_count() == 0 {
             return false;
         }
         let has_logs = |settlement: &ClientSettlement| {
@@ -114,9 +114,27 @@ pub(super) struct HistoryWrite {
 }
 
 struct PendingEvent {
-    event: TaskEvent,
+    task: Offset,
+    event: EventForm,
     need: Need,
     bytes: usize,
+}
+
+enum EventForm {
+    Plain(Box<TaskEvent>),
+    /// A tenth of the size, for when one purge or cancellation ends a million tasks.
+    Encoded(Vec<u8>),
+}
+
+impl EventForm {
+    fn record(&mut self, queue_end: Offset) -> Option<Bytes> {
+        let event = match self {
+            EventForm::Plain(event) => &mut **event,
+            EventForm::Encoded(bytes) => &mut TaskEvent::decode(bytes.as_slice()).ok()?,
+        };
+        event.queue_end = queue_end.0;
+        Some(task_event::encode(event))
+    }
 }
 
 /// A reply that must not be sent before the events of its tasks are durable.
@@ -180,12 +198,12 @@ impl Unwritten {
         let queued = self.queued.iter().map(|number| &self.events[number]);
         let required = queued.filter(|pending| pending.need == Need::Required);
         // The events of one task keep their order.
-        let with_progress: BTreeSet<_> = required.map(|pending| pending.event.offset).collect();
+        let with_progress: BTreeSet<_> = required.map(|pending| pending.task).collect();
         let mut round = Vec::new();
         let mut bytes = 0;
         for number in std::mem::take(&mut self.queued) {
             let pending = &self.events[&number];
-            if with_progress.contains(&pending.event.offset) {
+            if with_progress.contains(&pending.task) {
                 self.queued.push(number);
                 continue;
             }
@@ -203,11 +221,7 @@ impl Unwritten {
 
     /// Begins the write of these events, of which there is at least one.
     fn begin_write(&mut self, numbers: Vec<u64>, target: TopicHandle, end: Offset) -> HistoryWrite {
-        let encode = |number| {
-            let event = &mut self.events.get_mut(number)?.event;
-            event.queue_end = end.0;
-            Some(task_event::encode(event))
-        };
+        let encode = |number| self.events.get_mut(number)?.event.record(end);
         let records = numbers.iter().filter_map(encode).collect();
         let write = HistoryWrite { number: numbers[0], target, records };
         self.writes.insert(write.number, numbers);
@@ -387,7 +401,13 @@ impl HistoryWriter {
         }
         let bytes = size_of::<TaskEvent>() + event.encoded_len();
         if has_room || need != Need::Optional {
-            state.events.insert(state.next_number, PendingEvent { event, need, bytes });
+            let task = Offset(event.offset);
+            let event = if has_room {
+                EventForm::Plain(Box::new(event))
+            } else {
+                EventForm::Encoded(event.encode_to_vec())
+            };
+            state.events.insert(state.next_number, PendingEvent { task, event, need, bytes });
             state.queued.push(state.next_number);
             state.next_number += 1;
             state.bytes += bytes;
@@ -446,7 +466,7 @@ impl HistoryWriter {
     /// Returns the tasks with events that are not yet durable.
     pub(super) fn unwritten_tasks(&self) -> BTreeSet<Offset> {
         let events = self.0.iter().flat_map(|state| state.events.values());
-        events.map(|pending| Offset(pending.event.offset)).collect()
+        events.map(|pending| pending.task).collect()
     }
 
     /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable.
@@ -457,7 +477,7 @@ impl HistoryWriter {
         send: impl FnOnce() + Send + 'static,
     ) {
         let Some(state) = &mut self.0 else { return send() };
-        match state.events.iter().rfind(|(_, pending)| is_selected(Offset(pending.event.offset))) {
+        match state.events.iter().rfind(|(_, pending)| is_selected(pending.task)) {
             None => send(),
             Some(_) if state.held.len() >= HELD_REPLIES_MAX => {}
             Some((last, _)) => {

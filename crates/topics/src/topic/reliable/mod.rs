@@ -13,6 +13,7 @@ mod logs;
 mod outbox;
 mod progress;
 mod questions;
+mod saved_limit;
 mod stall_detector;
 mod subscription;
 mod subscription_set;
@@ -40,11 +41,11 @@ use history::{HistoryLink, HistoryWriter, SettleRequest};
 use logs::{LogStaging, StagedEntries};
 use outbox::DeadLetterOutbox;
 use progress::ProgressJournal;
+pub(super) use saved_limit::check_saved_bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn, outcome_records};
 use subscription_set::SubscriptionSet;
-pub(super) use tasks::check_saved_bytes;
 use watchers::TaskWatchers;
 
 /// A topic that delivers at least once.
@@ -211,7 +212,11 @@ impl ReliableTopic {
     /// Lets the subscriptions journal what the cluster's format level allows by now.
     fn sync_outcome_records(&mut self, now: Tick) {
         let records = outcome_records(&self.deps, &self.topic);
-        self.with_each(now, |sub, _| sub.engine.set_outcome_records(records));
+        let many_waits = saved_limit::many_waits(&self.deps);
+        self.with_each(now, |sub, _| {
+            sub.engine.set_outcome_records(records);
+            sub.engine.set_many_waits(many_waits);
+        });
     }
 
     /// Adds a new subscription and registers it with the log.

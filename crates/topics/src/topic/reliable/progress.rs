@@ -47,7 +47,7 @@ pub(super) struct ProgressJournal {
 }
 
 impl ProgressJournal {
-    /// Writes the collected progress to the journal. `restate` returns the topic's complete
+    /// Writes the collected progress to the journal. `restate` plans a rewrite of the topic's
     /// progress, for recovery from a failed write. `history` returns the events that go with a
     /// write, given whether it is such a rewrite.
     pub(super) fn flush(
@@ -56,7 +56,7 @@ impl ProgressJournal {
         topic: &Arc<TopicIdentity>,
         log: &TopicLog,
         completions: &Completions,
-        restate: impl FnOnce() -> Vec<ProgressRecord>,
+        restate: impl FnOnce() -> Restatement,
         mut history: impl FnMut(bool) -> Result<Option<HistoryWrite>, Fault>,
     ) {
         let steps = std::mem::take(&mut self.steps);
@@ -86,7 +86,7 @@ impl ProgressJournal {
             return;
         }
         let Ok(events) = history(true) else { return self.on_write_failed(now, topic) };
-        let Restatement { records, is_last } = log.restate(restate());
+        let Restatement { records, is_last } = restate();
         if is_last {
             self.journaled = ProgressJournalState::Restating;
         }

@@ -46,6 +46,7 @@ use danube_core::delivery::task_log::LogDraft;
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome, ProgressRecord,
 };
+use danube_core::lazy_box::LazyBox;
 use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
@@ -58,7 +59,6 @@ use danube_store::{ReadBatch, TopicLog};
 use danube_wire::delivery::Envelope;
 pub(super) use outcomes::outcome_records;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 thread_local! {
@@ -107,7 +107,7 @@ pub(super) struct ReliableSubscription {
     pub(super) names: SmallMap<ConsumerId, ConsumerName>,
     bodies: MessageBodies,
     /// The encoded [`summaries`] of tasks whose bodies are not in memory.
-    summaries: BTreeMap<Offset, Box<[u8]>>,
+    summaries: LazyBox<summaries::Summaries>,
     /// Set after the load, until the messages of the started tasks have been read.
     reload: Option<Box<reload::Reload>>,
     pub(super) memory: memory::MemoryCharge,
@@ -160,6 +160,7 @@ impl ReliableSubscription {
             queue: Arc::clone(&topic.settings.load().queue),
             records_end_reasons: deps.catalog.check_tasks().is_ok(),
             outcome_records: outcome_records(deps, topic),
+            many_waits: super::saved_limit::many_waits(deps),
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
@@ -182,7 +183,7 @@ impl ReliableSubscription {
             absent: SmallMap::default(),
             names: SmallMap::default(),
             bodies: MessageBodies::default(),
-            summaries: BTreeMap::new(),
+            summaries: LazyBox::default(),
             reload: None,
             memory: memory::MemoryCharge::new(&deps.delivery_account(&topic.name, None)),
             cached: None,
@@ -368,7 +369,9 @@ impl ReliableSubscription {
             expiry.on_seek();
         }
         // A task that ends again must not depend on when its last summary was dropped.
-        self.prune_summaries();
+        if let Some(summaries) = self.summaries.allocated_mut() {
+            summaries.prune(self.engine.progress());
+        }
         self.step(turn, EngineEvent::Seek { to });
         // Reapply the cancellations, so that cancelled tasks are not delivered after the seek.
         let cancelled = std::mem::take(&mut self.cancelled);
@@ -432,17 +435,6 @@ impl ReliableSubscription {
             [CacheLines::of(self), CacheLines::of(self.name.as_str()), self.metrics.cache_lines()];
         let stream = self.streams.values().take(1).map(ConsumerQueue::lines);
         own.into_iter().chain(stream)
-    }
-
-    /// Returns the subscription's complete progress, as journal records that supersede all earlier
-    /// ones.
-    pub(super) fn restate(&self) -> impl Iterator<Item = ProgressRecord> {
-        let subscription = self.id;
-        self.engine
-            .progress()
-            .snapshot_steps()
-            .into_iter()
-            .map(move |step| ProgressRecord { subscription, step })
     }
 
     /// Passes one event to the engine and performs the resulting effects.

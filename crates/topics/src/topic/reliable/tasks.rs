@@ -6,9 +6,9 @@ use super::super::kept_memory::{delayed_bytes, name_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
-use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
 use super::watchers::WakeOn;
+use super::{ReliableTopic, check_saved_bytes};
 use crate::Few;
 use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
@@ -17,14 +17,11 @@ use danube_core::delivery::records::{HOLD_BYTES, SavedTaskState};
 use danube_core::delivery::task_log::LOG_STATE_BYTES;
 use danube_core::delivery::{MissingOffsets, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId, TaskState};
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum total size of the checkpoints, resume answers, park reasons and heads of logs of a
-/// topic's unfinished tasks, in bytes.
-const SAVED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
 pub(super) const INTERRUPTED_MAX: usize = 1_024;
 /// A count this high includes offsets that a failover has skipped. The log forgets such a gap with
@@ -423,19 +420,7 @@ impl ReliableTopic {
         let saved_bytes = subscriptions.map(|sub| sub.engine.progress().tasks().limited_bytes());
         let unclaimed_bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes());
         let used_bytes = saved_bytes.sum::<usize>() + unclaimed_bytes + admitted_bytes;
-        check_saved_bytes(&self.topic.name, used_bytes + added_bytes)?;
+        check_saved_bytes(&self.deps, &self.topic.name, used_bytes + added_bytes)?;
         self.deps.reserve_state(&self.topic, added_bytes)
     }
-}
-
-/// Fails if the saved state of a topic's tasks may not grow to `bytes`.
-pub(in crate::topic) fn check_saved_bytes(topic: &TopicName, bytes: usize) -> Result<(), Fault> {
-    if bytes <= SAVED_BYTES_MAX {
-        return Ok(());
-    }
-    Err(Fault::exhausted(format!(
-        "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of checkpoints and \
-         answers; make them smaller, or resume or cancel parked tasks",
-        SAVED_BYTES_MAX >> 20
-    )))
 }

@@ -78,7 +78,7 @@ impl TopicHandle {
         queue.visit_subscriptions(|_, progress| {
             let logs = &progress.tasks().logs;
             let unadopted = logs.first_logs(task).next().filter(|(offset, _)| *offset == task);
-            let log = unadopted.map(|(_, first)| &first.log).or(logs.get(task));
+            let log = unadopted.map(|(_, first)| first.log).or(logs.get(task));
             let chain = log.filter(|log| log.is_rewritten).and_then(|log| log.steps);
             first_record = first_record.or(chain.map(|chain| chain.oldest));
         });

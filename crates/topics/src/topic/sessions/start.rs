@@ -132,7 +132,7 @@ impl TopicHandle {
         if has_log {
             let mut bytes = FirstLog::SMALLEST_BYTES;
             log.visit_subscriptions(|_, progress| bytes += progress.tasks().limited_bytes());
-            check_saved_bytes(&topic.name, bytes)?;
+            check_saved_bytes(&self.0.deps, &topic.name, bytes)?;
             added_bytes += FirstLog::SMALLEST_BYTES;
         }
         // Nothing would release a reservation that follows the topic's deletion.

@@ -7,7 +7,8 @@ use crate::topic::reliable::subscription::ReliableSubscription;
 use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{LogDraft, TaskLog};
 use danube_core::delivery::{
-    EngineEvent, EventOutcome, ProgressRecord, ProgressStep, TaskDeliveryStatus, TaskPhase,
+    EngineEvent, EventOutcome, Progress, ProgressRecord, ProgressStep, TaskDeliveryStatus,
+    TaskPhase,
 };
 use danube_core::{Offset, SubscriptionId, Tick};
 
@@ -16,10 +17,9 @@ fn record(step: ProgressStep) -> ProgressRecord {
 }
 
 impl super::LogStaging {
-    /// Returns the journal records that restore the unclaimed signals, if there have been any.
-    pub(in crate::topic::reliable) fn restate(&self) -> impl Iterator<Item = ProgressRecord> {
-        let steps = self.has_had_unclaimed.then(|| self.unclaimed.snapshot_steps());
-        steps.into_iter().flatten().map(record)
+    /// Returns the unclaimed signals for a rewrite of all progress, if there have been any.
+    pub(in crate::topic::reliable) fn restate(&self) -> Option<(SubscriptionId, Progress)> {
+        self.has_had_unclaimed.then(|| (SubscriptionId::SIGNALS, self.unclaimed.clone()))
     }
 
     pub(in crate::topic::reliable) fn unclaimed_bytes(&self) -> usize {
@@ -33,7 +33,7 @@ impl super::LogStaging {
         status: &mut TaskDeliveryStatus,
     ) {
         if status.phase == TaskPhase::Waiting {
-            status.log = self.unclaimed.tasks().logs.get(task).copied().map(Box::new);
+            status.log = self.unclaimed.tasks().logs.get(task).map(Box::new);
         }
     }
 }
@@ -72,7 +72,7 @@ impl ReliableTopic {
         }
         let is_kept = missing.unsubscribed_status(task).phase == TaskPhase::Waiting;
         let current = self.staging().unclaimed.tasks().logs.get(task);
-        is_kept.then(|| LogDraft::new(task, current, None))
+        is_kept.then(|| LogDraft::new(task, current.as_ref(), None))
     }
 
     pub(super) fn commit_unclaimed(
@@ -83,7 +83,7 @@ impl ReliableTopic {
         if self.receivers().next().is_some() {
             return EventOutcome::Unchanged;
         }
-        let Some(steps) = commit(self.staging().unclaimed.tasks().logs.get(task)) else {
+        let Some(steps) = commit(self.staging().unclaimed.tasks().logs.get(task).as_ref()) else {
             return EventOutcome::Unchanged;
         };
         steps.into_iter().for_each(|step| self.record_unclaimed(step.into()));
@@ -101,9 +101,9 @@ impl ReliableTopic {
             return;
         }
         let logs = staging.unclaimed.tasks().logs.iter();
-        let inherit = |(offset, log): (Offset, &TaskLog)| EngineEvent::LogInherited {
+        let inherit = |(offset, log): (Offset, TaskLog)| EngineEvent::LogInherited {
             offset,
-            log: Box::new(*log),
+            log: Box::new(log),
         };
         let events: Vec<_> = logs.map(inherit).collect();
         let handovers = Vec::from_iter(staging.unclaimed.tasks().logs.handover_steps());

@@ -54,13 +54,20 @@ impl ReliableSubscription {
         self.kind = kind;
         self.bodies.clear();
         let EngineConfig {
-            policy, queue, records_end_reasons, outcome_records, state_limit, ..
+            policy,
+            queue,
+            records_end_reasons,
+            outcome_records,
+            state_limit,
+            many_waits,
+            ..
         } = self.engine.config().clone();
         let config = EngineConfig {
             queue,
             records_end_reasons,
             outcome_records,
             state_limit,
+            many_waits,
             ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();
@@ -70,11 +77,13 @@ impl ReliableSubscription {
             self.engine.report_attempts();
         }
         self.reorders = false;
+        self.begin_reload(turn);
         self.apply_queue_policy(turn);
         let rate = turn.topic.limit(Limit::MaxSubscriptionDispatchRate);
         self.set_rate(turn, rate);
         let cancelled = std::mem::take(&mut self.cancelled);
         self.cancel(turn, &cancelled, |_, _| ());
+        self.continue_reload(turn);
     }
 
     /// Opens a delivery stream for the consumer and ends its previous stream, if any.

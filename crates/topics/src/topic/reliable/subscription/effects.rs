@@ -14,6 +14,9 @@ use danube_core::{ConsumerId, Fault, Offset, WallMs};
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
 
+/// The capacity that the buffer of effects keeps after a step that has ended very many tasks.
+const RETAINED_EFFECTS: usize = 65_536;
+
 impl ReliableSubscription {
     pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
         if !effects.is_empty() {
@@ -26,6 +29,7 @@ impl ReliableSubscription {
             for effect in effects.drain(..) {
                 self.perform(turn, effect, &mut wall);
             }
+            effects.shrink_to(RETAINED_EFFECTS);
         }
         EFFECTS.set(effects);
         if !self.filled.is_empty() {
@@ -117,6 +121,7 @@ impl ReliableSubscription {
         };
         self.traced.begin(&turn.topic.name, &self.name, offset, attempt, body);
         let saved = self.engine.progress().tasks().saved.get(&offset);
+        let saved = saved.as_ref();
         if let Some(timer) = &mut self.timer
             && attempt == 1
             && saved.is_none()
@@ -135,7 +140,7 @@ impl ReliableSubscription {
             || body.clone(),
             |saved| tasks::with_saved(turn.topic, offset, body, saved),
         );
-        if let Some(steps) = self.engine.task_log(offset).and_then(|log| log.steps.as_ref()) {
+        if let Some(steps) = self.engine.task_log(offset).and_then(|log| log.steps) {
             record = record.with_steps(steps.len);
         }
         let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
@@ -187,8 +192,8 @@ impl ReliableSubscription {
             reason,
             target: self.engine.config().policy.dead_letter_topic.clone(),
             body: body.clone(),
-            saved: self.engine.progress().tasks().saved.get(&offset).cloned(),
-            log: self.engine.task_log(offset).copied().map(Box::new),
+            saved: self.engine.progress().tasks().saved.get(&offset),
+            log: self.engine.task_log(offset).map(Box::new),
             steps_copy: None,
             deferred: self
                 .engine

@@ -116,7 +116,7 @@ impl ReliableSubscription {
         let saved = self.engine.progress().tasks().saved.get(&offset);
         // The answer of a waiting task is that of an earlier park.
         let saved = saved.filter(|_| !self.engine.is_waiting(offset));
-        let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = saved else {
+        let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = &saved else {
             return Arc::default();
         };
         match (answer::decode(given).filter(|_| *is_yes_or_no), str::from_utf8(given)) {

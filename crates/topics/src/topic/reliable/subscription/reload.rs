@@ -2,20 +2,26 @@
 //! their ancestors, and their [summaries](super::summaries).
 //!
 //! A worker can settle such a task, and a client can cancel its parent, before any consumer makes
-//! the subscription read its log.
+//! the subscription read its log. If very many tasks wait, they are read in the background.
 
 use super::{ReliableSubscription, Turn, summaries};
 use crate::topic::FeatureMark;
 use crate::topic::reliable::Completion;
 use danube_core::Offset;
+use danube_core::delivery::Progress;
 use danube_store::{ReadBatch, ReadError, ReadLimit};
 use danube_wire::record::Record;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The range of offsets that one read covers, and its size.
 const READ_SPAN: u64 = 256;
 const READ_BYTES: usize = 256 << 10;
+/// The number of tasks that are taken from the progress at a time.
+const LISTED_TASKS: usize = 1_024;
+/// With more tasks to read than this, requests wait only for the leased ones.
+const AWAITED_TASKS: usize = 65_536;
 
 /// The started tasks whose messages are still to be read.
 #[derive(Default)]
@@ -25,6 +31,11 @@ pub(super) struct Reload {
     others: BTreeSet<Offset>,
     /// Added since the current read began.
     added: BTreeSet<Offset>,
+    /// The offsets whose tasks have yet to be added to `others`.
+    unlisted: Range<Offset>,
+    /// Whether that includes the delayed tasks that the engine passes over, for their ancestors.
+    lists_delayed: bool,
+    is_in_background: bool,
     is_reading: bool,
 }
 
@@ -32,21 +43,53 @@ impl Reload {
     fn current(&mut self) -> &mut BTreeSet<Offset> {
         if self.leased.is_empty() { &mut self.others } else { &mut self.leased }
     }
+
+    /// Lists the next tasks once the previous ones have been read.
+    fn refill(&mut self, progress: &Progress) {
+        while self.others.is_empty() && !self.unlisted.is_empty() {
+            self.others.extend(progress.interrupted_in(self.unlisted.clone(), LISTED_TASKS));
+            if self.lists_delayed {
+                let delayed = progress.tasks().due_times.range(self.unlisted.clone());
+                self.others.extend(delayed.map(|(task, _)| *task).take(LISTED_TASKS));
+            }
+            let last = self.others.iter().nth(LISTED_TASKS - 1);
+            self.unlisted.start = last.map_or(self.unlisted.end, |last| last.next());
+            self.others.retain(|task| *task < self.unlisted.start && !self.leased.contains(task));
+        }
+        self.others.extend(std::mem::take(&mut self.added));
+    }
+
+    fn holds_requests(&self) -> bool {
+        self.is_reading && (!self.is_in_background || !self.leased.is_empty())
+    }
 }
 
 impl ReliableSubscription {
     /// Call this for a new engine, before it gets its queue policy.
     pub(in crate::topic::reliable) fn begin_reload(&mut self, turn: &Turn<'_>) {
-        let leased: BTreeSet<_> = self.engine.progress().tasks().leases.keys().copied().collect();
-        let mut others = BTreeSet::new();
-        let tasks = self.engine.progress().tasks();
-        let has_state = !tasks.saved.is_empty() || tasks.logs.iter().next().is_some();
-        if has_state || self.engine.has_had_workers() || turn.signals.has(FeatureMark::Trees) {
-            others = &self.engine.interrupted_tasks() - &leased;
+        let progress = self.engine.progress();
+        let tasks = progress.tasks();
+        let has_trees = turn.signals.has(FeatureMark::Trees);
+        let mut others = tasks.saved.len().max(tasks.logs.task_count());
+        if others > 0 || self.engine.has_had_workers() || has_trees {
+            others = others.max(progress.failure_totals().messages);
         }
-        if !leased.is_empty() || !others.is_empty() {
-            self.reload = Some(Box::new(Reload { leased, others, ..Reload::default() }));
+        if has_trees {
+            others += tasks.due_times.len();
         }
+        if others == 0 && tasks.leases.is_empty() {
+            return;
+        }
+        // The previous engine's reload may have a read in progress.
+        let reload = self.reload.get_or_insert_with(|| {
+            let leased = tasks.leases.keys().copied().collect();
+            Box::new(Reload { leased, ..Reload::default() })
+        });
+        if others > 0 {
+            reload.unlisted = progress.cursor()..self.engine.tail();
+        }
+        reload.lists_delayed = has_trees;
+        reload.is_in_background = others > AWAITED_TASKS;
     }
 
     /// Reads a task that was parked or signalled while it was delayed or unread, as the next load
@@ -54,7 +97,7 @@ impl ReliableSubscription {
     pub(super) fn read_if_unknown(&mut self, turn: &mut Turn<'_>, offset: Offset) {
         let is_known = self.engine.is_tracked(offset)
             || self.bodies.get(offset).is_some()
-            || self.summaries.contains_key(&offset);
+            || self.summaries.contains(offset);
         if !is_known && !self.engine.progress().is_finished(offset) {
             self.reload.get_or_insert_default().added.insert(offset);
             self.continue_reload(turn);
@@ -64,7 +107,7 @@ impl ReliableSubscription {
     /// Starts the next read unless one is in progress, or ends the reload.
     pub(in crate::topic::reliable) fn continue_reload(&mut self, turn: &mut Turn<'_>) {
         let Some(reload) = self.reload.as_mut().filter(|reload| !reload.is_reading) else { return };
-        reload.others.extend(std::mem::take(&mut reload.added));
+        reload.refill(self.engine.progress());
         let Some(&from) = reload.current().first() else {
             self.reload = None;
             return self.apply_queue_policy(turn);
@@ -120,7 +163,7 @@ impl ReliableSubscription {
             return None;
         }
         if self.engine.is_tracked(offset) || summaries::has_state(&self.engine, offset) {
-            self.summaries.insert(offset, summaries::encode(record));
+            self.summaries.insert(offset, record);
         }
         let mut view = None;
         let task = self.task(record, turn, &mut view)?;
@@ -133,7 +176,37 @@ impl ReliableSubscription {
     pub(in crate::topic::reliable) fn is_reloading(&self) -> bool {
         // Those two hold a fetch back until a later turn.
         let is_held = self.awaits_replication || self.expiry.is_some();
-        self.reload.as_ref().is_some_and(|reload| reload.is_reading)
+        self.reload.as_ref().is_some_and(|reload| reload.holds_requests())
             || (self.engine.is_reading() && self.engine.reads_unattended() && !is_held)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::WallMs;
+    use danube_core::delivery::records::{SavedTaskState, TaskStep};
+
+    #[test]
+    fn every_task_is_listed_once_in_bounded_parts() {
+        let mut progress = Progress::default();
+        let all = Vec::from_iter((0..5_000).map(Offset));
+        for &task in &all {
+            let step = match task.0 % 7 {
+                0 => TaskStep::RetriesAt(task, WallMs(1)),
+                1 => TaskStep::Logged(task, Box::default()),
+                _ => TaskStep::Saved(task, SavedTaskState::default()),
+            };
+            progress.apply(&step.into());
+        }
+        let unlisted = Offset(0)..Offset(9_000);
+        let mut reload = Reload { unlisted, lists_delayed: true, ..Reload::default() };
+        let mut listed = Vec::new();
+        while !reload.unlisted.is_empty() {
+            reload.refill(&progress);
+            assert!(reload.others.len() <= LISTED_TASKS);
+            listed.extend(std::mem::take(&mut reload.others));
+        }
+        assert_eq!(listed, all);
     }
 }

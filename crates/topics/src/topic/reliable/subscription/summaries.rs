@@ -5,7 +5,9 @@
 
 use super::{ReliableSubscription, Turn};
 use danube_core::Offset;
-use danube_core::delivery::{DeliveryEngine, StateLimit};
+use danube_core::chunk_map::ChunkMap;
+use danube_core::delivery::{DeliveryEngine, Progress, StateLimit};
+use danube_core::lazy_box::SharedDefault;
 use danube_core::task::{KEY_LEN_MAX, attribute, lineage};
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::record::Record;
@@ -47,20 +49,67 @@ fn other_ancestors(body: &Record) -> String {
     Vec::from_iter(lineage::ids(&listed).filter(|id| !named.contains(&Some(id)))).join(" ")
 }
 
-/// Encodes the summary of a message, which makes it several times smaller.
-pub(super) fn encode(body: &Record) -> Box<[u8]> {
-    summarize(body).encode_to_vec().into()
+/// The summaries of one subscription. Some of their tasks may have finished.
+#[derive(Default)]
+pub(super) struct Summaries {
+    /// Encoded, which makes them several times smaller.
+    by_task: ChunkMap<Offset, Box<[u8]>>,
+    bytes: usize,
+    /// The [`Progress::finished_count`] at the last pruning.
+    pruned_at: u64,
+}
+
+impl SharedDefault for Summaries {
+    fn shared_default() -> &'static Summaries {
+        static EMPTY: Summaries = Summaries { by_task: ChunkMap::new(), bytes: 0, pruned_at: 0 };
+        &EMPTY
+    }
+}
+
+impl Summaries {
+    pub(super) fn contains(&self, task: Offset) -> bool {
+        self.by_task.contains_key(&task)
+    }
+
+    fn get(&self, task: Offset) -> Option<TaskEvent> {
+        TaskEvent::decode(&**self.by_task.get(&task)?).ok()
+    }
+
+    pub(super) fn insert(&mut self, task: Offset, body: &Record) {
+        let summary = summarize(body).encode_to_vec();
+        self.bytes += ENTRY_BYTES + summary.len();
+        if let Some(replaced) = self.by_task.insert(task, summary.into()) {
+            self.bytes -= ENTRY_BYTES + replaced.len();
+        }
+    }
+
+    /// Drops the summaries of finished tasks.
+    pub(super) fn prune(&mut self, progress: &Progress) {
+        let tasks = self.by_task.keys().copied();
+        for task in Vec::from_iter(tasks.filter(|task| progress.is_finished(*task))) {
+            self.bytes -= self.by_task.remove(&task).map_or(0, |old| ENTRY_BYTES + old.len());
+        }
+        self.pruned_at = progress.finished_count();
+    }
+
+    /// Returns whether the summaries are few, or an eighth of them may be of finished tasks.
+    fn is_worth_pruning(&self, progress: &Progress) -> bool {
+        let len = self.by_task.len();
+        len <= 2 * UNLEASED_SUMMARIES
+            || progress.finished_count().abs_diff(self.pruned_at) >= len as u64 / 8
+    }
 }
 
 /// Returns whether a task was parked, or has a checkpoint or a log.
 pub(super) fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
-    engine.progress().tasks().saved.contains_key(&offset) || engine.task_log(offset).is_some()
+    let tasks = engine.progress().tasks();
+    tasks.saved.contains_key(&offset) || tasks.logs.contains(offset)
 }
 
 impl ReliableSubscription {
     /// Returns an event with what is known of the message at `offset`.
     pub(super) fn summary(&self, offset: Offset) -> TaskEvent {
-        let kept = || TaskEvent::decode(&**self.summaries.get(&offset)?).ok();
+        let kept = || self.summaries.get(offset);
         self.bodies.get(offset).map(summarize).or_else(kept).unwrap_or_default()
     }
 
@@ -68,11 +117,11 @@ impl ReliableSubscription {
     pub(super) fn evict(&mut self, turn: &Turn<'_>, offset: Offset) {
         let has_room = (self.engine.has_had_workers() || turn.history.is_kept())
             && self.engine.config().state_limit == StateLimit::None
-            && self.summaries.len() < UNLEASED_SUMMARIES;
+            && self.summaries.by_task.len() < UNLEASED_SUMMARIES;
         if (has_room || self.engine.lease(offset).is_some() || has_state(&self.engine, offset))
             && let Some(body) = self.bodies.get(offset)
         {
-            self.summaries.insert(offset, encode(body));
+            self.summaries.insert(offset, body);
         }
         self.bodies.remove(offset);
     }
@@ -88,7 +137,10 @@ impl ReliableSubscription {
 
     /// Drops the summaries that are no longer needed, and returns the memory of the others.
     pub(in crate::topic::reliable) fn prune_summaries(&mut self) -> u64 {
-        self.summaries.retain(|offset, _| !self.engine.progress().is_finished(*offset));
-        self.summaries.values().map(|summary| (ENTRY_BYTES + summary.len()) as u64).sum()
+        let Some(summaries) = self.summaries.allocated_mut() else { return 0 };
+        if summaries.is_worth_pruning(self.engine.progress()) {
+            summaries.prune(self.engine.progress());
+        }
+        summaries.bytes as u64
     }
 }

@@ -1,0 +1,102 @@
+//! Lets a restarted subscription pass over its waiting tasks without reading their messages.
+//!
+//! The journal has the park of a task that waits for its step log. Once many tasks wait, the
+//! delivery times of further ones are journaled too. Such a task becomes
+//! [deferred](super::deferred) directly, and is read when its wait ends. Its lineage is left to the
+//! [driver](super::unattended).
+//!
+//! Invariant: a task is passed over only if it has been read before, so that it is deduplicated,
+//! and if it cannot expire.
+
+use super::deferred::DEFERRED_MAX;
+use super::records::TaskStep;
+use super::{DeliveryEngine, EngineEffect, Progress};
+use crate::ids::{Offset, WallMs};
+use crate::task::TaskOptions;
+
+/// The broker's value of [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
+pub const MANY_WAITS: u32 = 4_096;
+/// A delivery time that is nearer than this is not worth a journal record, in milliseconds.
+const JOURNALED_DELAY_MS_MIN: u64 = 10_000;
+
+struct KnownWait {
+    task: Offset,
+    until: Option<WallMs>,
+}
+
+impl Progress {
+    /// Returns the journaled delivery time of a delayed task.
+    pub(super) fn delivery_time(&self, task: Offset) -> Option<WallMs> {
+        self.tasks().due_times.get(&task).copied().filter(|_| self.attempts(task).is_none())
+    }
+
+    /// Returns the unfinished tasks from `first` on, for as long as each is known to wait at `now`.
+    fn known_waits(&self, first: Offset, now: WallMs) -> impl Iterator<Item = KnownWait> {
+        let tasks = self.tasks();
+        let mut next = self.first_unfinished(first);
+        let mut finished = self.finished_from(next).peekable();
+        let mut saved = tasks.saved.step_waits(next).peekable();
+        let mut due_times = tasks.due_times.range(next..).peekable();
+        std::iter::from_fn(move || {
+            let task = finished.next_if(|(first, _)| *first == next).map_or(next, |(_, end)| end);
+            next = task.next();
+            let park = saved.next_if(|(other, _)| *other == task).and_then(|(_, park)| park);
+            let until = match (park, due_times.next_if(|(other, _)| **other == task)) {
+                (Some(park), _) => park.until,
+                (None, Some((_, at))) if self.attempts(task).is_none() => Some(*at),
+                (None, _) => return None,
+            };
+            let waits = until.is_none_or(|until| now < until) && !tasks.leases.contains_key(&task);
+            waits.then_some(KnownWait { task, until })
+        })
+    }
+}
+
+impl DeliveryEngine {
+    /// Changes [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
+    pub fn set_many_waits(&mut self, many_waits: Option<u32>) {
+        self.config.many_waits = many_waits;
+    }
+
+    /// Journals the delivery time of a task that was just deferred, if many others wait.
+    pub(super) fn record_delivery_time(
+        &mut self,
+        offset: Offset,
+        task: &TaskOptions,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let Some(at) = task.deliver_at.filter(|_| task.expires_at.is_none()) else { return };
+        if self.config.are_many_waits(self.deferred.len())
+            && at.0.saturating_sub(self.clock.1.0) >= JOURNALED_DELAY_MS_MIN
+            && !self.is_state_limited()
+            && self.progress.attempts(offset).is_none()
+            && self.progress.delivery_time(offset).is_none()
+        {
+            self.record(TaskStep::RetriesAt(offset, at).into(), out);
+        }
+    }
+
+    /// Moves the read position past the tasks that are known to wait, and starts their timers.
+    #[inline]
+    pub(super) fn pass_known_waits(&mut self) {
+        if self.first_tail <= self.reader.next() || !self.reader.is_idle() {
+            return;
+        }
+        let tasks = self.progress.tasks();
+        if !self.config.are_many_waits(tasks.saved.len() + tasks.due_times.len())
+            || !self.members.any_open()
+        {
+            return;
+        }
+        for KnownWait { task, until } in self.progress.known_waits(self.reader.next(), self.clock.1)
+        {
+            if self.first_tail <= task || self.deferred.len() >= DEFERRED_MAX {
+                return;
+            }
+            if let Some(until) = until {
+                self.deferred.defer_until(until, task);
+            }
+            self.reader.seek(task.next());
+        }
+    }
+}

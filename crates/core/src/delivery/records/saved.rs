@@ -1,0 +1,172 @@
+//! The checkpoints, status texts and parks of a subscription's unfinished tasks.
+//!
+//! A task that waits for its step log usually has nothing but its park, and then takes 48 bytes.
+
+use super::{Hold, ParkState, SavedTaskState};
+use crate::chunk_map::{ChunkMap, ChunkSummary};
+use crate::ids::Offset;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Entry {
+    /// All other fields have their defaults.
+    OnlyPark(Option<ParkState>),
+    Full(Arc<SavedTaskState>),
+}
+
+const _: () = assert!(size_of::<Entry>() <= 40);
+
+impl Entry {
+    fn pack(state: SavedTaskState) -> Entry {
+        let SavedTaskState { reported, status, checkpoint, answer, is_yes_or_no, hold, parked: _ } =
+            &state;
+        let has_report = reported.0 > 0 || !status.is_empty() || !checkpoint.is_empty();
+        if has_report || answer.is_some() || *is_yes_or_no || hold.is_some() {
+            Entry::Full(Arc::new(state))
+        } else {
+            Entry::OnlyPark(state.parked)
+        }
+    }
+
+    fn unpack(&self) -> SavedTaskState {
+        match self {
+            Entry::OnlyPark(parked) => {
+                SavedTaskState { parked: parked.clone(), ..SavedTaskState::default() }
+            }
+            Entry::Full(state) => SavedTaskState::clone(state),
+        }
+    }
+
+    fn parked(&self) -> Option<&ParkState> {
+        match self {
+            Entry::OnlyPark(parked) => parked.as_ref(),
+            Entry::Full(state) => state.parked.as_ref(),
+        }
+    }
+
+    fn step_wait(&self) -> Option<&ParkState> {
+        match self {
+            // Every other park stores a default answer.
+            Entry::Full(state) if state.answer.is_some() || state.hold.is_some() => None,
+            _ => self.parked(),
+        }
+    }
+
+    fn hold(&self) -> Option<&Hold> {
+        match self {
+            Entry::OnlyPark(_) => None,
+            Entry::Full(state) => state.hold.as_deref(),
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Summary {
+    has_holds: bool,
+}
+
+impl ChunkSummary<Offset, Entry> for Summary {
+    fn of(entries: &[(Offset, Entry)]) -> Summary {
+        Summary { has_holds: entries.iter().any(|(_, entry)| entry.hold().is_some()) }
+    }
+}
+
+/// Maps unfinished tasks to their [`SavedTaskState`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SavedTasks {
+    entries: ChunkMap<Offset, Entry, Summary>,
+    bytes: usize,
+}
+
+impl SavedTasks {
+    pub(super) const EMPTY: SavedTasks = SavedTasks { entries: ChunkMap::new(), bytes: 0 };
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns their approximate size in the journal.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    pub fn contains_key(&self, task: &Offset) -> bool {
+        self.entries.contains_key(task)
+    }
+
+    #[inline]
+    pub fn get(&self, task: &Offset) -> Option<SavedTaskState> {
+        self.entries.get(task).map(Entry::unpack)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Offset, SavedTaskState)> {
+        self.entries.iter().map(|(task, entry)| (*task, entry.unpack()))
+    }
+
+    pub fn tasks_in(&self, range: impl RangeBounds<Offset>) -> impl Iterator<Item = Offset> {
+        self.entries.range(range).map(|(task, _)| *task)
+    }
+
+    /// Returns the parked tasks, including those whose timeout has passed.
+    pub fn parks(&self) -> impl Iterator<Item = (Offset, &ParkState)> {
+        self.entries.iter().filter_map(|(task, entry)| Some((*task, entry.parked()?)))
+    }
+
+    /// Returns the tasks from `first` on. Each comes with its park if it waits for its step log, is
+    /// not held, and has never been parked for an answer.
+    pub(in crate::delivery) fn step_waits(
+        &self,
+        first: Offset,
+    ) -> impl Iterator<Item = (Offset, Option<&ParkState>)> {
+        self.entries.range(first..).map(|(task, entry)| (*task, entry.step_wait()))
+    }
+
+    #[inline]
+    pub(super) fn parked(&self, task: Offset) -> Option<&ParkState> {
+        self.entries.get(&task)?.parked()
+    }
+
+    #[inline]
+    pub(in crate::delivery) fn hold(&self, task: Offset) -> Option<&Hold> {
+        self.entries.get(&task)?.hold()
+    }
+
+    pub(in crate::delivery) fn holds(&self) -> impl Iterator<Item = (Offset, &Hold)> {
+        self.entries
+            .summarized()
+            .filter(|(summary, _)| summary.has_holds)
+            .flat_map(|(_, entries)| entries)
+            .filter_map(|(task, entry)| Some((*task, entry.hold()?)))
+    }
+
+    pub(super) fn set(&mut self, task: Offset, mut state: SavedTaskState) {
+        if let Some(park) = &mut state.parked {
+            self.share_reason(task, park);
+        }
+        self.bytes += state.bytes();
+        if let Some(replaced) = self.entries.insert(task, Entry::pack(state)) {
+            self.bytes -= replaced.unpack().bytes();
+        }
+    }
+
+    /// Lets `park` use the text of a preceding task that waits for the same reason.
+    fn share_reason(&self, task: Offset, park: &mut ParkState) {
+        const COMPARED_TASKS: usize = 4;
+        let preceding = self.entries.range(..task).rev().take(COMPARED_TASKS);
+        let mut parks = preceding.filter_map(|(_, entry)| entry.parked());
+        if let Some(same) = parks.find(|other| other.reason == park.reason) {
+            park.reason = Arc::clone(&same.reason);
+        }
+    }
+
+    #[inline]
+    pub(super) fn finish(&mut self, first: Offset, end: Offset) {
+        self.entries.remove_range(first, end, |entry| self.bytes -= entry.unpack().bytes());
+    }
+}

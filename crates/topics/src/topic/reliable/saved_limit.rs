@@ -1,0 +1,66 @@
+//! The limit on the saved state of a partition's tasks, which depends on the format level.
+
+use crate::topic::TopicDeps;
+use danube_catalog::WORKFLOWS_LEVEL;
+use danube_core::delivery::MANY_WAITS;
+use danube_core::{Fault, TopicName};
+
+/// Maximum total size of the checkpoints, resume answers, park reasons and heads of logs of a
+/// partition's unfinished tasks, in bytes.
+const SAVED_BYTES_MAX: usize = 512 << 20;
+/// The same while a broker of an earlier release may get that state, in one journal frame.
+const UNFINALIZED_SAVED_BYTES_MAX: usize = 16 << 20;
+
+fn allows_large_state(deps: &TopicDeps) -> bool {
+    deps.catalog.view().accepts_level(WORKFLOWS_LEVEL)
+}
+
+/// Returns the engine's setting of this name.
+pub(super) fn many_waits(deps: &TopicDeps) -> Option<u32> {
+    allows_large_state(deps).then_some(MANY_WAITS)
+}
+
+/// Fails if the saved state of a partition's tasks may not grow to `bytes`.
+pub(in crate::topic) fn check_saved_bytes(
+    deps: &TopicDeps,
+    topic: &TopicName,
+    bytes: usize,
+) -> Result<(), Fault> {
+    check(topic, bytes, allows_large_state(deps))
+}
+
+fn check(topic: &TopicName, bytes: usize, allows_large_state: bool) -> Result<(), Fault> {
+    let (bytes_max, way_to_more) = if allows_large_state {
+        (SAVED_BYTES_MAX, "spread the tasks over more partitions or queues")
+    } else {
+        (UNFINALIZED_SAVED_BYTES_MAX, "raise the limit with `danube ctl cluster finalize-upgrade`")
+    };
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    Err(Fault::exhausted(format!(
+        "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of saved state, \
+         in which a waiting task takes about 240 bytes besides its checkpoint and answer; \
+         {way_to_more}, let tasks finish or cancel them, or store large checkpoints elsewhere",
+        bytes_max >> 20
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::FaultKind;
+
+    #[test]
+    fn each_format_level_has_its_limit_and_its_advice() {
+        let topic = TopicName::parse("/default/jobs").unwrap();
+        for (is_finalized, bytes_max, advice) in
+            [(false, 16 << 20, "finalize-upgrade"), (true, 512 << 20, "more partitions")]
+        {
+            assert_eq!(check(&topic, bytes_max, is_finalized), Ok(()));
+            let refusal = check(&topic, bytes_max + 1, is_finalized).unwrap_err();
+            assert_eq!(refusal.kind, FaultKind::Exhausted);
+            assert!(refusal.message.contains(advice), "{refusal}");
+        }
+    }
+}
