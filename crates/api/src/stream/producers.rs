@@ -63,7 +63,7 @@ pub(super) struct SessionProducer {
     pending: Arc<AtomicU32>,
     rejected: RejectedSequences,
     /// The cache lines to prefetch when publishing a batch.
-    footprint: Footprint,
+    footprint: Footprint<7>,
     _member: Permit,
 }
 

@@ -215,10 +215,16 @@ impl TopicHandle {
     }
 
     /// Returns the cache lines to prefetch for a publish.
-    pub fn lines(&self) -> [CacheLines; 3] {
+    pub fn lines(&self) -> [CacheLines; 5] {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
-        [CacheLines::shared(shared), CacheLines::of(&*shared.topic), log]
+        [
+            CacheLines::shared(shared),
+            CacheLines::of(&*shared.topic),
+            CacheLines::of(shared.topic.name.as_str()),
+            CacheLines::of(&shared.signals.offer),
+            log,
+        ]
     }
 
     /// Admits `bytes` of new messages if the disks have the space. The audit log is exempt, because
