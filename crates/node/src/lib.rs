@@ -11,6 +11,7 @@ mod change_turns;
 pub mod data_dir;
 pub mod fault_points;
 mod options;
+mod progress_files;
 mod proposal;
 mod rejoin;
 pub mod set_aside;

@@ -5,6 +5,7 @@
 
 use crate::CatalogClient;
 use crate::options::StorageOptions;
+use crate::progress_files;
 use crate::storage::RemoteStorage;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Wal;
@@ -45,6 +46,10 @@ pub fn start(
     // again.
     let mut settings = state.apply_settings(tuner);
     let tuner = Arc::downgrade(tuner);
+    let running = tuner.clone();
+    progress_files::allow_at_level(move || {
+        running.upgrade().map(|tuner| (tuner.catalog.clone(), Arc::clone(&tuner.store)))
+    });
     tokio::spawn(async move {
         loop {
             let has_changed =
@@ -55,10 +60,7 @@ pub fn start(
             let (Some(tuner), Ok(_)) = (tuner.upgrade(), revisions.has_changed()) else {
                 return;
             };
-            // Computing the log's statistics can be slow with many topics.
-            let checked = tokio::task::spawn_blocking(move || (state.check(&tuner), state));
-            let Ok(checked) = checked.await else { return };
-            (settings, state) = checked;
+            settings = state.check(&tuner);
         }
     });
     rx

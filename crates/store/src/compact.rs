@@ -4,7 +4,7 @@
 //! Invariant: a file is deleted only after a checkpoint that does not list it is durable.
 
 use crate::error::MaintenanceError;
-use crate::format::header::file_number;
+use crate::format::header::{file_number, is_progress_file};
 use crate::journal::space::{ensure_reserve_file, reserve_bytes};
 use crate::options::clock::RetentionClock;
 use crate::options::space_limits::Reclaim;
@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-mod adopt;
+pub(crate) mod adopt;
 pub(crate) mod checkpoint;
 mod decide;
 mod limits;
+mod progress;
 mod release;
 mod retained;
 mod rewrite;
@@ -31,11 +32,16 @@ mod throttle;
 mod trim;
 
 use decide::{CompactionRules, SegmentUsage, plan_compaction};
+use progress::ProgressFiles;
 use retained::{RetainedOffsets, reclaimable_bytes};
 use throttle::CompactionThrottle;
 pub(crate) use throttle::flush;
 
-/// Maximum interval between two retention checks.
+/// How many topics the retention checks visit in a second, on average. With more, they are rarer.
+const VISITS_PER_SECOND: usize = 2_000;
+/// The number of ranges of acknowledged messages that cost as much as a visit to a topic.
+const RANGES_PER_VISIT: usize = 32;
+/// Interval between the retention checks of an idle log, unless they must be rarer.
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of journal files that one maintenance round seals, and of compacted files that it
 /// writes. Short rounds free disk space sooner.
@@ -87,6 +93,9 @@ pub(crate) struct Compactor {
     /// Total number of frames that had been written at the last retention check, and the time of
     /// that check.
     last_retention_check: (u64, Tick),
+    /// Number of ranges of acknowledged messages that the last retention check has read.
+    ranges_checked: usize,
+    progress: ProgressFiles,
     /// Size of the newest checkpoint in bytes.
     checkpoint_bytes: u64,
     /// Whether the last maintenance pass ran out of disk space.
@@ -126,6 +135,8 @@ impl Compactor {
             dirty: false,
             has_more: true,
             last_retention_check: (0, Tick(0)),
+            ranges_checked: 0,
+            progress: ProgressFiles::default(),
             checkpoint_bytes: 0,
             out_of_space: false,
             rounds_to_skip: 0,
@@ -168,23 +179,32 @@ impl Compactor {
         result
     }
 
-    /// Returns whether a maintenance round can be skipped: no work is pending, nothing was written
-    /// since the last retention check, and that check is recent.
+    /// Returns whether a maintenance round can be skipped: no work is pending, and no retention
+    /// check is due. A write or a deletion calls for one, but not before its pause has ended.
     fn is_idle(&mut self) -> bool {
         let SharedLog { options, counters, has_deleted, space, .. } = &*self.shared;
         let frames = counters.frames.load(Relaxed);
         let now = options.clock.tick();
         let last = std::mem::replace(&mut self.last_retention_check, (frames, now));
         let interval_ms = u64::try_from(RETENTION_CHECK_INTERVAL.as_millis()).unwrap_or(u64::MAX);
-        let is_idle = last.0 == frames
-            && now < last.1.after_ms(interval_ms)
-            && !(self.dirty || self.has_more || has_deleted.load(Relaxed))
-            && !space.has_obsolete()
-            && self.full_files().is_empty();
+        let is_wanted =
+            last.0 != frames || now >= last.1.after_ms(interval_ms) || has_deleted.load(Relaxed);
+        let is_due = is_wanted && now >= last.1.after_ms(self.retention_pause_ms());
+        let has_work = is_due || self.dirty || self.has_more || space.has_obsolete();
+        let is_idle = !has_work && self.full_files().is_empty();
         if is_idle {
             self.last_retention_check = last;
         }
         is_idle
+    }
+
+    /// Returns the time between retention checks that keeps their cost per second constant.
+    fn retention_pause_ms(&self) -> u64 {
+        if self.shared.space.is_full() || self.reclaim() == Reclaim::Urgently {
+            return 0;
+        }
+        let visits = self.shared.topics.read().len() + self.ranges_checked / RANGES_PER_VISIT;
+        (visits / VISITS_PER_SECOND) as u64 * 1_000
     }
 
     /// Seals all full journal files, without any other maintenance.
@@ -213,7 +233,9 @@ impl Compactor {
         if !self.out_of_space && !self.shared.space.is_full() {
             ensure_reserve_file(&self.shared);
             let SharedLog { disk, options, .. } = &*self.shared;
-            checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes);
+            // Without space for a progress file, a checkpoint has the newest records of the chains.
+            let tails = self.progress.chained_bytes.min(options.file_bytes_max / 2);
+            checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes + tails);
         }
         self.trim_spares();
         if result.is_ok() && !self.out_of_space && !is_urgent {
@@ -237,7 +259,8 @@ impl Compactor {
         let usage = self.segment_usage(Some(now));
         let (groups, waiting) = plan_compaction(&usage, &self.rules());
         self.pending_compaction = waiting;
-        let groups = self.within_limits(groups, &usage);
+        let groups =
+            if self.may_compact() { self.within_limits(groups, &usage) } else { Vec::new() };
         self.roll_if_mostly_dead(now);
         if self.dirty && !groups.is_empty() {
             // Checkpoint first: the files that it frees may provide the space that compaction
@@ -250,6 +273,9 @@ impl Compactor {
         }
         let mut rewritten = Ok(());
         for group in groups.iter().take(files_max) {
+            if !self.may_compact() {
+                break;
+            }
             let outcome = self.rewrite(group, now);
             // If the disk is full, try the next group, which may need less space.
             if !self.out_of_space {
@@ -263,6 +289,11 @@ impl Compactor {
         }
         self.has_more = has_more || rewritten.is_err();
         rewritten
+    }
+
+    fn may_compact(&self) -> bool {
+        let SharedLog { tuned, wake, .. } = &*self.shared;
+        !wake.is_closed() && (!tuned.postpones_compaction.load(Relaxed) || self.rules().is_full)
     }
 
     fn rules(&self) -> CompactionRules {
@@ -288,6 +319,8 @@ impl Compactor {
             (*file, SegmentUsage { file: *file, written: *written, ..SegmentUsage::default() })
         });
         let mut usage: BTreeMap<u64, SegmentUsage> = segments.collect();
+        let mut segment_bytes = 0;
+        self.ranges_checked = 0;
         for topic in self.shared.all_topics() {
             let mut state = topic.state.lock();
             let is_damaged = state.damage.is_some();
@@ -304,7 +337,10 @@ impl Compactor {
                 state.extents.retain(|extent| !retained.can_drop(extent));
                 self.dirty |= state.extents.len() < before;
             }
-            for extent in &state.extents {
+            let extents = state.extents.clone();
+            drop(state);
+            for extent in &extents {
+                segment_bytes += extent.bytes;
                 let Some(file) = usage.get_mut(&extent.file) else { continue };
                 file.live +=
                     retained.as_ref().map_or(extent.bytes, |retained| retained.live_bytes(extent));
@@ -313,7 +349,9 @@ impl Compactor {
                 file.lacks_index |= extent.entries == 0;
                 file.is_damaged |= is_damaged;
             }
+            self.ranges_checked += retained.map_or(0, |retained| retained.ranges_read());
         }
+        self.shared.counters.segment_bytes.store(segment_bytes, Relaxed);
         usage.into_values().collect()
     }
 
@@ -337,7 +375,8 @@ impl Compactor {
         let waiting =
             self.pending_compaction.iter().filter(|file| self.sealed.contains_key(file)).count();
         counters.pending_compaction.store(waiting as u64, Relaxed);
-        counters.segments.store((self.sealed.len() - waiting) as u64, Relaxed);
+        let segments = self.sealed.keys().filter(|file| !is_progress_file(**file)).count();
+        counters.segments.store((segments - waiting) as u64, Relaxed);
     }
 }
 

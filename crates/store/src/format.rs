@@ -4,6 +4,8 @@
 //! Every encoding round-trips, and decoding never panics on any input.
 
 pub(crate) mod batch;
+pub(crate) mod block;
+pub(crate) mod chain;
 pub(crate) mod directory;
 pub(crate) mod extent;
 pub(crate) mod extras;

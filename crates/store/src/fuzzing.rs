@@ -7,6 +7,7 @@ use crate::compact::checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::doctor;
 use crate::format::batch::RecordBatch;
+use crate::format::block::{self, ProgressBlock};
 use crate::format::extent::{Extent, decode_index, encode_index};
 use crate::format::extras::{self, FrameExtras};
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, records_are_well_formed};
@@ -15,7 +16,8 @@ use crate::format::step;
 use crate::segment::{ExtentReader, read_directory};
 use crate::{ReadLimit, Store, StoreOptions};
 use bytes::Bytes;
-use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
+use danube_core::delivery::Progress;
+use danube_core::{Epoch, Incarnation, Offset, SubscriptionId, TopicId, WalSyncMode};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -57,8 +59,13 @@ pub fn frame(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes the decoder of subscription progress records.
+/// Fuzzes the decoders of subscription progress records and of their compressed blocks.
 pub fn step(bytes: &[u8]) {
+    let packed = ProgressBlock::pack(SubscriptionId(1), bytes);
+    assert_eq!(block::decode_all(&packed.encoded), Some(vec![packed.clone()]));
+    for block in block::decode_all(bytes).unwrap_or_default().iter().chain([&packed]) {
+        let _ = block.apply_to(&mut Progress::default());
+    }
     let Some((count, rest)) = bytes.split_first() else { return };
     if let Some(records) = step::decode(rest, u32::from(*count)) {
         assert_eq!(step::encode(&records), rest);

@@ -8,7 +8,8 @@
 //! Data is written in checksummed *frames*. A full journal file is *sealed*: it gets an index and
 //! becomes a *segment*, which compaction may later merge with others. An *extent* is one topic's
 //! range of messages in a segment. A *checkpoint* holds all other state, including subscription
-//! *progress* (cursors and acks).
+//! *progress* (cursors, acks and task state). It lists large progress as a *chain* of blocks in
+//! *progress files*.
 //!
 //! Invariant: acknowledged messages stay readable, in order, after any failure that their
 //! durability mode covers. Unreadable data is reported and stops only the topics that it may
@@ -61,13 +62,14 @@ mod topic;
 #[cfg(test)]
 mod tests;
 
+pub use compact::adopt::{AdoptedSegment, SealedTopics};
 pub use compact::checkpoint::CHECKPOINT_VERSION;
 pub use compact::snapshot::{LogSnapshot, LogSnapshotter, SnapshotSegment};
 pub use error::{AppendError, CloseError, Damage, MaintenanceError, OpenError, ReadError};
 pub use format::batch::{RecordBatch, RecordBatchBuilder};
 pub use format::frame::FRAME_PAYLOAD_MAX;
 pub use format::header::FORMAT_VERSION as JOURNAL_VERSION;
-pub use format::header::file_number;
+pub use format::header::{file_number, is_progress_file};
 pub use migrate::{MigrationProgress, migrate};
 pub use options::clock::{Clock, NoClock};
 pub use options::flush_times::{FLUSH_BOUNDS_US, FlushTimes};

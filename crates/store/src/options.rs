@@ -80,6 +80,9 @@ pub struct StoreOptions {
     /// per-topic extents also average eight times this size, the file is compacted only once half
     /// of its data is deleted.
     pub large_frame_bytes_min: u64,
+    /// Size in bytes up to which each checkpoint holds a subscription's progress. A larger one goes
+    /// to progress files, if they are [allowed](crate::Store::allow_progress_files).
+    pub progress_inline_bytes_max: usize,
     /// The limits until the first call of [`Store::limit_space`](crate::Store::limit_space).
     pub space_limits: Option<SpaceLimits>,
     /// Whether compaction, checkpoints and retention run on a maintenance thread. If not, they run
@@ -113,6 +116,7 @@ impl StoreOptions {
             spare_files_max: 2,
             compacted_bytes_max: 128 << 20,
             large_frame_bytes_min: 32 << 10,
+            progress_inline_bytes_max: 64 << 10,
             space_limits: None,
             background: true,
             clock: Arc::new(NoClock),
@@ -145,7 +149,7 @@ pub struct StoreStats {
     pub files: u64,
     /// Number of segments: compacted files, and sealed journal files that need no compaction.
     pub segments: u64,
-    /// Bytes of retained messages in sealed files.
+    /// Bytes of retained messages in sealed files, as maintenance has last counted them.
     pub segment_bytes: u64,
     /// Id of the newest checkpoint.
     pub checkpoint: u64,

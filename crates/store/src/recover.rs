@@ -33,6 +33,7 @@ mod replay;
 mod secure;
 mod torn;
 
+mod chains;
 mod files;
 mod frames;
 
@@ -184,6 +185,8 @@ pub(crate) fn replay_journal(
     for at in 0..files.len() {
         recovery.replay_file(&files, at)?;
     }
+    recovery.apply_adoptions_until(u64::MAX);
+    chains::load_chains(disk, dir, &mut recovery.found.topics)?;
     Ok(recovery.finish(files))
 }
 
@@ -341,7 +344,6 @@ impl Recovery<'_> {
     }
 
     fn finish(mut self, mut files: Vec<ListedJournalFile>) -> RecoveredLog {
-        self.apply_adoptions_until(u64::MAX);
         for (topic, position) in std::mem::take(&mut self.suspects) {
             self.stop_topic(topic, position, "frames are missing that may have been its last");
         }

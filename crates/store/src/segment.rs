@@ -12,6 +12,7 @@ use crate::format::header::{is_adopted, original_number};
 use danube_core::{SubscriptionId, TopicId};
 use std::io::{self, IoSlice};
 
+pub(crate) mod parts;
 mod read;
 pub(crate) mod scan;
 mod window;
@@ -31,6 +32,8 @@ const FOOTER_MAGIC: &[u8; 8] = b"DANUBEFT";
 const SEAL_ALIGN: u64 = 4 << 10;
 /// Bytes per write while sealing. Small, because journal fsyncs may queue behind it.
 const WRITE_BYTES: usize = 128 << 10;
+/// The size up to which a directory has the records of a chain that are in no file.
+const DIRECTORY_TAIL_BYTES: usize = 64 << 10;
 
 /// The footer of a sealed segment, which locates its indexes and topic directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +98,15 @@ pub(crate) fn encode_trailer(
     mut topics: TopicDirectory,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
-    topics.values_mut().for_each(|snapshot| snapshot.extents.clear());
+    for snapshot in topics.values_mut() {
+        snapshot.extents.clear();
+        let chains = snapshot.progress.iter_mut().filter_map(|(_, tracked)| tracked.chain.as_mut());
+        // The next progress file has these records, and a newer directory.
+        for chain in chains.filter(|chain| chain.unwritten_bytes() > DIRECTORY_TAIL_BYTES) {
+            chain.blocks.clear();
+            chain.open.clear();
+        }
+    }
     for (topic, part) in parts {
         if part.index.len() > 1 {
             part.extent.index = at + bytes.len() as u64;
@@ -186,6 +197,7 @@ pub(crate) fn read_directory(
         for snapshot in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
             snapshot.extents.iter_mut().for_each(|extent| extent.file = number);
             snapshot.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
+            snapshot.progress.iter_mut().for_each(|(_, tracked)| tracked.chain = None);
         }
     }
     Ok(topics.map(|topics| (footer, topics)))

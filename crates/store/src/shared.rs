@@ -4,9 +4,8 @@
 //! branch of.
 
 use crate::disk::Disk;
-use crate::error::{AppendError, ReadError};
+use crate::error::{AppendError, Damage, ReadError};
 use crate::format::batch::RecordBatch;
-use crate::format::directory::TopicSnapshot;
 use crate::format::header::file_path;
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
@@ -21,16 +20,16 @@ use crate::shared::pins::PinnedFiles;
 use crate::shared::queue::{Queue, Refused};
 use crate::shared::space::DiskSpace;
 use crate::shared::wake::WakeSignal;
-use crate::topic::Topic;
-use crate::topic::export::ExportedFrames;
+use crate::topic::export::{ExportedFrames, ImportedState};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
+use crate::topic::{Topic, TopicState};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::OpenedProducer;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -161,7 +160,7 @@ pub(crate) enum WritePayload {
     /// Completes with the frame's log sequence number.
     Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<WriteCallback<u64>> },
     /// Imports a topic's metadata from another broker's log.
-    State { point: Box<TopicSnapshot>, payload: Vec<u8>, done: Option<WriteCallback<()>> },
+    State { point: ImportedState, payload: Vec<u8>, done: Option<WriteCallback<()>> },
 }
 
 /// The original offset and time of messages that are imported from another log.
@@ -256,6 +255,11 @@ pub(crate) struct LogCounters {
     pub pending_compaction: AtomicU64,
     /// Number of sealed files that do not await compaction.
     pub segments: AtomicU64,
+    /// Bytes of retained messages in sealed files, as of the last retention check or checkpoint.
+    pub segment_bytes: AtomicU64,
+    /// Number of topics that are stopped by damage, and not deleted.
+    pub topics_damaged: AtomicU64,
+    pub largest_progress: AtomicU64,
     pub flushes: FlushCounters,
 }
 
@@ -312,20 +316,30 @@ impl SharedLog {
     pub(crate) fn all_topics(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.topics.read().values().cloned().collect();
         // A deterministic order keeps simulation tests reproducible.
-        topics.sort_by_key(|topic| topic.id);
+        topics.sort_by_cached_key(|topic| topic.id);
         topics
+    }
+
+    /// Stops a topic that is not deleted, unless earlier damage has.
+    pub(crate) fn stop_topic(&self, state: &mut TopicState, damage: Damage) {
+        self.counters.topics_damaged.fetch_add(state.damage.is_none().into(), Relaxed);
+        state.damage.get_or_insert(damage);
     }
 
     /// Marks a topic as deleted and frees its memory; maintenance then reclaims its disk space.
     pub(crate) fn release(&self, topic: &Topic) {
         let mut state = topic.state.lock();
+        self.counters.topics_damaged.fetch_sub(state.damage.is_some().into(), Relaxed);
         state.deleted = true;
         state.index = Default::default();
         state.cached = Default::default();
-        state.progress = Default::default();
+        let progress = std::mem::take(&mut state.progress);
         state.sequences = Default::default();
         state.extents = Default::default();
         state.gaps = Default::default();
         self.has_deleted.store(true, Release);
+        // Freeing a large state takes too long for the lock.
+        drop(state);
+        drop(progress);
     }
 }

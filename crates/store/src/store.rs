@@ -1,7 +1,7 @@
 //! [`Store`], the handle that owns a log directory, its threads and its topics.
 
 use crate::compact::Compactor;
-use crate::compact::snapshot::{LogSnapshotter, SnapshotSegment};
+use crate::compact::snapshot::LogSnapshotter;
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
 use crate::error::{AppendError, CloseError, MaintenanceError, OpenError};
@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::thread::{Builder, JoinHandle};
 
+mod adoption;
 mod branch;
 mod health;
 mod init;
@@ -121,16 +122,6 @@ impl Store {
         self.compactor.lock().run_pass()
     }
 
-    /// Seals all full journal files, so that another broker's log can [take them
-    /// over](Self::adopt_segments) as segments. Right after opening, every journal file counts as
-    /// full.
-    ///
-    /// # Errors
-    /// Returns [`MaintenanceError`] if a disk operation fails.
-    pub fn seal(&self) -> Result<(), MaintenanceError> {
-        self.compactor.lock().seal_all()
-    }
-
     /// Blocks until the writer has processed every queued command and is idle. For tests that need
     /// a deterministic order of events.
     pub fn wait_idle(&self) {
@@ -148,8 +139,14 @@ impl Store {
         }
         let mut table = self.shared.topics.write();
         for id in topics {
-            let missing = || Arc::new(Topic::new(id, losses.state_of_missing_topic(id)));
-            table.entry(id).or_insert_with(missing);
+            table.entry(id).or_insert_with(|| {
+                let state = losses.state_of_missing_topic(id);
+                self.shared
+                    .counters
+                    .topics_damaged
+                    .fetch_add(state.damage.is_some().into(), Relaxed);
+                Arc::new(Topic::new(id, state))
+            });
         }
         drop(table);
         self.shared.has_registered.store(true, Release);
@@ -222,6 +219,8 @@ impl Store {
             }
             exists
         });
+        // These deletions have no tombstones, so a checkpoint must follow soon.
+        self.shared.tuned.needs_pass.store(true, Relaxed);
         self.shared.wake.notify();
     }
 
@@ -256,24 +255,6 @@ impl Store {
         LogSnapshotter(Arc::clone(&self.compactor))
     }
 
-    /// Moves topics from another broker's log `former` into empty topics of this log by taking over
-    /// their sealed segment files. Each pair in `topics` is (topic in `former`, topic in this log).
-    /// `transfer` receives (source, target) pairs of files and must durably create each target. The
-    /// caller then [exports](TopicLog::export_messages) and imports the unsealed messages.
-    ///
-    /// # Errors
-    /// Returns [`MaintenanceError`] if a disk operation or `transfer` fails. The caller must then
-    /// delete the topics here and start over.
-    pub fn adopt_segments(
-        &self,
-        former: &Store,
-        topics: &[(TopicLog, TopicLog)],
-        transfer: impl FnOnce(&[(SnapshotSegment, SnapshotSegment)]) -> io::Result<()>,
-    ) -> Result<(), MaintenanceError> {
-        let topics: Vec<_> = topics.iter().map(|(from, to)| (&*from.topic, &*to.topic)).collect();
-        self.compactor.lock().adopt_segments(&former.compactor.lock(), &topics, transfer)
-    }
-
     /// Returns the log sequence number after the last frame that recovery found.
     pub fn end_at_open(&self) -> u64 {
         self.end_at_open
@@ -304,6 +285,23 @@ impl Store {
         self.shared.wake.notify();
     }
 
+    /// Lets the log keep large progress in files of its own, and export it in blocks. Version 0.2.0
+    /// can read neither. Without this call, only progress that already has that form keeps it.
+    pub fn allow_progress_files(&self) {
+        self.shared.tuned.allows_progress_files.store(true, Relaxed);
+    }
+
+    /// Returns about how many bytes the largest progress had at the last checkpoint.
+    pub fn largest_progress(&self) -> u64 {
+        self.shared.counters.largest_progress.load(Relaxed)
+    }
+
+    /// Begins no more compactions until the log is opened again, unless space is short. For a
+    /// broker that is stopping, whose topics are about to leave.
+    pub fn postpone_compaction(&self) {
+        self.shared.tuned.postpones_compaction.store(true, Relaxed);
+    }
+
     /// Asks the writer to start a new journal file, unless the current one is empty.
     pub fn rotate(&self) {
         drop(self.shared.commands.push_always(WriterCommand::Roll));
@@ -313,20 +311,13 @@ impl Store {
     pub fn stats(&self) -> StoreStats {
         let SharedLog { topics, commands, files, counters, .. } = &*self.shared;
         let (queued, queued_bytes) = commands.load();
-        let topics: Vec<Arc<Topic>> = topics.read().values().cloned().collect();
-        let mut damaged = 0;
-        let mut segment_bytes = 0;
-        for topic in &topics {
-            let state = topic.state.lock();
-            damaged += u64::from(state.damage.is_some());
-            segment_bytes += state.extents.iter().map(|extent| extent.bytes).sum::<u64>();
-        }
+        let topics = topics.read().len() as u64;
         StoreStats {
-            topics: topics.len() as u64,
-            topics_damaged: damaged,
+            topics,
+            topics_damaged: counters.topics_damaged.load(Relaxed),
             files: files.count() as u64 + counters.pending_compaction.load(Relaxed),
             segments: counters.segments.load(Relaxed),
-            segment_bytes,
+            segment_bytes: counters.segment_bytes.load(Relaxed),
             checkpoint: counters.checkpoint.load(Relaxed),
             maintenance_failures: counters.maintenance_failures.load(Relaxed),
             frames: counters.frames.load(Relaxed),

@@ -6,7 +6,9 @@
 
 use crate::error::Damage;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{RecordedDamage, RecordedProgress, TopicSnapshot};
+use crate::format::block;
+use crate::format::chain::RecordedProgress;
+use crate::format::directory::{RecordedDamage, TopicSnapshot};
 use crate::format::extent::{BatchLocation, Extent, ExtentBuilder, IndexEntry};
 use crate::format::lineage::{Lineage, TopicAncestry};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
@@ -186,6 +188,13 @@ impl TopicState {
     /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted, or has no
     /// data and cannot have lost any.
     pub(crate) fn snapshot(&self) -> Option<TopicSnapshot> {
+        self.snapshot_with(RecordedProgress::stored_form)
+    }
+
+    fn snapshot_with(
+        &self,
+        copy: fn(&RecordedProgress) -> RecordedProgress,
+    ) -> Option<TopicSnapshot> {
         if self.deleted {
             return None;
         }
@@ -208,7 +217,7 @@ impl TopicState {
             extents: self.extents.iter().copied().collect(),
             gaps: self.gaps.iter().copied().collect(),
             lineage: self.lineage.clone(),
-            progress: progress.map(|(id, tracked)| (*id, tracked.clone())).collect(),
+            progress: progress.map(|(id, tracked)| (*id, copy(tracked))).collect(),
             sequences: self.sequences.clone(),
             damage: self.damage.as_ref().map(|damage| {
                 let file = damage.file.file_name().unwrap_or_default();
@@ -242,7 +251,7 @@ impl TopicState {
     /// Returns the metadata that another log needs to continue this topic after importing its
     /// messages. `synced_mode` is as for [`next_free`](Self::next_free).
     pub(crate) fn export_snapshot(&self, synced_mode: bool) -> TopicSnapshot {
-        let mut snapshot = self.snapshot().unwrap_or_default();
+        let mut snapshot = self.snapshot_with(RecordedProgress::clone).unwrap_or_default();
         snapshot.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
         TopicSnapshot {
             sealed: self.committed_end,
@@ -309,8 +318,18 @@ impl TopicState {
     pub(crate) fn apply(&mut self, record: &ProgressRecord) {
         let tracked =
             self.progress.get_or_insert_with(record.subscription, RecordedProgress::default);
-        tracked.anchored |= matches!(record.step, ProgressStep::Moved { .. });
-        tracked.progress.apply(&record.step);
+        tracked.apply(record.subscription, &record.step);
+    }
+
+    /// Applies the payload of a frame of blocks. An error says why it is malformed.
+    pub(crate) fn apply_blocks(&mut self, payload: &[u8]) -> Result<(), String> {
+        let malformed = || "a frame's progress records do not fit".to_owned();
+        for block in block::decode_all(payload).ok_or_else(malformed)? {
+            let tracked =
+                self.progress.get_or_insert_with(block.subscription, RecordedProgress::default);
+            tracked.apply_block(block).ok_or_else(malformed)?;
+        }
+        Ok(())
     }
 
     /// Returns the progress of subscription `id`, which started at offset `start`.
@@ -343,7 +362,9 @@ impl TopicState {
     pub(crate) fn complete_progress(&self, id: SubscriptionId, start: Offset) -> Option<&Progress> {
         let tracked = self.progress.get(&id)?;
         let cursor = tracked.progress.cursor();
-        let is_past_gaps = self.gaps.back().is_none_or(|(_, end)| *end <= cursor.0);
+        let is_past_gaps = self
+            .gaps_after(cursor.0)
+            .all(|(first, end)| tracked.progress.first_unfinished(Offset(first)).0 >= end);
         (is_past_gaps && (tracked.anchored || start <= cursor)).then_some(&tracked.progress)
     }
 

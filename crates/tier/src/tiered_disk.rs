@@ -70,6 +70,11 @@ pub(crate) fn stub_path(path: &Path) -> PathBuf {
     path.with_added_extension(STUB_EXTENSION)
 }
 
+/// Returns whether the log reads the file at `path` as it opens, when remote storage may be away.
+pub(crate) fn must_stay_local(path: &Path) -> bool {
+    danube_store::file_number(path).is_some_and(danube_store::is_progress_file)
+}
+
 impl TieredDisk {
     /// Wraps `disk`. Reads from the object store run as tasks on `runtime`.
     pub fn new(disk: Arc<dyn Disk>, runtime: Handle) -> TieredDisk {

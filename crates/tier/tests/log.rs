@@ -2,6 +2,8 @@
 
 #[path = "log/damage.rs"]
 mod damage;
+#[path = "log/progress.rs"]
+mod progress;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,9 +12,9 @@ use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
 use danube_store::disk::OsDisk;
 use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use danube_tier::{
-    LocalRetention, LogUploader, OffloadOptions, OwnershipError, RestoreError, RestoreMode,
-    StorageLocation, TieredDisk, UploadError, UploadProgress, UploaderOptions, begin_generation,
-    restore,
+    CatalogRequest, CatalogUpdate, LocalRetention, LogUploader, OffloadOptions, OwnershipError,
+    RestoreError, RestoreMode, StorageLocation, TieredDisk, UploadError, UploadProgress,
+    UploaderOptions, begin_generation, restore,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -101,9 +103,10 @@ fn start_uploader(
 ) -> (JoinHandle<Result<(), UploadError>>, watch::Receiver<UploadProgress>) {
     let (tx, progress) = watch::channel(UploadProgress::default());
     let calls = Arc::new(AtomicU32::new(0));
-    let catalog_snapshot = move |is_forced: bool| {
+    let catalog_snapshot = move |request| {
         let count = calls.fetch_add(1, Relaxed);
-        (is_forced || count == 0).then(|| format!("log {generation}, {count}").into_bytes())
+        (request != CatalogRequest::UpdateIfNeeded || count == 0)
+            .then(|| CatalogUpdate::Snapshot(format!("log {generation}, {count}").into_bytes()))
     };
     let options =
         UploaderOptions { checkpoint_interval_bytes: every, ..UploaderOptions::default() };
@@ -473,7 +476,13 @@ async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
         .expect("the location is empty");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let options = UploaderOptions { checkpoint_per_file: true, ..UploaderOptions::default() };
-    let uploader = LogUploader::new(store, generation, Arc::new(|_| Some(Vec::new())), tx, options);
+    let uploader = LogUploader::new(
+        store,
+        generation,
+        Arc::new(|_| Some(CatalogUpdate::Snapshot(Vec::new()))),
+        tx,
+        options,
+    );
     tokio::spawn(uploader.run(log.wal_reader(), log.snapshotter()));
     publish(&topic, "first".to_owned()).await;
     wait_for_upload(&mut progress, 1).await;
@@ -523,7 +532,7 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
         let uploader = LogUploader::new(
             Arc::clone(&shared),
             generation,
-            Arc::new(|_| Some(vec![])),
+            Arc::new(|_| Some(CatalogUpdate::Snapshot(Vec::new()))),
             tx,
             uploader_options,
         );
@@ -588,8 +597,13 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
     let (retention_tx, retention) = watch::channel(LocalRetention::default());
     let offload = Some(OffloadOptions { disk: Arc::clone(&disk), retention, linker: None });
     let uploader_options = UploaderOptions { offload, ..UploaderOptions::default() };
-    let uploader =
-        LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx, uploader_options);
+    let uploader = LogUploader::new(
+        shared,
+        generation,
+        Arc::new(|_| Some(CatalogUpdate::Snapshot(Vec::new()))),
+        tx,
+        uploader_options,
+    );
     let checkpoints = uploader.checkpoints();
     let _uploader = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
     let log = store.topic(TopicId(1), Epoch(1));

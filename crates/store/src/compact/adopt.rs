@@ -7,61 +7,135 @@
 //! depends on them.
 
 use super::snapshot::{SnapshotSegment, open};
-use super::{Compactor, flush};
+use super::{Compactor, checkpoint, flush};
 use crate::error::MaintenanceError;
 use crate::format::extent::Extent;
 use crate::format::header::adopted_number;
+use crate::format::lineage::Lineage;
 use crate::topic::{Topic, TopicState};
-use std::collections::{BTreeMap, BTreeSet};
+use danube_core::TopicId;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Acquire;
 
+/// Where the segments of another log have the messages of some topics.
+#[derive(Debug)]
+pub struct SealedTopics {
+    /// The segments of these topics, with the bytes of messages that each had when it was sealed.
+    files: BTreeMap<u64, u64>,
+    topics: BTreeMap<TopicId, SealedMessages>,
+}
+
+#[derive(Debug)]
+struct SealedMessages {
+    extents: VecDeque<Extent>,
+    gaps: VecDeque<(u64, u64)>,
+    lineage: Lineage,
+    end: u64,
+}
+
+/// A segment of another log, and its place in this one.
+#[derive(Debug, Clone)]
+pub struct AdoptedSegment {
+    /// Its file number in the other log.
+    pub source: u64,
+    pub number: u64,
+    pub path: PathBuf,
+}
+
+impl SealedTopics {
+    /// Finds the topics `ids` in the encoded checkpoint of a [`LogSnapshot`](crate::LogSnapshot).
+    /// Returns `None` if that is damaged.
+    pub fn in_checkpoint(
+        encoded: &[u8],
+        ids: impl IntoIterator<Item = TopicId>,
+    ) -> Option<SealedTopics> {
+        let mut checkpoint = checkpoint::decode(encoded)?.1?;
+        let topics = ids.into_iter().filter_map(|id| {
+            let snapshot = checkpoint.topics.remove(&id).filter(|found| found.damage.is_none())?;
+            Some((id, TopicState::restore(snapshot).sealed_messages()?))
+        });
+        Some(SealedTopics::new(topics.collect(), &checkpoint.files))
+    }
+
+    fn new(topics: BTreeMap<TopicId, SealedMessages>, all: &BTreeMap<u64, u64>) -> SealedTopics {
+        let extents = topics.values().flat_map(|topic| &topic.extents);
+        let needed: BTreeSet<u64> = extents.map(|extent| extent.file).collect();
+        let files = needed.into_iter().map(|file| (file, all.get(&file).copied().unwrap_or(0)));
+        SealedTopics { files: files.collect(), topics }
+    }
+
+    /// Returns the size of the topics' sealed messages.
+    pub fn topic_bytes(&self) -> u64 {
+        self.topics.values().flat_map(|topic| &topic.extents).map(|extent| extent.bytes).sum()
+    }
+
+    /// Returns the size of their segments, which also hold messages of other topics.
+    pub fn segment_bytes(&self) -> u64 {
+        self.files.values().sum()
+    }
+}
+
 impl Compactor {
-    /// Gives topics of this log the sealed segments that they had in another broker's log,
-    /// `former`. Each pair in `topics` is (topic in `former`, topic in this log). See
-    /// [`Store::adopt_segments`](crate::Store::adopt_segments).
+    /// Like [`adopt`](Self::adopt), from the open log `former`. Each pair in `topics` is (topic in
+    /// `former`, topic in this log). See [`Store::adopt_segments`](crate::Store::adopt_segments).
     pub(crate) fn adopt_segments(
         &mut self,
         former: &Compactor,
         topics: &[(&Topic, &Topic)],
         transfer: impl FnOnce(&[(SnapshotSegment, SnapshotSegment)]) -> io::Result<()>,
     ) -> Result<(), MaintenanceError> {
+        let found = topics
+            .iter()
+            .filter_map(|(from, to)| Some((to.id, from.state.lock().sealed_messages()?)));
+        let sealed = SealedTopics::new(found.collect(), &former.sealed);
+        let open_pair = |file: &AdoptedSegment| {
+            let source = open(&former.shared, file.source)?;
+            let mut target = source.clone();
+            target.number = file.number;
+            target.path.clone_from(&file.path);
+            Ok((source, target))
+        };
+        self.adopt(sealed, topics.iter().map(|(_, to)| *to), |files| {
+            transfer(&files.iter().map(open_pair).collect::<io::Result<Vec<_>>>()?)
+        })
+    }
+
+    /// Gives empty `topics` of this log the `sealed` messages that they had in another log.
+    pub(crate) fn adopt<'a>(
+        &mut self,
+        mut sealed: SealedTopics,
+        topics: impl Iterator<Item = &'a Topic>,
+        transfer: impl FnOnce(&[AdoptedSegment]) -> io::Result<()>,
+    ) -> Result<(), MaintenanceError> {
         if self.shared.counters.checkpoint.load(Acquire) == 0 {
             // After a crash, segments without any checkpoint would look like a lost checkpoint.
             self.checkpoint()?;
         }
-        let mut needed = BTreeSet::new();
-        for (from, _) in topics {
-            needed.extend(from.state.lock().extents.iter().map(|extent| extent.file));
+        // Register the files first, so that after a failure the next checkpoint deletes them.
+        let mut files = Vec::new();
+        for (source, written) in sealed.files {
+            let number = self.number_for(source);
+            self.sealed.insert(number, written);
+            files.push(AdoptedSegment { source, number, path: self.shared.path(number) });
         }
-        let files = needed.into_iter().map(|number| {
-            let source = open(&former.shared, number)?;
-            let mut target = source.clone();
-            target.number = self.number_for(number);
-            target.path = self.shared.path(target.number);
-            Ok((source, target))
-        });
-        let files: io::Result<Vec<_>> = files.collect();
+        self.dirty = true;
         let dir = self.shared.options.dir.clone();
         let failed =
             |error| MaintenanceError::io("adopt the segments of another log into", &dir, &error);
-        let files = files.map_err(failed)?;
-        // Register the files first, so that after a failure the next checkpoint deletes them.
-        let written = |source: &SnapshotSegment| {
-            former.sealed.get(&source.number).copied().unwrap_or(source.len)
-        };
-        self.sealed.extend(files.iter().map(|(source, target)| (target.number, written(source))));
-        self.dirty = true;
         transfer(&files).and_then(|()| self.shared.disk.sync_dir(&dir)).map_err(failed)?;
-        let numbers = files.iter().map(|(source, target)| (source.number, target.number)).collect();
+        let numbers = files.iter().map(|file| (file.source, file.number)).collect();
         // A tombstone that followed the adoption would delete it at the next recovery.
         flush(&self.shared)?;
         if self.shared.lacks_tombstones.load(Acquire) {
             return Err(failed(io::Error::other("the journal refuses writes")));
         }
         let lsn = flush(&self.shared)?;
-        for (from, to) in topics {
-            to.state.lock().adopt_extents(&from.state.lock(), &numbers, lsn);
+        for topic in topics {
+            if let Some(messages) = sealed.topics.remove(&topic.id) {
+                topic.state.lock().adopt_extents(messages, &numbers, lsn);
+            }
         }
         self.checkpoint().map(drop)
     }
@@ -87,19 +161,27 @@ impl TopicState {
         extents.map(|extent| extent.bytes).sum()
     }
 
-    fn adopt_extents(&mut self, from: &TopicState, numbers: &BTreeMap<u64, u64>, lsn: u64) {
-        if self.deleted || self.recorded || from.adoptable_bytes() == 0 {
+    fn sealed_messages(&self) -> Option<SealedMessages> {
+        (self.adoptable_bytes() > 0).then(|| SealedMessages {
+            extents: self.extents.clone(),
+            gaps: self.gaps.iter().copied().filter(|(_, end)| *end <= self.sealed).collect(),
+            lineage: self.lineage.clone(),
+            end: self.sealed,
+        })
+    }
+
+    fn adopt_extents(&mut self, from: SealedMessages, numbers: &BTreeMap<u64, u64>, lsn: u64) {
+        if self.deleted || self.recorded {
             return;
         }
-        self.extents = from
-            .extents
-            .iter()
-            .map(|extent| Extent { file: numbers[&extent.file], ..*extent })
-            .collect();
-        self.gaps = from.gaps.iter().copied().filter(|(_, end)| *end <= from.sealed).collect();
-        self.lineage = from.lineage.clone();
         self.time = from.extents.back().map_or(0, |last| last.last_time);
-        [self.sealed, self.committed_end, self.written_end] = [from.sealed; 3];
+        self.extents = from.extents;
+        for extent in &mut self.extents {
+            extent.file = numbers[&extent.file];
+        }
+        self.gaps = from.gaps;
+        self.lineage = from.lineage;
+        [self.sealed, self.committed_end, self.written_end] = [from.end; 3];
         self.recorded = true;
         self.mark_adopted(lsn);
     }

@@ -18,8 +18,10 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use codec::{decode, encode};
 
-/// Checkpoint format version that this release reads and writes.
+/// Checkpoint format version that this release writes, unless the log has large progress.
 pub const CHECKPOINT_VERSION: u32 = 4;
+/// The version of a checkpoint with a chain, which earlier releases must not take for damage.
+const CHAINED_VERSION: u32 = 5;
 /// The disk space reserved for checkpoints is rounded up to a multiple of this many bytes.
 const RESERVE_STEP: u64 = 4 << 10;
 /// Number of copies that are written of each checkpoint.
@@ -44,12 +46,13 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Returns the numbers of the log files that must not be deleted: those with retained messages,
-    /// and those in which corruption was found.
+    /// Returns the numbers of the log files that must not be deleted: those with retained messages
+    /// or progress, and those in which corruption was found.
     pub(crate) fn referenced_files(&self) -> BTreeSet<u64> {
         let mut needed = BTreeSet::new();
         for snapshot in self.topics.values() {
             needed.extend(snapshot.extents.iter().map(|extent| extent.file));
+            needed.extend(snapshot.chain_parts().map(|part| part.file));
             needed.extend(
                 snapshot.damage.iter().filter_map(|damage| file_number(Path::new(&damage.file))),
             );
@@ -147,7 +150,7 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<CheckpointCopies, Open
                     copies.newest = Some(found);
                 }
             }
-            Some((version, None)) if version != CHECKPOINT_VERSION => {
+            Some((version, None)) if !matches!(version, CHECKPOINT_VERSION | CHAINED_VERSION) => {
                 return Err(OpenError::Version { path, version, supported: CHECKPOINT_VERSION });
             }
             _ => {

@@ -18,6 +18,7 @@ impl Compactor {
     /// Writes a checkpoint of the current state, then deletes or recycles the files that it no
     /// longer lists.
     pub(crate) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
+        self.store_progress(&self.shared.all_topics());
         let SharedLog { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;
         let snapshots = self.shared.all_topics().into_iter().filter_map(|topic| {
@@ -25,6 +26,8 @@ impl Compactor {
             Some((topic.id, snapshot))
         });
         let topics: TopicDirectory = snapshots.collect();
+        let extents = topics.values().flat_map(|snapshot| &snapshot.extents);
+        counters.segment_bytes.store(extents.map(|extent| extent.bytes).sum(), Relaxed);
         // Sync first: the checkpoint must not be ahead of the journal that survives a power loss.
         let next_lsn = flush(&self.shared)?;
         // If journal file `from` does not exist yet, it will start at `next_lsn`.

@@ -48,6 +48,11 @@ impl RetainedOffsets {
         retained.map_or(extent.bytes, |count| extent.bytes / extent.records.max(1) * count)
     }
 
+    /// Returns how many ranges of finished messages [`live_bytes`](Self::live_bytes) has read.
+    pub(super) fn ranges_read(&self) -> usize {
+        self.finished.ranges_read()
+    }
+
     /// Returns the first retained offset at or after `offset`.
     pub(super) fn next(&self, offset: u64) -> u64 {
         let offset = offset.max(self.cut.keep_from);

@@ -5,7 +5,8 @@
 
 use crate::format::extent::Extent;
 use danube_core::delivery::progress::Progress;
-use danube_core::{Retention, WallMs};
+use danube_core::{Offset, Retention, WallMs};
+use std::cell::OnceCell;
 use std::ops::Range;
 
 /// An extent (one topic's messages in one segment) is compacted early to drop its acknowledged
@@ -33,36 +34,44 @@ impl RetentionSpan {
 /// The offsets that every subscription of a topic has acknowledged.
 #[derive(Debug, Clone)]
 pub(super) struct AckedOffsets {
-    /// In order, and not adjacent. Empty if there is no subscription.
-    ranges: Vec<Range<u64>>,
-    has_subscriptions: bool,
+    subscriptions: Vec<Progress>,
+    /// In order, and not adjacent. There can be millions, so they are listed only for a count.
+    ranges: OnceCell<Vec<Range<u64>>>,
 }
 
 impl AckedOffsets {
     pub(super) fn new(subscriptions: Vec<Progress>) -> AckedOffsets {
-        let has_subscriptions = !subscriptions.is_empty();
-        let each = subscriptions.into_iter().map(|progress| {
-            let above = progress.finished_above_cursor().map(|(first, end)| first.0..end.0);
-            std::iter::once(0..progress.cursor().0).chain(above).collect::<Vec<_>>()
-        });
-        let ranges = each.reduce(|left, right| intersect(&left, &right)).unwrap_or_default();
-        AckedOffsets { ranges, has_subscriptions }
+        AckedOffsets { subscriptions, ranges: OnceCell::new() }
+    }
+
+    pub(super) fn ranges_read(&self) -> usize {
+        self.ranges
+            .get()
+            .map_or(0, |_| self.subscriptions.iter().map(Progress::finished_range_count).sum())
     }
 
     /// Returns the ranges that end after `offset`.
     fn after(&self, offset: u64) -> &[Range<u64>] {
-        &self.ranges[self.ranges.partition_point(|range| range.end <= offset)..]
+        let ranges = self.ranges.get_or_init(|| {
+            let each = self.subscriptions.iter().map(|progress| {
+                let above = progress.finished_above_cursor().map(|(first, end)| first.0..end.0);
+                std::iter::once(0..progress.cursor().0).chain(above).collect::<Vec<_>>()
+            });
+            each.reduce(|left, right| intersect(&left, &right)).unwrap_or_default()
+        });
+        &ranges[ranges.partition_point(|range| range.end <= offset)..]
     }
 
     /// Returns the first offset at or after `from` that some subscription has not acknowledged, or
     /// `from` if there is no subscription.
     pub(super) fn next_unfinished(&self, from: u64) -> u64 {
-        self.after(from).first().filter(|range| range.start <= from).map_or(from, |range| range.end)
+        let each = self.subscriptions.iter().map(|it| it.first_unfinished(Offset(from)).0);
+        each.min().unwrap_or(from)
     }
 
     /// Returns the lowest cursor of all subscriptions, or `None` if there is no subscription.
     fn first_unfinished(&self) -> Option<u64> {
-        self.has_subscriptions.then(|| self.next_unfinished(0))
+        self.subscriptions.iter().map(|progress| progress.cursor().0).min()
     }
 
     /// Returns how many offsets of `span` some subscription has not acknowledged.
@@ -144,7 +153,6 @@ pub(super) fn count_if_sparse(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::Offset;
     use danube_core::delivery::progress::ProgressStep;
 
     fn extents() -> Vec<RetentionSpan> {

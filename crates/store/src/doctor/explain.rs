@@ -5,7 +5,8 @@ use crate::compact::checkpoint::{self, COPIES};
 use crate::disk::{Disk, DiskFile, read_available};
 use crate::error::OpenError;
 use crate::format::header::{
-    FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_spare, journal_new_path, reserve_path,
+    FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_progress_file, is_spare,
+    journal_new_path, reserve_path,
 };
 use crate::migrate::{SEGMENT_DIR, STAGING_DIR};
 use crate::recover::lock::LOCK_FILE;
@@ -35,7 +36,7 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileSummary>, Ope
         };
         // The scan takes ownership of the file handle.
         let what = match (file_number(&path), file) {
-            (Some(sequence), Ok(file)) => {
+            (Some(sequence), Ok(file)) if !is_progress_file(sequence) => {
                 let frames = FrameScanner::new(file, sequence).and_then(frames);
                 format!("{what}{}", frames.unwrap_or_else(|error| unreadable(&error)))
             }
@@ -65,6 +66,9 @@ fn describe_file(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<Str
                 "journal file, written by incarnation {}, starting at frame {}{sealed}",
                 header.incarnation, header.start_lsn
             ),
+            Some(header) if is_progress_file(number) => {
+                format!("progress file, written by incarnation {}{sealed}", header.incarnation)
+            }
             Some(header) => {
                 format!("compacted file, written by incarnation {}{sealed}", header.incarnation)
             }

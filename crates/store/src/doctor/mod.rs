@@ -4,6 +4,7 @@
 //! result. A repair never destroys data: the originals of changed or removed files are kept in
 //! `quarantine/`, and lost messages are reported by topic.
 
+mod chains;
 mod explain;
 mod read_only;
 mod repair;
@@ -158,11 +159,12 @@ fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError
 fn recovery_findings(
     disk: &dyn Disk,
     dir: &Path,
-    recovered: RecoveredLog,
+    mut recovered: RecoveredLog,
     mut report: DoctorReport,
 ) -> Result<Inspection, OpenError> {
     let mut intact = BTreeMap::new();
-    for (id, state) in &recovered.topics {
+    for (id, state) in &mut recovered.topics {
+        let in_chains = chains::end_damaged_chains(disk, dir, *id, state)?;
         let problems_before = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {
@@ -179,6 +181,7 @@ fn recovery_findings(
         // run.
         if let Some(stopped) =
             state.damage.as_ref().filter(|_| report.problems.len() == problems_before)
+            && !in_chains.iter().any(|problem| problem.path == stopped.file)
         {
             let lost = recovered.lost.iter().filter(|(topic, _)| topic == id);
             let lost = lost.map(|(_, Range { start, end })| LostRange {
@@ -190,6 +193,7 @@ fn recovery_findings(
             let Damage { file, position, what, .. } = stopped.clone();
             report.problems.push(damage(file, Some(position), what, impact, lost.collect()));
         }
+        report.problems.extend(in_chains);
     }
     if let Some(Damage { file, position, what, .. }) =
         recovered.lost_progress.clone().or_else(|| recovered.unattributed_damage.clone())

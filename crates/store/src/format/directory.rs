@@ -4,11 +4,11 @@
 //!
 //! Decoding never panics, and its memory use is proportional to the input.
 
+use crate::format::chain::{ChainPart, ProgressChain, RecordedProgress};
 use crate::format::extent::Extent;
 use crate::format::input::ByteReader;
 use crate::format::lineage::Lineage;
 use crate::format::step;
-use danube_core::delivery::progress::{Progress, ProgressRecord};
 use danube_core::sequence::{ProducerSequences, SequenceRun};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use std::collections::BTreeMap;
@@ -18,14 +18,9 @@ const SYNCED_MODE: u8 = 2;
 const DAMAGED: u8 = 4;
 const BRANCHED: u8 = 8;
 
-/// The stored cursor and acks of one subscription.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct RecordedProgress {
-    pub progress: Progress,
-    /// Whether the cursor was ever set explicitly by a seek record. If not, offsets below the
-    /// subscription's start count as acknowledged.
-    pub anchored: bool,
-}
+// The flags of a subscription.
+const ANCHORED: u8 = 1;
+const CHAINED: u8 = 2;
 
 /// The persisted metadata of a set of topics, by topic id.
 pub(crate) type TopicDirectory = BTreeMap<TopicId, TopicSnapshot>;
@@ -51,6 +46,11 @@ pub(crate) struct TopicSnapshot {
 }
 
 impl TopicSnapshot {
+    /// Iterates over what the topic has in progress files.
+    pub(crate) fn chain_parts(&self) -> impl Iterator<Item = &ChainPart> {
+        self.progress.iter().flat_map(|(_, tracked)| tracked.parts())
+    }
+
     /// Returns the metadata of a topic that has no data, possibly because a power loss took it all.
     pub(crate) fn possibly_lost() -> TopicSnapshot {
         TopicSnapshot { tail_lost: true, ..TopicSnapshot::default() }
@@ -103,15 +103,7 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
     }
     out.extend((snapshot.progress.len() as u32).to_le_bytes());
     for (subscription, tracked) in &snapshot.progress {
-        let steps = tracked.progress.snapshot_steps().into_iter();
-        let steps: Vec<_> =
-            steps.map(|step| ProgressRecord { subscription: *subscription, step }).collect();
-        let payload = step::encode(&steps);
-        out.extend(subscription.0.to_le_bytes());
-        out.push(u8::from(tracked.anchored));
-        out.extend((steps.len() as u32).to_le_bytes());
-        out.extend((payload.len() as u32).to_le_bytes());
-        out.extend(payload);
+        encode_progress(out, *subscription, tracked);
     }
     out.extend((snapshot.sequences.len() as u32).to_le_bytes());
     for (producer, epoch, last, runs) in snapshot.sequences.export() {
@@ -121,6 +113,25 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
         for SequenceRun { first_sequence, first_offset, count } in runs {
             out.extend([first_sequence, first_offset.0, count].map(u64::to_le_bytes).concat());
         }
+    }
+}
+
+fn encode_progress(out: &mut Vec<u8>, id: SubscriptionId, tracked: &RecordedProgress) {
+    out.extend(id.0.to_le_bytes());
+    out.push(u8::from(tracked.anchored) * ANCHORED + u8::from(tracked.chain.is_some()) * CHAINED);
+    // The count and the length are known only afterwards.
+    out.extend([0; 8]);
+    let begin = out.len();
+    let mut count = 0;
+    for step in tracked.progress.steps() {
+        out.extend(id.0.to_le_bytes());
+        step::encode_step(&step, out);
+        count += 1;
+    }
+    let sizes = [count, (out.len() - begin) as u32].map(u32::to_le_bytes);
+    out[begin - 8..begin].copy_from_slice(sizes.as_flattened());
+    if let Some(chain) = &tracked.chain {
+        chain.encode(id, out);
     }
 }
 
@@ -139,6 +150,12 @@ pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<TopicDirectory> {
         topics.insert(id, snapshot);
     }
     (input.0.is_empty() && topics.len() == count as usize).then_some(topics)
+}
+
+/// Decodes the payload of a state frame, which cannot refer to the files of its log.
+pub(crate) fn decode_state(payload: &[u8]) -> Option<TopicSnapshot> {
+    let (_, snapshot) = decode(payload, 1)?.pop_first()?;
+    snapshot.progress.iter().all(|(_, tracked)| tracked.chain.is_none()).then_some(snapshot)
 }
 
 fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> {
@@ -194,12 +211,22 @@ pub(crate) fn decode_progress(
     let mut progress = BTreeMap::new();
     for _ in 0..input.u32()? {
         let subscription = SubscriptionId(input.u32()?);
-        let anchored = input.flag()?;
+        let flags = input.u8().filter(|flags| *flags <= ANCHORED + CHAINED)?;
         let count = input.u32()?;
         let len = input.u32()?;
-        let records = step::decode(input.bytes(len as usize)?, count)?;
-        let mut tracked = RecordedProgress { progress: Progress::default(), anchored };
-        records.iter().for_each(|record| tracked.progress.apply(&record.step));
+        let mut records = ByteReader(input.bytes(len as usize)?);
+        let anchored = flags & ANCHORED != 0;
+        let mut tracked = RecordedProgress { anchored, ..RecordedProgress::default() };
+        for _ in 0..count {
+            let _subscription = records.u32()?;
+            tracked.progress.apply(&step::decode_step(&mut records)?);
+        }
+        if !records.0.is_empty() {
+            return None;
+        }
+        if flags & CHAINED != 0 {
+            tracked.chain = Some(Box::new(ProgressChain::decode(input)?));
+        }
         progress.insert(subscription, tracked);
     }
     Some(progress.into_iter().collect())

@@ -35,6 +35,8 @@ pub(crate) enum FrameKind {
     /// Imports a topic's metadata (subscription progress, producer sequences) from another broker's
     /// log.
     State,
+    /// Compressed blocks of progress that complete an imported state.
+    Blocks,
 }
 
 impl FrameKind {
@@ -46,12 +48,13 @@ impl FrameKind {
             FrameKind::Mark => 4,
             FrameKind::Branch => 5,
             FrameKind::State => 6,
+            FrameKind::Blocks => 7,
         }
     }
 
     fn parse(code: u8) -> Option<FrameKind> {
-        use FrameKind::{Branch, Mark, Messages, Progress, State, Tombstone};
-        let mut all = [Messages, Progress, Tombstone, Mark, Branch, State].into_iter();
+        use FrameKind::{Blocks, Branch, Mark, Messages, Progress, State, Tombstone};
+        let mut all = [Messages, Progress, Tombstone, Mark, Branch, State, Blocks].into_iter();
         all.find(|kind| kind.code() == code)
     }
 }

@@ -21,7 +21,9 @@ const LEVEL_SHIFT: u32 = 56;
 const TAG_SHIFT: u32 = 32;
 const TAG_MAX: u64 = (1 << (LEVEL_SHIFT - TAG_SHIFT)) - 1;
 /// Highest compaction level that a file number can encode.
-pub(crate) const LEVEL_MAX: u8 = 0x7f;
+pub(crate) const LEVEL_MAX: u8 = PROGRESS_LEVEL - 1;
+/// What the number of a progress file has in place of a level: all of those bits.
+const PROGRESS_LEVEL: u8 = 0x7f;
 
 /// The header at the start of a journal file or compacted file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +93,16 @@ pub(crate) const fn compacted_number(level: u8, count: u64) -> u64 {
     COMPACTED | (level as u64) << LEVEL_SHIFT | count & ((1 << TAG_SHIFT) - 1)
 }
 
+/// Builds the number of a progress file from a counter.
+pub(crate) const fn progress_number(count: u64) -> u64 {
+    compacted_number(PROGRESS_LEVEL, count)
+}
+
+/// Returns whether file `number` holds subscription progress. Opening the log reads such files.
+pub fn is_progress_file(number: u64) -> bool {
+    number == progress_number(number)
+}
+
 /// Returns the file number that this log uses for segment `number` taken over from another broker's
 /// log. The result embeds the original number and a tag derived from the counter `count`.
 pub(crate) fn adopted_number(number: u64, count: u64) -> u64 {
@@ -124,11 +136,14 @@ pub(crate) fn is_journal(number: u64) -> bool {
 
 /// Splits a file number into its compaction level and its counter.
 pub(crate) fn level_and_count(number: u64) -> (u8, u64) {
-    let level = if is_journal(number) { 0 } else { (number >> LEVEL_SHIFT) as u8 & LEVEL_MAX };
+    let level = if is_journal(number) { 0 } else { (number >> LEVEL_SHIFT) as u8 & PROGRESS_LEVEL };
     (level, if is_adopted(number) { tag(number) } else { number & ((1 << LEVEL_SHIFT) - 1) })
 }
 
 pub(crate) fn file_path(dir: &Path, number: u64) -> PathBuf {
+    if is_progress_file(number) {
+        return dir.join(format!("progress-{:020}.log", level_and_count(number).1));
+    }
     let kind = if is_journal(number) { "journal" } else { "compacted" };
     dir.join(format!("{kind}-{:020}.log", number & !COMPACTED))
 }
@@ -153,11 +168,12 @@ pub(crate) fn spare_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("journal-{sequence:020}.spare"))
 }
 
-/// Parses the file number from the name of a journal or compacted file. Returns `None` for other
-/// files.
+/// Parses the file number from the name of a journal, compacted or progress file. Returns `None`
+/// for other files.
 pub fn file_number(path: &Path) -> Option<u64> {
     let compacted = number_in(path, "compacted-", ".log").map(|number| number | COMPACTED);
-    compacted.or_else(|| number_in(path, "journal-", ".log"))
+    let progress = || number_in(path, "progress-", ".log").map(progress_number);
+    compacted.or_else(progress).or_else(|| number_in(path, "journal-", ".log"))
 }
 
 /// Returns whether `path` names a spare journal file.
@@ -180,7 +196,7 @@ mod tests {
     fn file_names_and_numbers_round_trip() {
         let dir = Path::new("/d");
         let compacted = [compacted_number(1, 0), compacted_number(LEVEL_MAX, u64::MAX)];
-        for number in [0, 7, COMPACTED - 1].into_iter().chain(compacted) {
+        for number in [0, 7, COMPACTED - 1, progress_number(7)].into_iter().chain(compacted) {
             assert_eq!(file_number(&file_path(dir, number)), Some(number));
         }
         assert_eq!(level_and_count(compacted_number(3, 9)), (3, 9));

@@ -18,39 +18,62 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     let mut out = Vec::with_capacity(records.len() * 24);
     for record in records {
         out.extend(record.subscription.0.to_le_bytes());
-        match &record.step {
-            ProgressStep::Finished { first, end } => {
-                out.push(FINISHED);
-                out.extend(first.0.to_le_bytes());
-                out.extend(end.0.to_le_bytes());
-            }
-            ProgressStep::Failed { offset, attempt, blocked, reason } => {
-                out.push(FAILED);
-                out.extend(offset.0.to_le_bytes());
-                out.extend(attempt.to_le_bytes());
-                out.push(u8::from(*blocked));
-                // A reason of 4 GiB cannot pass the frame limit, so the cast loses nothing.
-                out.extend((reason.len() as u32).to_le_bytes());
-                out.extend(reason.as_bytes());
-            }
-            ProgressStep::Moved { cursor } => {
-                out.push(MOVED);
-                out.extend(cursor.0.to_le_bytes());
-            }
-            ProgressStep::Delivered { offset, attempt } => {
-                out.push(DELIVERED);
-                out.extend(offset.0.to_le_bytes());
-                out.extend(attempt.to_le_bytes());
-            }
-            ProgressStep::Delayed { offset, delay_ms } => {
-                out.push(DELAYED);
-                out.extend(offset.0.to_le_bytes());
-                out.extend(delay_ms.to_le_bytes());
-            }
-            ProgressStep::Task(step) => task::encode(step, &mut out),
-        }
+        encode_step(&record.step, &mut out);
     }
     out
+}
+
+/// Encodes a record without its subscription.
+pub(crate) fn encode_step(step: &ProgressStep, out: &mut Vec<u8>) {
+    match step {
+        ProgressStep::Finished { first, end } => {
+            out.push(FINISHED);
+            out.extend(first.0.to_le_bytes());
+            out.extend(end.0.to_le_bytes());
+        }
+        ProgressStep::Failed { offset, attempt, blocked, reason } => {
+            out.push(FAILED);
+            out.extend(offset.0.to_le_bytes());
+            out.extend(attempt.to_le_bytes());
+            out.push(u8::from(*blocked));
+            // A reason of 4 GiB cannot pass the frame limit, so the cast loses nothing.
+            out.extend((reason.len() as u32).to_le_bytes());
+            out.extend(reason.as_bytes());
+        }
+        ProgressStep::Moved { cursor } => {
+            out.push(MOVED);
+            out.extend(cursor.0.to_le_bytes());
+        }
+        ProgressStep::Delivered { offset, attempt } => {
+            out.push(DELIVERED);
+            out.extend(offset.0.to_le_bytes());
+            out.extend(attempt.to_le_bytes());
+        }
+        ProgressStep::Delayed { offset, delay_ms } => {
+            out.push(DELAYED);
+            out.extend(offset.0.to_le_bytes());
+            out.extend(delay_ms.to_le_bytes());
+        }
+        ProgressStep::Task(step) => task::encode(step, out),
+    }
+}
+
+/// Collects `records` up to and including the one that exceeds `bytes_max`.
+pub(crate) fn take_beyond(
+    records: impl Iterator<Item = ProgressRecord>,
+    bytes_max: usize,
+) -> Vec<ProgressRecord> {
+    let mut bytes = 0;
+    let mut taken = Vec::new();
+    for record in records {
+        bytes += encode(std::slice::from_ref(&record)).len();
+        taken.push(record);
+        // One record always counts as fitting, so a second must show that there are more.
+        if bytes > bytes_max && taken.len() > 1 {
+            break;
+        }
+    }
+    taken
 }
 
 /// Returns how many of the first `records` take at most `bytes_max`, and at least one if there is.
@@ -69,28 +92,30 @@ pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> 
     let mut records = Vec::new();
     for _ in 0..count {
         let subscription = SubscriptionId(input.u32()?);
-        let step = match input.u8()? {
-            FINISHED => {
-                ProgressStep::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) }
-            }
-            FAILED => ProgressStep::Failed {
-                offset: Offset(input.u64()?),
-                attempt: input.u32()?,
-                blocked: input.flag()?,
-                reason: input.text()?,
-            },
-            MOVED => ProgressStep::Moved { cursor: Offset(input.u64()?) },
-            DELIVERED => {
-                ProgressStep::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? }
-            }
-            DELAYED => {
-                ProgressStep::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? }
-            }
-            kind => task::decode(kind, &mut input)?.into(),
-        };
-        records.push(ProgressRecord { subscription, step });
+        records.push(ProgressRecord { subscription, step: decode_step(&mut input)? });
     }
     input.0.is_empty().then_some(records)
+}
+
+/// Decodes a record without its subscription.
+pub(crate) fn decode_step(input: &mut ByteReader<'_>) -> Option<ProgressStep> {
+    Some(match input.u8()? {
+        FINISHED => {
+            ProgressStep::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) }
+        }
+        FAILED => ProgressStep::Failed {
+            offset: Offset(input.u64()?),
+            attempt: input.u32()?,
+            blocked: input.flag()?,
+            reason: input.text()?,
+        },
+        MOVED => ProgressStep::Moved { cursor: Offset(input.u64()?) },
+        DELIVERED => {
+            ProgressStep::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? }
+        }
+        DELAYED => ProgressStep::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? },
+        kind => task::decode(kind, input)?.into(),
+    })
 }
 
 #[cfg(test)]

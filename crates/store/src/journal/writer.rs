@@ -10,7 +10,7 @@
 //! Invariant: writes are acknowledged in order within a topic, and a write that is reported as
 //! failed consumes no offset and no log sequence number.
 
-use crate::error::AppendError;
+use crate::error::{AppendError, Damage};
 use crate::format::extent::BatchLocation;
 use crate::format::frame::FrameHeader;
 use crate::format::frame::JournalTip;
@@ -22,6 +22,7 @@ use crate::shared::completion::{Completions, WriteCallback};
 use crate::shared::deferred::DeferredAckQueue;
 use crate::shared::{SharedLog, WritePayload, WriterCommand, complete};
 use crate::topic::cache::TailCache;
+use crate::topic::export::ImportedState;
 use crate::topic::unreplicated::PendingBatch;
 use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
 use danube_core::intent::Persistence;
@@ -344,7 +345,20 @@ impl Writer {
                 self.completions.add(done, Ok(header.lsn));
             }
             WritePayload::State { point, done, .. } => {
-                state.import_snapshot(*point, lsn);
+                match point {
+                    ImportedState::Snapshot(snapshot) => state.import_snapshot(*snapshot, lsn),
+                    ImportedState::Blocks(payload) => {
+                        if let Err(what) = state.apply_blocks(&payload) {
+                            let file = self.shared.path(batch.file);
+                            let position = batch.position;
+                            let damage = Damage { topic: topic.id, file, position, what };
+                            self.shared.stop_topic(&mut state, damage.clone());
+                            drop(state);
+                            return self.completions.add(done, Err(AppendError::Damaged(damage)));
+                        }
+                    }
+                    ImportedState::AppliedBlocks => {}
+                }
                 drop(state);
                 acknowledge(done, remote_wait, (), &mut self.completions);
             }

@@ -28,8 +28,12 @@ pub(crate) struct EffectiveTuning {
     space_limits: Mutex<Option<SpaceLimits>>,
     /// The file size of `space_limits`, which the writer reads without the lock.
     file_bytes_cap: AtomicU64,
-    /// Whether a change of `space_limits` calls for a maintenance pass.
+    /// Whether a change, such as one of `space_limits`, calls for a maintenance pass.
     pub needs_pass: AtomicBool,
+    /// Whether [`Store::allow_progress_files`](crate::Store::allow_progress_files) was called.
+    pub allows_progress_files: AtomicBool,
+    /// Whether [`Store::postpone_compaction`](crate::Store::postpone_compaction) was called.
+    pub postpones_compaction: AtomicBool,
 }
 
 impl EffectiveTuning {

@@ -72,7 +72,7 @@ pub(crate) fn classify_failure(
         ReadFailureCause::Damaged(position, what) => {
             let what = format!("{what}, offset {offset}");
             let damage = Damage { topic: topic.id, file: path, position, what };
-            state.damage.get_or_insert(damage.clone());
+            shared.stop_topic(&mut state, damage.clone());
             // Do not hold the topic lock while logging.
             drop(state);
             shared.health.damaged_reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

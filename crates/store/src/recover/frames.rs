@@ -98,7 +98,7 @@ impl Recovery<'_> {
             FrameKind::Mark => return,
             FrameKind::Tombstone => return self.delete_topic(topic),
             FrameKind::Branch => return self.branch(location, header, payload),
-            FrameKind::Messages | FrameKind::Progress | FrameKind::State => {}
+            FrameKind::Messages | FrameKind::Progress | FrameKind::State | FrameKind::Blocks => {}
         }
         self.suspect_if_new(topic);
         if header.kind == FrameKind::Progress {
@@ -109,6 +109,8 @@ impl Recovery<'_> {
         state.epoch = state.epoch.max(header.epoch);
         let replayed = if header.kind == FrameKind::State {
             replay_state(state, header, payload).map(|()| Vec::new())
+        } else if header.kind == FrameKind::Blocks {
+            state.apply_blocks(payload).map(|()| Vec::new())
         } else if header.kind == FrameKind::Messages {
             let next = state.committed_end;
             let replayed = replay_messages(state, location, header, payload);

@@ -4,8 +4,8 @@ use crate::compact::checkpoint::{self, COPIES, CheckpointCopies};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::header::{
-    FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_spare, journal_copy_path,
-    journal_new_path,
+    FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_progress_file, is_spare,
+    journal_copy_path, journal_new_path,
 };
 use crate::segment::scan::FrameScanner;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ pub(crate) struct ListedJournalFile {
 pub(crate) struct LogListing {
     /// The journal files to replay, in order.
     pub journal: Vec<ListedJournalFile>,
-    /// Numbers of the other log files: sealed journal files and compacted files.
+    /// Numbers of the other log files: sealed journal files, compacted files and progress files.
     pub others: BTreeSet<u64>,
     /// Spare files that can be reused as journal files.
     pub spares: Vec<PathBuf>,
@@ -97,7 +97,9 @@ impl LogListing {
             // Without a checkpoint, the journal must be complete from its first file.
             None => {
                 let first = self.journal.first();
-                needed == 0 && self.others.is_empty() && first.is_none_or(|file| file.sequence == 0)
+                // A progress file precedes the checkpoint that lists it, which may be the first.
+                let has_segments = !self.others.iter().all(|number| is_progress_file(*number));
+                needed == 0 && !has_segments && first.is_none_or(|file| file.sequence == 0)
             }
         };
         if is_sufficient {

@@ -87,9 +87,8 @@ pub(crate) fn replay_state(
     header: &FrameHeader,
     payload: &[u8],
 ) -> Result<(), String> {
-    let directory = directory::decode(payload, 1).and_then(|mut one| one.pop_first());
-    let (_, snapshot) =
-        directory.ok_or_else(|| "what a topic had in another log is not known".to_owned())?;
+    let snapshot = directory::decode_state(payload)
+        .ok_or_else(|| "what a topic had in another log is not known".to_owned())?;
     state.import_snapshot(snapshot, header.lsn);
     Ok(())
 }

@@ -119,6 +119,21 @@ impl SegmentWriter {
         })
     }
 
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Appends bytes that are no frames, to a file without messages.
+    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        for piece in bytes.chunks(WRITE_BYTES) {
+            self.buffer.push(piece);
+            if self.buffer.len() >= self.flush_threshold {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the file's size so far, including buffered bytes.
     pub(crate) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64

@@ -47,6 +47,8 @@ pub(crate) struct JournalFiles {
     /// Sequence number of the first journal file that is not fully uploaded to the object store. It
     /// and later files stay unsealed if possible. `u64::MAX` if no uploader is running.
     uploaded_below: AtomicU64,
+    /// The log sequence number below which the running uploader has stored all frames.
+    uploaded_end: AtomicU64,
     /// Generation counter of the WAL readers for each [`WalDestination`]. Only the reader with the
     /// latest generation is active.
     reader_generations: [AtomicU64; 2],
@@ -58,6 +60,7 @@ impl JournalFiles {
         JournalFiles {
             starts: Mutex::new(starts),
             full_below: AtomicU64::new(full_below),
+            uploaded_end: AtomicU64::new(0),
             unnamed: AtomicU64::new(u64::MAX),
             uploaded_below: AtomicU64::new(u64::MAX),
             reader_generations: Default::default(),
@@ -163,6 +166,7 @@ impl JournalFiles {
         let starts = self.starts.lock();
         let (file, lsn) = starts.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
         self.uploaded_below.store(file, Release);
+        self.uploaded_end.store(0, Release);
         let generation = self.next_generation(WalDestination::ObjectStore);
         drop(starts);
         UploadStart { file, lsn, generation }
@@ -196,8 +200,18 @@ impl JournalFiles {
     /// Releases the files whose frames are all below log sequence number `end`.
     pub(crate) fn mark_uploaded(&self, end: u64) {
         let starts = self.starts.lock();
-        let file_of_end = starts.iter().rev().find(|(_, first)| **first <= end);
-        let below = file_of_end.map_or(0, |(file, _)| *file);
-        self.uploaded_below.store(below, Release);
+        self.uploaded_end.store(end, Release);
+        self.uploaded_below.store(file_of(&starts, end), Release);
     }
+
+    /// Releases a file that became full after its last frame was uploaded.
+    pub(crate) fn release_uploaded(&self) {
+        let starts = self.starts.lock();
+        self.uploaded_below.fetch_max(file_of(&starts, self.uploaded_end.load(Acquire)), AcqRel);
+    }
+}
+
+/// Returns the file that has, or will get, the frame `lsn`.
+fn file_of(starts: &BTreeMap<u64, u64>, lsn: u64) -> u64 {
+    starts.iter().rev().find(|(_, first)| **first <= lsn).map_or(0, |(file, _)| *file)
 }

@@ -25,6 +25,7 @@ pub(super) fn init_shared(
     options: StoreOptions,
     recovered: RecoveredLog,
 ) -> SharedLog {
+    let damaged = recovered.topics.values().filter(|state| state.damage.is_some()).count();
     let frames_end = recovered.tip.lsn;
     let topics = recovered.topics.into_iter().map(|(id, mut state)| {
         state.frames_end = frames_end;
@@ -32,6 +33,7 @@ pub(super) fn init_shared(
     });
     let topics = topics.collect();
     let counters = LogCounters::default();
+    counters.topics_damaged.store(damaged as u64, Relaxed);
     counters.checkpoint.store(recovered.checkpoint, Relaxed);
     SharedLog {
         tuned: EffectiveTuning::new(&options),

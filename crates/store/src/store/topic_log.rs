@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) mod append;
 pub(crate) mod copy;
 mod deliverable;
+mod exported_state;
 pub(crate) mod lost_tail;
 pub(crate) mod restate;
 pub(crate) mod spans;
@@ -182,9 +183,15 @@ impl TopicLog {
         // Offsets that a dropped subscription has acknowledged must not be reused.
         state.raise_offset_min();
         // Reserved subscription ids are internal to the broker and not in the catalog.
-        state.progress.retain(|id, _| id.is_reserved() || current.contains_key(id));
+        let exists = |id: &SubscriptionId| id.is_reserved() || current.contains_key(id);
+        let deleted = state.progress.iter_mut().filter(|(id, _)| !exists(id));
+        let deleted: Vec<_> = deleted.map(|(_, tracked)| std::mem::take(tracked)).collect();
+        state.progress.retain(|id, _| exists(id));
         current.iter().for_each(|(id, start)| state.restore_forgotten_jump(*id, *start));
         state.subscriptions = Some(current);
+        // Freeing a large state takes too long for the lock.
+        drop(state);
+        drop(deleted);
     }
 
     /// Restores the gaps after the cursors of these subscriptions that an earlier release has

@@ -4,7 +4,7 @@ use super::{open, put, topic, wait};
 use crate::{FRAME_PAYLOAD_MAX, Restatement, TopicLog, take_frames};
 use bytes::Bytes;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
-use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
+use danube_core::delivery::{Progress, ProgressStep};
 use danube_core::session::NameEntry;
 use danube_core::task::KeyHash;
 use danube_core::{Offset, SubscriptionId, WalSyncMode};
@@ -29,9 +29,8 @@ fn large_progress() -> Progress {
 fn restate(log: &TopicLog, wanted: &Progress) -> Vec<usize> {
     let mut writes = Vec::new();
     loop {
-        let steps = wanted.snapshot_steps().into_iter();
-        let snapshot = steps.map(|step| ProgressRecord { subscription: WORKERS, step });
-        let Restatement { records, is_last } = log.restate(snapshot.collect());
+        let Restatement { records, is_last } =
+            log.restate(&[(WORKERS, wanted.clone())], Vec::new());
         writes.push(records.len());
         assert!(writes.len() < 10, "the writes make no progress: {writes:?}");
         let (tx, rx) = mpsc::sync_channel(1);

@@ -102,3 +102,21 @@ fn the_next_file_is_created_on_rotation_if_creating_it_in_advance_fails() {
     put_large(&log, 2..6);
     assert_eq!(numbers(&log), [0, 1, 2, 3, 4, 5]);
 }
+
+#[test]
+fn postponed_compaction_resumes_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = super::open(dir.path());
+    store.postpone_compaction();
+    for _ in 0..4 {
+        put(&topic(&store, 1), "small");
+        store.rotate_and_wait().unwrap();
+    }
+    store.run_maintenance().unwrap();
+    assert_eq!((store.stats().files_sealed, store.stats().files_compacted), (4, 0));
+    drop(store);
+
+    let store = super::open(dir.path());
+    store.run_maintenance().unwrap();
+    assert_eq!(store.stats().files_compacted, 1);
+}

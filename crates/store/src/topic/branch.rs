@@ -4,7 +4,7 @@
 //! happens to the source.
 
 use super::TopicState;
-use crate::format::directory::RecordedProgress;
+use crate::format::chain::RecordedProgress;
 use crate::format::extent::{BatchLocation, Extent};
 use crate::format::lineage::TopicAncestry;
 use danube_core::delivery::Progress;
@@ -29,6 +29,7 @@ impl TopicState {
             self.progress.contains_key(&SubscriptionId::PURGED).then(|| RecordedProgress {
                 progress: Progress::at(Offset(self.purged().min(end))),
                 anchored: true,
+                chain: None,
             });
         TopicState {
             committed_end: end,

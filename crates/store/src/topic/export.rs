@@ -5,12 +5,14 @@
 //! subscription progress follow in a state frame, and in further frames if that is too small.
 
 use crate::format::batch::RecordBatch;
+use crate::format::block::ProgressBlock;
 use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_PAYLOAD_MAX, FrameHeader, FrameKind, NO_TOPIC};
 use crate::format::step;
 use bytes::Bytes;
 use danube_core::delivery::{Progress, ProgressRecord};
 use danube_core::{Offset, TopicId};
+use std::collections::BTreeMap;
 
 /// The placeholder file number that seeds the checksums of exported frames.
 const NO_FILE: u64 = u64::MAX;
@@ -32,9 +34,28 @@ pub(crate) enum ImportedFrame {
     /// A batch of messages with its first offset and timestamp.
     Messages { first: u64, time: u64, batch: RecordBatch },
     /// The topic's metadata, decoded and in its original encoding.
-    State(Box<TopicSnapshot>, Vec<u8>),
+    State(ImportedState, Vec<u8>),
     /// Progress that completes that metadata, likewise.
     Progress(Vec<ProgressRecord>, Vec<u8>),
+}
+
+/// What a frame of a topic's metadata changes.
+#[derive(Debug)]
+pub(crate) enum ImportedState {
+    Snapshot(Box<TopicSnapshot>),
+    /// Blocks of progress. They are decoded only as they are applied, which takes little memory.
+    Blocks(Bytes),
+    /// Blocks whose progress has come with the snapshot. Only recovery needs them.
+    AppliedBlocks,
+}
+
+impl ImportedState {
+    pub(crate) fn frame_kind(&self) -> FrameKind {
+        match self {
+            ImportedState::Snapshot(_) => FrameKind::State,
+            ImportedState::Blocks(_) | ImportedState::AppliedBlocks => FrameKind::Blocks,
+        }
+    }
 }
 
 impl ExportedFrames {
@@ -74,9 +95,57 @@ impl ExportedFrames {
 
 /// Encodes a topic's metadata as the final frames of an export.
 ///
-/// That is one frame if possible, since earlier releases import no more. Otherwise the first has
-/// the cursors and the producers, which always fit, and the rest of the progress follows.
-pub(crate) fn encode_state(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
+/// The blocks of its chains, which must all be in memory, come last.
+pub(crate) fn encode_state(topic: TopicId, mut snapshot: TopicSnapshot) -> Vec<u8> {
+    let time = snapshot.time;
+    let blocks = take_blocks(&mut snapshot);
+    let mut frames = encode_unchained(topic, snapshot);
+    frames.reserve_exact(blocks.iter().map(|block| FRAME_HEADER_LEN + block.encoded.len()).sum());
+    for block in blocks {
+        frames.extend(frame(topic, FrameKind::Blocks, 0, time, 0, &block.encoded));
+    }
+    frames
+}
+
+/// Returns the frames of [`encode_state`] for a log in this process. Their first one brings the
+/// progress of all chains along, so that the two logs share its memory.
+pub(crate) fn shared_state(
+    topic: TopicId,
+    mut snapshot: TopicSnapshot,
+) -> Option<impl Iterator<Item = ImportedFrame>> {
+    let chained = snapshot.progress.iter().filter(|(_, tracked)| tracked.chain.is_some());
+    let mut chained: BTreeMap<_, _> = chained.cloned().collect();
+    let blocks = take_blocks(&mut snapshot);
+    let mut frames = decode_frames(topic, &encode_unchained(topic, snapshot).into())?;
+    let ImportedFrame::State(ImportedState::Snapshot(decoded), _) = frames.first_mut()? else {
+        return None;
+    };
+    for (id, tracked) in &mut decoded.progress {
+        if let Some(whole) = chained.remove(id) {
+            *tracked = whole;
+        }
+    }
+    let applied = |block: ProgressBlock| {
+        ImportedFrame::State(ImportedState::AppliedBlocks, block.encoded.to_vec())
+    };
+    Some(frames.into_iter().chain(blocks.into_iter().map(applied)))
+}
+
+/// Empties the subscriptions that have chains, and returns the blocks that fill them again.
+fn take_blocks(snapshot: &mut TopicSnapshot) -> Vec<ProgressBlock> {
+    let mut blocks = Vec::new();
+    for (_, tracked) in &mut snapshot.progress {
+        if let Some(chain) = tracked.chain.take() {
+            blocks.extend(chain.blocks);
+            tracked.progress = Progress::default();
+        }
+    }
+    blocks
+}
+
+/// Makes one frame if possible, since earlier releases import no more. Otherwise the first has the
+/// cursors and the producers, which always fit, and the rest of the progress follows.
+fn encode_unchained(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
     let mut topics = TopicDirectory::from([(topic, snapshot)]);
     let mut payload = directory::encode(&topics);
@@ -84,7 +153,7 @@ pub(crate) fn encode_state(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     if payload.len() > FRAME_PAYLOAD_MAX {
         for (id, tracked) in topics.values_mut().flat_map(|snapshot| &mut snapshot.progress) {
             // The first step is the cursor. As a record, it would anchor the subscription.
-            let steps = tracked.progress.snapshot_steps().into_iter().skip(1);
+            let steps = tracked.progress.steps().skip(1);
             let records = steps.map(|step| ProgressRecord { subscription: *id, step });
             encode_progress(topic, time, &Vec::from_iter(records), &mut rest);
             tracked.progress = Progress::at(tracked.progress.cursor());
@@ -179,8 +248,11 @@ pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<Import
                 ImportedFrame::Messages { first: header.first, time: header.time, batch }
             }
             FrameKind::State => {
-                let (_, snapshot) = directory::decode(&payload, 1)?.pop_first()?;
-                ImportedFrame::State(Box::new(snapshot), payload.to_vec())
+                let snapshot = Box::new(directory::decode_state(&payload)?);
+                ImportedFrame::State(ImportedState::Snapshot(snapshot), payload.to_vec())
+            }
+            FrameKind::Blocks => {
+                ImportedFrame::State(ImportedState::Blocks(payload.clone()), payload.to_vec())
             }
             FrameKind::Progress => {
                 ImportedFrame::Progress(step::decode(&payload, header.count)?, payload.to_vec())

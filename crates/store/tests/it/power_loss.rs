@@ -35,6 +35,7 @@ fn nothing_acknowledged_is_lost_in_any_history() {
         counts.sealed,
         counts.compacted,
         counts.merged,
+        counts.chained,
         counts.released,
         counts.background,
     ];

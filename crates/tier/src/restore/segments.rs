@@ -63,8 +63,9 @@ async fn place(
     path: PathBuf,
     mode: RestoreMode,
 ) -> Result<PlacedSegment, RestoreError> {
+    let is_needed_here = !mode.is_failover() && tiered_disk::must_stay_local(&path);
     match tiered_disk::build_stub(store, &at).await {
-        Ok(Some(_)) if mode == RestoreMode::Copy => {
+        Ok(Some(_)) if mode == RestoreMode::Copy || is_needed_here => {
             Ok(PlacedSegment::Intact { downloaded: download(store, &at, path).await? })
         }
         Ok(Some(stub)) => {

@@ -3,7 +3,7 @@
 //! Invariant: a segment is offloaded only if the newest remote checkpoint references it and the
 //! object store has just confirmed that it is stored.
 
-use super::TieredDisk;
+use super::{TieredDisk, must_stay_local};
 use crate::objects::REQUEST_TIMEOUT;
 use danube_core::WallMs;
 use object_store::ObjectStoreExt;
@@ -38,6 +38,7 @@ impl LocalRetention {
     /// size limit is met. Compacted segments go before journal files because they are older.
     fn select_for_offload(self, mut local: Vec<UploadedSegment>) -> Vec<UploadedSegment> {
         let is_old = |file: &UploadedSegment| self.since.is_some_and(|since| file.newest < since);
+        local.retain(|file| !must_stay_local(&file.path));
         local.sort_by(|a, b| (!is_old(a), &a.path).cmp(&(!is_old(b), &b.path)));
         let mut bytes: u64 = local.iter().map(|file| file.len).sum();
         local.retain(|file| {
@@ -155,7 +156,9 @@ mod tests {
             len: 10,
             newest: WallMs(newest),
         };
-        let local = [("d", 40), ("a", 30), ("c", 10), ("b", 20)].map(file);
+        let local =
+            [("d", 40), ("a", 30), ("c", 10), ("b", 20), ("progress-00000000000000000001.log", 0)]
+                .map(file);
         for (bytes_max, since, expected) in [
             (Some(40), None, ""),
             (Some(39), None, "a"),

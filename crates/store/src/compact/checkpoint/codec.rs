@@ -2,7 +2,7 @@
 //!
 //! Decoding never panics, and its memory use is proportional to the input.
 
-use super::{CHECKPOINT_VERSION, Checkpoint};
+use super::{CHAINED_VERSION, CHECKPOINT_VERSION, Checkpoint};
 use crate::format::directory;
 use crate::format::input::ByteReader;
 use std::collections::BTreeMap;
@@ -19,8 +19,11 @@ pub(crate) fn encode(checkpoint: &Checkpoint) -> Vec<u8> {
     out.extend(directory::encode(&checkpoint.topics));
     let body_len = out.len() - HEADER_LEN;
     let body_crc = crc32c::crc32c(&out[HEADER_LEN..]);
+    let mut progress = checkpoint.topics.values().flat_map(|topic| &topic.progress);
+    let has_chain = progress.any(|(_, tracked)| tracked.chain.is_some());
+    let version = if has_chain { CHAINED_VERSION } else { CHECKPOINT_VERSION };
     out[..8].copy_from_slice(MAGIC);
-    out[12..16].copy_from_slice(&CHECKPOINT_VERSION.to_le_bytes());
+    out[12..16].copy_from_slice(&version.to_le_bytes());
     out[16..24].copy_from_slice(&checkpoint.id.to_le_bytes());
     out[24..32].copy_from_slice(&checkpoint.journal_from.to_le_bytes());
     out[32..40].copy_from_slice(&checkpoint.journal_lsn.to_le_bytes());
@@ -44,7 +47,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Option<Checkpoint>)> {
         return None;
     }
     let version = input.u32()?;
-    let content = (version == CHECKPOINT_VERSION).then(|| decode_content(input, body));
+    let content = matches!(version, CHECKPOINT_VERSION | CHAINED_VERSION)
+        .then(|| decode_content(input, body));
     Some((version, content.flatten()))
 }
 

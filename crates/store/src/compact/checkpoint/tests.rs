@@ -1,7 +1,8 @@
 //! Tests of the checkpoint encoding: golden bytes, corruption detection and arbitrary input.
 
 use super::*;
-use crate::format::directory::{RecordedDamage, RecordedProgress, TopicSnapshot};
+use crate::format::chain::RecordedProgress;
+use crate::format::directory::{RecordedDamage, TopicSnapshot};
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
 use crate::format::lineage::{Lineage, TopicAncestry};
@@ -49,7 +50,10 @@ fn sample() -> Checkpoint {
         gaps: vec![(4, 5)],
         lineage: Lineage::default(),
         sequences,
-        progress: vec![(SubscriptionId(3), RecordedProgress { progress, anchored: true })],
+        progress: vec![(
+            SubscriptionId(3),
+            RecordedProgress { progress, anchored: true, chain: None },
+        )],
         damage: None,
     };
     let file = format!("journal-{:020}.log", 7);

@@ -28,6 +28,14 @@ impl LogSnapshot {
             return Ok(Some(format!("{what} at byte {position} of {file}")));
         }
         for file in files {
+            let parts = topics.iter().flat_map(|(_, topic)| topic.chain_parts());
+            for part in parts.filter(|part| part.file == file.number) {
+                if part.read_from(&*file.file)?.is_none() {
+                    let path = file.path.display();
+                    let position = part.position;
+                    return Ok(Some(format!("damaged progress at byte {position} of {path}")));
+                }
+            }
             let extents = topics.iter().flat_map(|(id, topic)| {
                 topic.extents.iter().map(move |extent| (**id, topic, extent))
             });

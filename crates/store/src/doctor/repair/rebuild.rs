@@ -135,6 +135,9 @@ impl Repairer<'_> {
         for extent in checkpoint.topics.values().flat_map(|snapshot| &snapshot.extents) {
             *checkpoint.files.entry(extent.file).or_default() += extent.bytes;
         }
+        for part in checkpoint.topics.values().flat_map(|snapshot| snapshot.chain_parts()) {
+            *checkpoint.files.entry(part.file).or_default() += part.file_bytes();
+        }
         self.store(&checkpoint)?;
         self.done.push(format!(
             "rebuilt the checkpoint from {} files with {} topics; messages acknowledged \

@@ -178,8 +178,8 @@ impl Writer {
                 let header = self.header(topic.id, epoch, FrameKind::Branch);
                 self.group.push_payload(header, payload, file)
             }
-            WritePayload::State { payload, .. } => {
-                let header = self.header(topic.id, epoch, FrameKind::State);
+            WritePayload::State { point, payload, .. } => {
+                let header = self.header(topic.id, epoch, point.frame_kind());
                 self.group.push_payload(header, payload, file)
             }
         };

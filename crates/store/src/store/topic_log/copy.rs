@@ -7,12 +7,14 @@ use super::TopicLog;
 use crate::error::{AppendError, ReadError};
 use crate::shared::completion::WriteCallback;
 use crate::shared::{
-    ImportPosition, ReadKind, ReadRequest, WritePayload, WriteRequest, WriterCommand,
+    ImportPosition, ReadKind, ReadRequest, SharedLog, WritePayload, WriteRequest, WriterCommand,
 };
+use crate::store::Store;
 use crate::topic::export::{self, ExportedFrames, ImportedFrame};
 use crate::topic::read_batch::ReadLimit;
 use bytes::Bytes;
 use danube_core::{Offset, WalSyncMode};
+use parking_lot::Mutex;
 use std::sync::{Arc, mpsc};
 
 /// An error from importing a topic's data from another broker's log.
@@ -67,9 +69,9 @@ impl TopicLog {
     /// Encodes the topic's subscription progress and producer state as frames for another log.
     /// Call it after writes have stopped, and import them last. The topic's `sync` mode decides
     /// whether the other log skips offsets that a power loss may have taken here.
+    /// Blocks on the disk if the topic [has large progress](Self::has_large_progress).
     pub fn export_state(&self, sync: WalSyncMode) -> Vec<u8> {
-        let snapshot = self.topic.state.lock().export_snapshot(sync == WalSyncMode::FsyncBatch);
-        export::encode_state(self.topic.id, snapshot)
+        export::encode_state(self.topic.id, self.exported_state(sync))
     }
 
     /// Imports frames that [`export_messages`](Self::export_messages) and then
@@ -80,26 +82,33 @@ impl TopicLog {
     /// Returns [`ImportError`]. The topic may then be partly imported; the caller must delete it
     /// and start over.
     pub fn import_frames(&self, frames: &Bytes) -> Result<(), ImportError> {
-        let decoded = export::decode_frames(self.topic.id, frames).ok_or(ImportError::Damaged)?;
+        import_all(&self.shared, &[(self.clone(), frames.clone())]).remove(0)
+    }
+
+    /// Returns the writes that import `frames`. Each passes its outcome to `report`.
+    fn import_writes(
+        &self,
+        frames: Option<Vec<ImportedFrame>>,
+        report: impl Fn(Result<(), AppendError>) + Clone + Send + 'static,
+    ) -> Result<Vec<WriterCommand>, ImportError> {
+        let decoded = frames.ok_or(ImportError::Damaged)?;
         check_no_overlap(&decoded, self.topic.state.lock().written_end)?;
-        // One slot per frame, so that the callbacks never block.
-        let (tx, rx) = mpsc::sync_channel(decoded.len());
         let mut writes = Vec::with_capacity(decoded.len());
         for frame in decoded {
-            let tx = tx.clone();
+            let report = report.clone();
             let work = match frame {
                 ImportedFrame::Messages { first, time, batch } => {
-                    let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
+                    let done = move |outcome: Result<_, _>| report(outcome.map(drop));
                     let imported = Some(ImportPosition { first, time });
                     let done = Some(WriteCallback::new(None, done));
                     WritePayload::Append { batch, imported, attached: Vec::new(), done }
                 }
                 ImportedFrame::Progress(records, payload) => {
-                    let done = WriteCallback::new(None, move |outcome| drop(tx.send(outcome)));
+                    let done = WriteCallback::new(None, report);
                     WritePayload::Record { records, payload, done: Some(done) }
                 }
                 ImportedFrame::State(point, payload) => {
-                    let done = WriteCallback::new(None, move |outcome| drop(tx.send(outcome)));
+                    let done = WriteCallback::new(None, report);
                     WritePayload::State { point, payload, done: Some(done) }
                 }
             };
@@ -114,15 +123,54 @@ impl TopicLog {
             });
             writes.push(write);
         }
-        // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
-        // gap.
-        if self.shared.commands.push_all_always(writes).is_err() {
-            return Err(AppendError::Closed.into());
-        }
-        drop(tx);
-        rx.iter().collect::<Result<(), AppendError>>()?;
-        Ok(())
+        Ok(writes)
     }
+}
+
+impl Store {
+    /// Like [`TopicLog::import_frames`] for distinct topics of this log, which share the sync.
+    /// Returns a result for each.
+    pub fn import_all(&self, parts: &[(TopicLog, Bytes)]) -> Vec<Result<(), ImportError>> {
+        import_all(&self.shared, parts)
+    }
+}
+
+fn import_all(shared: &SharedLog, parts: &[(TopicLog, Bytes)]) -> Vec<Result<(), ImportError>> {
+    let decoded = parts.iter().map(|(log, frames)| (log, export::decode_frames(log.id(), frames)));
+    import_decoded(shared, decoded.collect())
+}
+
+/// Imports the frames of each topic, which are `None` if they were damaged.
+pub(super) fn import_decoded(
+    shared: &SharedLog,
+    parts: Vec<(&TopicLog, Option<Vec<ImportedFrame>>)>,
+) -> Vec<Result<(), ImportError>> {
+    let count = parts.len();
+    let results = Arc::new(Mutex::new(vec![Ok(()); count]));
+    // Nothing is sent: the channel closes when the last write has completed.
+    let (pending, completed) = mpsc::sync_channel::<()>(0);
+    let mut writes = Vec::new();
+    for (index, (log, frames)) in parts.into_iter().enumerate() {
+        let reported = Arc::clone(&results);
+        let pending = pending.clone();
+        let report = move |outcome: Result<(), AppendError>| {
+            let _held = &pending;
+            if let Err(error) = outcome {
+                reported.lock()[index] = Err(error.into());
+            }
+        };
+        match log.import_writes(frames, report) {
+            Ok(more) => writes.extend(more),
+            Err(error) => results.lock()[index] = Err(error),
+        }
+    }
+    // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a gap.
+    if shared.commands.push_all_always(writes).is_err() {
+        return vec![Err(AppendError::Closed.into()); count];
+    }
+    drop(pending);
+    let _ = completed.recv();
+    std::mem::take(&mut *results.lock())
 }
 
 /// Checks that the messages of `frames` can keep their offsets in a topic that ends at `end`.

@@ -11,6 +11,7 @@ use danube_core::delivery::records::{Suspicion, TaskStep};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{Offset, SubscriptionId};
 use std::collections::HashSet;
+use std::hash::BuildHasher;
 
 /// The size of one write. It leaves room in its frame for the results of tasks.
 const RESTATED_BYTES: usize = FRAME_PAYLOAD_MAX / 2;
@@ -24,16 +25,20 @@ pub struct Restatement {
 }
 
 impl TopicLog {
-    /// Plans the next write that leads to the progress of `snapshots`. They are the
-    /// [`Progress::snapshot_steps`] of one subscription after another, and then any other records.
-    pub fn restate(&self, snapshots: Vec<ProgressRecord>) -> Restatement {
-        if step::count_fitting(&snapshots, RESTATED_BYTES) == snapshots.len() {
-            return Restatement { records: snapshots, is_last: true };
+    /// Plans the next write that leads to the `wanted` progress, and then to the records `others`.
+    pub fn restate(
+        &self,
+        wanted: &[(SubscriptionId, Progress)],
+        others: Vec<ProgressRecord>,
+    ) -> Restatement {
+        let snapshots = wanted.iter().flat_map(|(id, progress)| records_of(*id, progress.steps()));
+        let records = step::take_beyond(snapshots.chain(others.iter().cloned()), RESTATED_BYTES);
+        if step::count_fitting(&records, RESTATED_BYTES) == records.len() {
+            return Restatement { records, is_last: true };
         }
-        let mut records = Vec::new();
-        for snapshot in snapshots.chunk_by(|a, b| a.subscription == b.subscription) {
-            records.extend(self.missing_records(snapshot).unwrap_or_else(|| snapshot.to_vec()));
-        }
+        drop(records);
+        let missing = wanted.iter().flat_map(|(id, progress)| self.missing_records(*id, progress));
+        let mut records = step::take_beyond(missing.chain(others), RESTATED_BYTES);
         let fitting = step::count_fitting(&records, RESTATED_BYTES);
         let Some(cut) = records.get(fitting).map(|record| record.subscription) else {
             return Restatement { records, is_last: true };
@@ -44,21 +49,28 @@ impl TopicLog {
         Restatement { records, is_last: false }
     }
 
-    fn missing_records(&self, snapshot: &[ProgressRecord]) -> Option<Vec<ProgressRecord>> {
-        let ProgressRecord { subscription, step: ProgressStep::Moved { .. } } =
-            *snapshot.first()?
-        else {
-            return None;
-        };
-        let mut wanted = Progress::default();
-        snapshot.iter().for_each(|record| wanted.apply(&record.step));
+    /// Returns the records that the log lacks, or enough of them to exceed a write.
+    fn missing_records(
+        &self,
+        subscription: SubscriptionId,
+        wanted: &Progress,
+    ) -> Vec<ProgressRecord> {
         let state = self.topic.state.lock();
         let start = state.subscriptions.as_ref().and_then(|all| all.get(&subscription).copied());
         let stored = state.subscription(subscription, start.unwrap_or_default());
         drop(state);
-        let steps = difference(stored, &wanted)?;
-        Some(steps.into_iter().map(|step| ProgressRecord { subscription, step }).collect())
+        match difference(stored, wanted) {
+            Some(steps) => step::take_beyond(records_of(subscription, steps), RESTATED_BYTES),
+            None => step::take_beyond(records_of(subscription, wanted.steps()), RESTATED_BYTES),
+        }
     }
+}
+
+fn records_of(
+    subscription: SubscriptionId,
+    steps: impl IntoIterator<Item = ProgressStep>,
+) -> impl Iterator<Item = ProgressRecord> {
+    steps.into_iter().map(move |step| ProgressRecord { subscription, step })
 }
 
 /// Returns the steps that turn `stored` into `wanted`, unless that needs a seek.
@@ -66,6 +78,9 @@ fn difference(mut stored: Progress, wanted: &Progress) -> Option<Vec<ProgressSte
     let mut steps = Vec::new();
     // A failure ends a lease, so leases follow. How a message ended precedes its end.
     for stage in [changed_attempts, changed_tasks, newly_finished, changed_handovers] {
+        if stored == *wanted {
+            return Some(steps);
+        }
         for step in stage(&stored, wanted) {
             stored.apply(&step);
             steps.push(step);
@@ -108,12 +123,19 @@ fn changed_attempts(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
 }
 
 fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
-    let encode = |step| step::encode(&[ProgressRecord { subscription: SubscriptionId(0), step }]);
-    let known: HashSet<_> = stored.snapshot_steps().into_iter().map(encode).collect();
-    let mut steps = wanted.snapshot_steps();
-    steps.retain(|step| {
-        matches!(step, ProgressStep::Task(_)) && !known.contains(&encode(step.clone()))
-    });
+    // A collision would leave out a step, which the final comparison notices.
+    let hasher = foldhash::quality::RandomState::default();
+    let mut encoded = Vec::new();
+    let mut hash = |step: &ProgressStep| {
+        encoded.clear();
+        step::encode_step(step, &mut encoded);
+        hasher.hash_one(&encoded)
+    };
+    let known: HashSet<u64, foldhash::fast::RandomState> =
+        stored.steps().map(|step| hash(&step)).collect();
+    let is_new =
+        |step: &ProgressStep| matches!(step, ProgressStep::Task(_)) && !known.contains(&hash(step));
+    let mut steps: Vec<_> = wanted.steps().filter(is_new).collect();
 
     let old = stored.tasks();
     let new = wanted.tasks();

@@ -269,6 +269,12 @@ impl SimDisk {
         self.state().names.keys().cloned().collect()
     }
 
+    /// Returns whether the log keeps some progress in a file of its own.
+    pub fn has_progress_file(&self) -> bool {
+        let number = |path: &PathBuf| danube_store::file_number(path);
+        self.names().iter().filter_map(number).any(danube_store::is_progress_file)
+    }
+
     /// Adds an event from outside the disk to the trace.
     pub fn note(&self, line: impl FnOnce() -> String) {
         self.state().trace.note(line);

@@ -67,6 +67,8 @@ pub struct Counts {
     pub compacted: u64,
     /// Maintenance passes after which a file existed that was compacted more than once.
     pub merged: u64,
+    /// Maintenance passes after which a progress file existed.
+    pub chained: u64,
     /// Files deleted because they were no longer needed.
     pub released: u64,
 }
@@ -87,6 +89,7 @@ impl Counts {
         self.sealed += other.sealed;
         self.compacted += other.compacted;
         self.merged += other.merged;
+        self.chained += other.chained;
         self.released += other.released;
     }
 }
@@ -163,6 +166,7 @@ impl History {
             unsynced_bytes_max: random.pick(&[1000, 10 << 10, 8 << 20]),
             burst_bytes_max: random.pick(&[0, 10 << 10, 256 << 20]),
             direct_batch_bytes_min: random.pick(&[0, 60, 32 << 10]),
+            progress_inline_bytes_max: Random::new(seed, 1).pick(&[0, 40, 64 << 10]),
             clock: Arc::new(clock.clone()),
             ..StoreOptions::new(DIR, Incarnation(0))
         };
@@ -270,6 +274,7 @@ impl History {
             }
         };
         let live_topics: Vec<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
+        store.allow_progress_files();
         store.register_topics(live_topics.iter().copied());
         store.retain(&|id| live_topics.contains(&id));
         self.pending_deletions.clear();
@@ -467,6 +472,7 @@ impl History {
         };
         self.counts.merged +=
             u64::from(self.disk.names().iter().filter_map(merged).next().is_some());
+        self.counts.chained += u64::from(self.disk.has_progress_file());
         self.disk.note(|| format!("maintenance: {result:?}"));
         match result {
             Err(error) if self.faultless && self.disk.crashed().is_none() => {

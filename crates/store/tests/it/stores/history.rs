@@ -27,6 +27,8 @@ const OPERATIONS: &[(u64, Operation)] = &[
     (1, History::delete),
     (4, History::export_part),
     (5, History::finish_move),
+    (3, History::adopt_from_owner),
+    (2, History::move_together),
     (3, History::fail_over),
     (2, History::leave_and_return),
     (1, History::abandon),
@@ -167,7 +169,7 @@ impl History {
         Ok(())
     }
 
-    fn maintain(&mut self, id: TopicId) -> Checked {
+    pub fn maintain(&mut self, id: TopicId) -> Checked {
         let node = self.draw_node(id);
         self.note("maintain", format!("node {node}"));
         let store = &self.nodes[node].store;
@@ -179,6 +181,9 @@ impl History {
         store.run_maintenance()?;
         if store.stats().files_compacted > before {
             self.note("compacted", format!("node {node}"));
+        }
+        if self.nodes[node].disk.has_progress_file() {
+            self.note("progress file", format!("node {node}"));
         }
         Ok(())
     }

@@ -8,10 +8,11 @@
 //! | `node` | one store and its simulated disk |
 //! | `model` | what a topic must contain |
 //! | `history` | the choice of operations, crashes and checks |
-//! | `writes`, `transfers`, `races` | the operations |
+//! | `writes`, `transfers`, `batches`, `races` | the operations |
 //! | `damage` | the damage with which a history may end |
 //! | `directed` | short scripts for cases that the simulation has found |
 
+mod batches;
 mod damage;
 mod directed;
 mod history;
@@ -38,10 +39,14 @@ const EVENTS: &[&str] = &[
     "move",
     "fail over",
     "adopt",
+    "adopt in a move",
+    "move together",
+    "refuse one of a batch",
     "abandon",
     "return",
     "discard",
     "compacted",
+    "progress file",
     "restart",
     "crash within an operation",
     "lose unsynced writes",

@@ -20,7 +20,7 @@ pub struct Topic {
     pub epoch: Epoch,
     pub sync: WalSyncMode,
     pub drops_finished: bool,
-    /// The end of the messages that it shares with its source. A move ends the sharing.
+    /// The end of the messages that it shares with its source. A move that copies them ends that.
     pub shared_end: u64,
     /// One past the highest offset that was ever acknowledged.
     pub acknowledged_end: u64,

@@ -6,7 +6,7 @@ use crate::sim::history::DIR;
 use crate::sim::random::Random;
 use danube_core::Incarnation;
 use danube_store::disk::Disk;
-use danube_store::{Store, StoreOptions, TopicLog};
+use danube_store::{LogSnapshot, SealedTopics, Store, StoreOptions, TopicLog};
 use std::error::Error;
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -34,6 +34,7 @@ impl Node {
             spare_files_max: random.below(2) as usize,
             compacted_bytes_max: random.pick(&[500, 8 << 10]),
             large_frame_bytes_min: random.pick(&[0, 150, 32 << 10]),
+            progress_inline_bytes_max: random.pick(&[0, 0, 40, 64 << 10]),
             background: false,
             ..StoreOptions::new(DIR, Incarnation(1))
         };
@@ -44,6 +45,7 @@ impl Node {
     pub fn open(disk: SimDisk, mut options: StoreOptions) -> Checked<Node> {
         options.incarnation.0 += 1;
         let store = Store::open_on(Arc::new(disk.clone()), options.clone(), &mut |_| {})?;
+        store.allow_progress_files();
         Ok(Node { disk, store: Arc::new(store), options })
     }
 
@@ -89,6 +91,20 @@ impl Node {
             })?;
             self.disk.schedule(faults);
             Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// Gives the empty `logs` of this store their segments in the snapshot of a running store.
+    pub fn adopt_offered(&self, snapshot: &LogSnapshot, logs: &[TopicLog]) -> Checked {
+        let ids = logs.iter().map(TopicLog::id);
+        let sealed = SealedTopics::in_checkpoint(&snapshot.checkpoint, ids);
+        self.store.adopt_sealed(sealed.ok_or("the checkpoint is damaged")?, logs, |files| {
+            files.iter().try_for_each(|local| {
+                let remote = snapshot.files.iter().find(|file| file.number == local.source);
+                let remote = remote.expect("a snapshot has the segments of its topics");
+                write_file(&self.disk, &local.path, &remote.read(0, remote.len as usize)?)
+            })
         })?;
         Ok(())
     }

@@ -16,7 +16,8 @@ pub struct Move {
     pub target: usize,
     pub copy: TopicLog,
     /// The offset at which the export continues.
-    next: Offset,
+    pub next: Offset,
+    pub is_adopted: bool,
 }
 
 impl History {
@@ -37,7 +38,7 @@ impl History {
     pub fn begin_move(&mut self, id: TopicId, target: usize) {
         self.note("begin a move", format!("topic {id} to node {target}"));
         let copy = self.empty_log(id, target);
-        self.moves.insert(id, Move { target, copy, next: Offset(0) });
+        self.moves.insert(id, Move { target, copy, next: Offset(0), is_adopted: false });
     }
 
     pub fn export_part(&mut self, id: TopicId) -> Checked {
@@ -66,16 +67,25 @@ impl History {
         while self.moves.get(&id).is_none_or(|moving| moving.next < log.end()) {
             self.export(id, 1500)?;
         }
-        let Move { target, copy, .. } = self.moves.remove(&id).expect("a move is under way");
+        let moving = self.moves.remove(&id).expect("a move is under way");
+        let Move { target, copy, .. } = &moving;
         self.note("move", format!("topic {id} to node {target}"));
         copy.import_frames(&log.export_state(self.topics[&id].sync).into())?;
         if self.random.chance(10) {
             self.note("abandon", format!("topic {id} after its state"));
         } else {
-            self.topic_mut(id).shared_end = 0;
-            self.change_owner(id, target)?;
+            self.complete_move(&moving)?;
         }
         Ok(())
+    }
+
+    /// Gives a topic to the node that has imported all of it.
+    pub fn complete_move(&mut self, moving: &Move) -> Checked {
+        let id = moving.copy.id();
+        if !moving.is_adopted {
+            self.topic_mut(id).shared_end = 0;
+        }
+        self.change_owner(id, moving.target)
     }
 
     /// Cancels the topic's move. Its partial copy stays until it is discarded.
@@ -223,6 +233,10 @@ impl History {
             next = part.next;
         }
         restored.store.set_min_offsets([(from.id(), from.next_offset().plus(FAILOVER_GAP))]);
+        if from.has_large_progress() {
+            to.import_frames(&frames.into())?;
+            return Ok(to.import_state_of(from, WalSyncMode::FsyncBatch)?);
+        }
         frames.extend(from.export_state(WalSyncMode::FsyncBatch));
         Ok(to.import_frames(&frames.into())?)
     }

@@ -130,7 +130,9 @@ impl FoundTopics {
     /// Returns the topics that the journal alone cannot restore.
     pub(super) fn plan(&self) -> impl Iterator<Item = PlannedTopic> {
         let is_needed = |topic: &FoundTopic| {
-            let is_in_files = !topic.extents.is_empty() || !topic.lineages.is_empty();
+            let is_in_files = !topic.extents.is_empty()
+                || !topic.lineages.is_empty()
+                || topic.snapshot.chain_parts().next().is_some();
             is_in_files && !topic.journal.is_deleted
         };
         let needed = self.0.iter().filter(move |(_, topic)| is_needed(topic));

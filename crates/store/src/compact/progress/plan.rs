@@ -1,0 +1,116 @@
+//! Decides, without I/O, what a checkpoint writes of each subscription's progress.
+
+use crate::format::chain::RecordedProgress;
+use danube_core::SubscriptionId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The newest records of a chain stay in the checkpoint while they are below this fraction of the
+/// size of a small progress.
+const TAIL_DIVISOR: usize = 16;
+/// Progress files with fewer bytes in use count as small.
+const SMALL_FILE_BYTES: u64 = 16 << 20;
+/// At this many small files, the smaller half is merged.
+const SMALL_FILES: usize = 16;
+
+/// What to do with one subscription's progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChainAction {
+    /// End the chain, so that checkpoints hold the progress itself.
+    Inline,
+    /// Write the newest records, and copy the parts that are in files to be merged.
+    Extend,
+    /// Write the whole progress as the base of a new chain.
+    Rebase,
+}
+
+/// The settings and the disk state on which the decisions depend.
+pub(super) struct ChainRules {
+    pub inline_bytes_max: usize,
+    pub may_begin_chains: bool,
+    pub is_short_of_space: bool,
+    /// The files whose parts move to the next one.
+    pub merged: BTreeSet<u64>,
+}
+
+impl ChainRules {
+    pub(super) fn action(
+        &self,
+        id: SubscriptionId,
+        tracked: &RecordedProgress,
+    ) -> Option<ChainAction> {
+        let estimate = tracked.progress.stored_bytes();
+        let Some(chain) = tracked.complete_chain() else {
+            if self.may_begin_chains && tracked.needs_chain(id, self.inline_bytes_max) {
+                return Some(ChainAction::Rebase);
+            }
+            return tracked.chain.is_some().then_some(ChainAction::Inline);
+        };
+        let mut base = estimate + chain.underestimate;
+        if id == SubscriptionId::NAMES && !self.is_short_of_space {
+            // Names arrive in random order, and load several times faster from a base.
+            base = base.min(chain.initial_bytes.unwrap_or(base));
+        }
+        let allowed = if self.is_short_of_space { 4 * base } else { base + base / 2 };
+        let unwritten = chain.unwritten_bytes();
+        if estimate < self.inline_bytes_max / 2 {
+            Some(ChainAction::Inline)
+        } else if chain.flaw.is_some() || chain.written_bytes + unwritten > allowed {
+            Some(ChainAction::Rebase)
+        } else {
+            let is_due = unwritten > self.inline_bytes_max / TAIL_DIVISOR
+                || chain.parts.iter().any(|part| self.merged.contains(&part.file));
+            is_due.then_some(ChainAction::Extend)
+        }
+    }
+}
+
+/// Returns the progress files that are mostly dead, or too small and too many. `live` and `written`
+/// have the bytes that each has in use, and had at first.
+pub(super) fn files_to_merge(
+    live: &BTreeMap<u64, u64>,
+    written: &BTreeMap<u64, u64>,
+) -> BTreeSet<u64> {
+    let mut merged = BTreeSet::new();
+    let mut small = Vec::new();
+    for (file, bytes) in live {
+        if written.get(file).is_some_and(|written| *bytes < written / 2) {
+            merged.insert(*file);
+        } else if *bytes < SMALL_FILE_BYTES {
+            small.push((*bytes, *file));
+        }
+    }
+    if small.len() >= SMALL_FILES {
+        small.sort_unstable();
+        merged.extend(small[..small.len() / 2].iter().map(|(_, file)| *file));
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::chain::ProgressChain;
+
+    #[test]
+    fn growth_alone_calls_for_a_new_base_only_among_names() {
+        let rules = ChainRules {
+            inline_bytes_max: 0,
+            may_begin_chains: true,
+            is_short_of_space: false,
+            merged: BTreeSet::new(),
+        };
+        let mut tracked = RecordedProgress::default();
+        let written_bytes = tracked.progress.stored_bytes();
+        let initial_bytes = Some(written_bytes / 2);
+        tracked.chain =
+            Some(Box::new(ProgressChain { written_bytes, initial_bytes, ..Default::default() }));
+        assert_eq!(rules.action(SubscriptionId(1), &tracked), None);
+        assert_eq!(rules.action(SubscriptionId::NAMES, &tracked), Some(ChainAction::Rebase));
+    }
+
+    #[test]
+    fn a_file_is_merged_once_less_than_half_of_it_is_in_use() {
+        let written = BTreeMap::from([(1, 100), (2, 100)]);
+        assert_eq!(files_to_merge(&[(1, 50), (2, 49)].into(), &written), [2].into());
+    }
+}

@@ -1,0 +1,58 @@
+//! Reports damage in progress files.
+
+use super::{LogProblem, damage};
+use crate::disk::Disk;
+use crate::error::OpenError;
+use crate::format::chain::{ChainFlaw, ChainPart};
+use crate::format::header::file_path;
+use crate::topic::TopicState;
+use danube_core::TopicId;
+use std::path::Path;
+
+/// Describes the damage in the chains of `topic`, and ends those chains. A repair then writes what
+/// was readable into its checkpoint.
+pub(super) fn end_damaged_chains(
+    disk: &dyn Disk,
+    dir: &Path,
+    topic: TopicId,
+    state: &mut TopicState,
+) -> Result<Vec<LogProblem>, OpenError> {
+    let mut problems = Vec::new();
+    for (id, tracked) in state.progress.iter_mut() {
+        let Some(chain) = &tracked.chain else { continue };
+        let flaw = match chain.flaw {
+            None => check_second_copies(disk, dir, &chain.parts)?,
+            found => found,
+        };
+        let Some(ChainFlaw { part, is_lost }) = flaw else { continue };
+        tracked.chain = None;
+        let what = format!("progress of subscription {id} is missing or damaged");
+        let impact = if is_lost {
+            format!(
+                "topic {topic} is stopped; after a repair, its finished messages may be \
+                 redelivered, and its tasks may lose their steps, checkpoints and names"
+            )
+        } else {
+            format!("topic {topic} has lost nothing, because the other copy is intact")
+        };
+        let path = file_path(dir, part.file);
+        problems.push(damage(path, Some(part.position), what, impact, Vec::new()));
+    }
+    Ok(problems)
+}
+
+/// Checks the copies that recovery has not needed.
+fn check_second_copies(
+    disk: &dyn Disk,
+    dir: &Path,
+    parts: &[ChainPart],
+) -> Result<Option<ChainFlaw>, OpenError> {
+    for part in parts {
+        let path = file_path(dir, part.file);
+        let copy = disk.open(&path).and_then(|file| part.read_copy(&*file, 1));
+        if copy.map_err(|error| OpenError::io("read", &path, &error))?.is_none() {
+            return Ok(Some(ChainFlaw { part: *part, is_lost: false }));
+        }
+    }
+    Ok(None)
+}
