@@ -25,8 +25,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Longest sleep before the wall clock is read again, in case it was adjusted, in milliseconds.
-const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
+/// How often the wall clock is checked for an adjustment, and a suspended schedule for its
+/// permissions, in milliseconds.
+const CHECK_INTERVAL_MS: u64 = 10_000;
+/// The least adjustment of the wall clock that wakes all schedulers, in milliseconds.
+const CLOCK_ADJUSTMENT_MS: u64 = 100;
 /// Delay before a failed firing is retried, in milliseconds.
 const RETRY_DELAY_MS: u64 = 1_000;
 /// Pause before a firing that exceeded a rate limit is tried again, in milliseconds.
@@ -43,9 +46,11 @@ pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
         let mut topic_changes = TopicChanges::new(catalog.clone());
         let schedulers = Schedulers::default();
         let mut tasks = JoinSet::new();
+        tasks.spawn(follow_wall_clock(queues.deps.clock, Arc::clone(&schedulers)));
         while let Some(AffectedTopics { view, ids }) = topic_changes.next_change().await {
             while tasks.try_join_next().is_some() {}
             for id in ids {
+                tokio::task::consume_budget().await;
                 let has_schedules = view.topic_by_id(id).is_some_and(|(_, topic)| {
                     topic.owner == catalog.node() && !topic.overrides.schedules.is_empty()
                 });
@@ -62,6 +67,20 @@ pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
     })
 }
 
+/// Wakes the schedulers when the wall clock is adjusted, because they sleep by the monotonic clock.
+async fn follow_wall_clock(clock: Clock, schedulers: Schedulers) {
+    let wall_at_start = || Clock::wall().0.saturating_sub(clock.now().0);
+    let mut known = wall_at_start();
+    loop {
+        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+        let current = wall_at_start();
+        if current.abs_diff(known) >= CLOCK_ADJUSTMENT_MS {
+            known = current;
+            schedulers.lock().values().for_each(|changed| changed.send_replace(()));
+        }
+    }
+}
+
 /// Fires the schedules of one topic until it has none, or belongs to another broker.
 async fn run_topic(
     queues: QueueService,
@@ -72,7 +91,8 @@ async fn run_topic(
     let mut suspended = BTreeSet::new();
     loop {
         let wait_ms = match fire(&queues, id, &mut suspended).await {
-            Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(CLOCK_CHECK_INTERVAL_MS),
+            Ok(Some(next)) if suspended.is_empty() => next.0.saturating_sub(Clock::wall().0),
+            Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(CHECK_INTERVAL_MS),
             Ok(None) => {
                 let mut running = schedulers.lock();
                 if !changes.has_changed().unwrap_or_default() {

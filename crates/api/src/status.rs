@@ -155,8 +155,9 @@ impl BrokerStatus {
         let view = self.catalog.view();
         let mut names = Vec::new();
         let mut ids = Vec::new();
-        for (name, topic) in view.topics() {
-            if topic.owner == self.catalog.node() {
+        for (name, topic) in view.topics_owned_by(self.catalog.node()) {
+            tokio::task::consume_budget().await;
+            if !topic.subscriptions.is_empty() || topic.has_task_intent() {
                 names.push(name);
                 ids.push(topic.id);
             }

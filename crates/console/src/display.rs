@@ -150,6 +150,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Held",
             "Roll back or fix the workflow's code, or accept the change on the Tasks page.",
         ),
+        "companion_elsewhere" => (
+            StatusLevel::Warn,
+            "Waiting for a move",
+            "The results, steps or output of this queue are still on another broker.",
+        ),
         "publish_failing" => (
             StatusLevel::Bad,
             "Cannot publish",
@@ -264,6 +269,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             StatusLevel::Bad,
             "Replica set aside",
             "A broker has acknowledged writes that the other replicas have lost.",
+        ),
+        "queue_split" => (
+            StatusLevel::Warn,
+            "Queue split",
+            "Tasks cannot finish until their queue's results and steps have moved to its broker.",
         ),
         "link_down" => (
             StatusLevel::Warn,

@@ -19,6 +19,24 @@ struct TemplateTopics {
     timeout_ms: u64,
     /// When each topic was last used, keyed by its name without the partition suffix.
     idle_since: BTreeMap<TopicName, Tick>,
+    /// The entries of `idle_since`, oldest first.
+    by_age: BTreeSet<(Tick, TopicName)>,
+}
+
+impl TemplateTopics {
+    fn set(&mut self, name: TopicName, since: Tick) {
+        if let Some(earlier) = self.idle_since.insert(name.clone(), since) {
+            self.by_age.remove(&(earlier, name.clone()));
+        }
+        self.by_age.insert((since, name));
+    }
+
+    fn pop_due(&mut self, now: Tick) -> Option<TopicName> {
+        self.by_age.first().filter(|(since, _)| since.after_ms(self.timeout_ms) <= now)?;
+        let (_, name) = self.by_age.pop_first()?;
+        self.idle_since.remove(&name);
+        Some(name)
+    }
 }
 
 impl IdleTopics {
@@ -36,7 +54,7 @@ impl IdleTopics {
         for (pattern, timeout_ms) in timeouts {
             let topics = self.0.entry(pattern).or_insert_with_key(|pattern| {
                 new.insert(pattern.clone());
-                TemplateTopics { timeout_ms, idle_since: BTreeMap::new() }
+                TemplateTopics { timeout_ms, idle_since: BTreeMap::new(), by_age: BTreeSet::new() }
             });
             topics.timeout_ms = timeout_ms;
         }
@@ -46,18 +64,17 @@ impl IdleTopics {
     /// Records that `topic`, created from `template`, has been unused since `now`.
     pub fn mark_idle(&mut self, now: Tick, template: &TopicPattern, topic: &TopicName) {
         if let Some(topics) = self.0.get_mut(template) {
-            topics.idle_since.insert(topic.base(), now);
+            topics.set(topic.base(), now);
         }
     }
 
     /// Makes a topic that [was due](Self::take_due) due again at `due`, unless it has been used
     /// since.
     pub fn postpone(&mut self, template: &TopicPattern, topic: &TopicName, due: Tick) {
-        if let Some(topics) = self.0.get_mut(template) {
-            topics
-                .idle_since
-                .entry(topic.base())
-                .or_insert(Tick(due.0.saturating_sub(topics.timeout_ms)));
+        if let Some(topics) = self.0.get_mut(template)
+            && !topics.idle_since.contains_key(&topic.base())
+        {
+            topics.set(topic.base(), Tick(due.0.saturating_sub(topics.timeout_ms)));
         }
     }
 
@@ -74,14 +91,8 @@ impl IdleTopics {
     pub fn take_due(&mut self, now: Tick, limit: usize) -> Vec<TopicName> {
         let mut due = Vec::new();
         for topics in self.0.values_mut() {
-            let is_due = |since: &Tick| since.after_ms(topics.timeout_ms) <= now;
-            let found = topics.idle_since.iter().filter(|(_, since)| is_due(since));
-            let found = found.map(|(name, _)| name.clone()).take(limit - due.len());
-            let found: Vec<TopicName> = found.collect();
-            for name in &found {
-                topics.idle_since.remove(name);
-            }
-            due.extend(found);
+            let capacity = limit - due.len();
+            due.extend(std::iter::from_fn(|| topics.pop_due(now)).take(capacity));
         }
         due
     }

@@ -20,6 +20,7 @@ mod session_log;
 pub mod spawn_board;
 mod step_hold;
 mod step_retry;
+mod sweep_agenda;
 mod sync;
 pub mod task_events;
 pub mod task_logs;

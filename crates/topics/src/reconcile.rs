@@ -11,21 +11,22 @@
 use crate::cluster_hooks::TopicMover;
 use crate::lost_tails;
 use crate::queue_ends;
-use crate::spawn_board::SpawnNews;
-use crate::topic::FeatureMark;
 use crate::topics::Topics;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::change::QueueEnd;
-use danube_catalog::settings::TopicSettings;
 use danube_catalog::{Catalog, Topic};
 use danube_core::name::NamespaceName;
 use danube_core::ownership::DrainReason;
 use danube_core::{Delivery, NodeId, TopicId, TopicName};
 use danube_store::TopicLog;
-use std::collections::{BTreeMap, BTreeSet};
+use futures::FutureExt;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+
+/// A creation needs no pass. This many get one, or the next failover would have to catch up.
+const CREATIONS_PER_PASS: u32 = 512;
 
 /// Moves topics between brokers. A standalone broker has none.
 type Mover = Arc<dyn TopicMover>;
@@ -38,29 +39,21 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     let view = topics.deps.catalog.view();
     topics.deps.store.retain(&|topic| !view.was_deleted(topic));
     let node = topics.deps.catalog.node();
-    let owned_topics = || view.topics().filter(|(_, topic)| topic.owner == node);
+    let owned_topics = || view.topics_owned_by(node);
     topics.deps.store.register_topics(owned_topics().map(|(_, topic)| topic.id));
     owned_topics().for_each(|(_, topic)| topics.begin_log(topic));
     lost_tails::report(topics, &view);
-    let with_first_offset = owned_topics().filter(|(_, topic)| topic.first_offset.0 > 0);
-    topics
-        .deps
-        .store
-        .set_min_offsets(with_first_offset.map(|(_, topic)| (topic.id, topic.first_offset)));
-    for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
-        topics.hold_for_sweep(&view, name);
-        let log = topics.deps.store.topic(topic.id, topic.epoch);
-        let settings = topics.deps.catalog.settings(&view, name, topic);
-        log.set_persistence(settings.persistence.value);
-        log.set_subscriptions(
-            topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)),
-        );
-        set_retention(&log, &settings, topic);
-        topics.deps.count_stored_state(name, &log);
+    for (name, topic) in owned_topics() {
+        topics.prepare_log(&view, name, topic);
+        if topic.delivery == Delivery::Reliable {
+            topics.register_log(topic);
+        }
     }
+    let branches = owned_topics().filter(|(_, topic)| topics.is_uninitialized_branch(topic));
+    topics.note_branches(&view, branches.map(|(_, topic)| topic.id).collect());
     // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {
-        for (_, topic) in owned_topics().filter(|(_, topic)| topic.moving_to.is_some()) {
+        for (_, topic) in view.topics_leaving(node) {
             Arc::clone(mover).start_sending(topic.id);
         }
     }
@@ -71,12 +64,9 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         tokio::spawn(release_topic(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
     }
     topics.start_releasing_revoked();
-    tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
-}
-
-fn set_retention(log: &TopicLog, settings: &TopicSettings, topic: &Topic) {
-    let has_trees = FeatureMark::Trees.is_in(log);
-    log.set_retention(settings.retention(topic, |id| log.has_subscription(id), has_trees));
+    let creations = topics.deps.catalog.meta().watch_topics();
+    let mover = mover.map(Arc::downgrade);
+    tokio::spawn(run(Arc::downgrade(topics), mover, revisions, creations, view));
 }
 
 /// Waits until this broker's topics reflect its current replica of the catalog.
@@ -90,10 +80,16 @@ async fn run(
     topics: Weak<Topics>,
     mover: Option<Weak<dyn TopicMover>>,
     mut revisions: watch::Receiver<u64>,
+    mut creations: watch::Receiver<TopicId>,
     mut before: Arc<Catalog>,
 ) {
-    while revisions.changed().await.is_ok() {
-        let Some(topics) = topics.upgrade() else { return };
+    loop {
+        let enough = TopicId(before.next_topic().0.saturating_add(CREATIONS_PER_PASS));
+        let is_open = tokio::select! {
+            changed = revisions.changed() => changed.is_ok(),
+            created = creations.wait_for(|next| *next > enough) => created.is_ok(),
+        };
+        let Some(topics) = topics.upgrade().filter(|_| is_open) else { return };
         let revision = *revisions.borrow_and_update();
         let view = topics.deps.catalog.view();
         let mover = mover.as_ref().and_then(Weak::upgrade);
@@ -111,23 +107,43 @@ struct ReconcilePass<'a> {
     view: &'a Catalog,
 }
 
+/// The work that a pass leaves for later.
+#[derive(Default)]
+struct Remaining {
+    /// The topics that have arrived with a log, and may need their actor.
+    arrived: Vec<TopicId>,
+    uninitialized_branches: Vec<TopicId>,
+}
+
 impl ReconcilePass<'_> {
     async fn apply(&self) {
         let ReconcilePass { topics, before, view, .. } = self;
         let mut stopping_topics = JoinSet::new();
         let mut deleted = Vec::new();
         let mut cancelled: BTreeMap<NamespaceName, Vec<Arc<str>>> = BTreeMap::new();
+        let mut remaining = Remaining::default();
         for id in view.affected_since(before) {
-            if let Some((name, _)) = view.topic_by_id(id) {
+            tokio::task::consume_budget().await;
+            let Some((name, topic)) = view.topic_by_id(id) else {
+                deleted.push(id);
+                continue;
+            };
+            if !topic.cancelled.is_empty() {
                 for tombstone in view.cancelled_since(before, name) {
                     let tasks = cancelled.entry(name.namespace()).or_default();
                     tasks.push(Arc::clone(&tombstone.root));
                 }
             }
-            match view.topic_by_id(id) {
-                Some((name, topic)) => self.apply_to_topic(&mut stopping_topics, name, topic).await,
-                None => deleted.push(id),
+            if topic.owner == topics.deps.catalog.node() {
+                self.apply_to_owned(name, topic, &mut remaining).await;
+            } else {
+                self.apply_to_foreign(topic, &mut stopping_topics);
             }
+        }
+        topics.note_branches(view, remaining.uninitialized_branches);
+        if !remaining.arrived.is_empty() {
+            let topics = Arc::clone(topics);
+            tokio::spawn(async move { topics.load_those_with_work(remaining.arrived).await });
         }
         if !deleted.is_empty() {
             let queues: BTreeMap<TopicId, &TopicName> =
@@ -148,7 +164,7 @@ impl ReconcilePass<'_> {
             });
         }
         for (namespace, tasks) in cancelled {
-            self.cancel_descendants(&namespace, &tasks).await;
+            topics.cancel_descendants(view, &namespace, &tasks).await;
         }
         // A delete or move should complete only after the topic's actor has ended, but a stalled
         // disk must not block reconciliation forever.
@@ -161,72 +177,87 @@ impl ReconcilePass<'_> {
         }
     }
 
-    /// Tells this broker's loaded queues in `namespace` that `tasks` were cancelled.
-    async fn cancel_descendants(&self, namespace: &NamespaceName, tasks: &[Arc<str>]) {
-        let mut loaded = Vec::new();
-        for (_, queue) in self.view.queues_of_descendants(namespace) {
-            if let Some(handle) = self.topics.if_loaded(queue.id) {
-                loaded.push(handle);
-            } else if self.topics.has_deferrals(queue) {
-                self.topics.spawn_board().post(queue.id, SpawnNews::Cancelled);
-            }
+    fn apply_to_foreign(&self, topic: &Topic, stopping_topics: &mut JoinSet<()>) {
+        let ReconcilePass { topics, mover, view, .. } = self;
+        let mut release =
+            release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner).boxed();
+        // Only a topic with an actor or a new branch has to wait, and needs a task.
+        if (&mut release).now_or_never().is_some() {
+            return;
         }
-        for handle in loaded {
-            handle.cancel_descendants(tasks).await;
+        // After a failover the topic's last writes may be stuck waiting for upload, so do not wait
+        // for its actor.
+        match view.unreplicated_suffix(topics.deps.catalog.node(), topic.id) {
+            Some(_) => drop(tokio::spawn(release)),
+            None => drop(stopping_topics.spawn(release)),
         }
     }
 
-    /// Applies the catalog's changes to one topic.
-    async fn apply_to_topic(
-        &self,
-        stopping_topics: &mut JoinSet<()>,
-        name: &TopicName,
-        topic: &Topic,
-    ) {
+    async fn apply_to_owned(&self, name: &TopicName, topic: &Topic, remaining: &mut Remaining) {
         let ReconcilePass { topics, mover, before, view } = self;
-        let node = topics.deps.catalog.node();
-        if topic.owner != node {
-            let release = release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
-            // After a failover the topic's last writes may be stuck waiting for upload, so do not
-            // wait for its actor.
-            match view.unreplicated_suffix(node, topic.id) {
-                Some(_) => drop(tokio::spawn(release)),
-                None => drop(stopping_topics.spawn(release)),
-            }
-            return;
-        }
         if topic.moving_to.is_some()
             && let Some(mover) = mover
         {
             Arc::clone(mover).start_sending(topic.id);
         }
-        topics.begin_log(topic);
-        topics.hold_for_sweep(view, name);
-        let previous = before.topic_by_id(topic.id).filter(|(_, earlier)| earlier.owner == node);
-        if previous.is_none()
-            && let Some(mover) = mover
-        {
-            mover.finish_receiving(topic.id);
-            topics.start_idle_timer(name, topic);
+        topics.prepare_log(view, name, topic);
+        // With another epoch, the topic has left and returned between two passes.
+        let earlier = before.topic_by_id(topic.id).map(|(_, earlier)| earlier);
+        let previous = earlier.filter(|one| one.owner == topic.owner && one.epoch == topic.epoch);
+        let is_reliable = topic.delivery == Delivery::Reliable;
+        if previous.is_none() {
+            mover.iter().for_each(|mover| mover.finish_receiving(topic.id));
+            if mover.is_some() || is_reliable {
+                topics.start_idle_timer(name, topic);
+            }
         }
         if let Some(handle) = topics.if_served(topic.id).await {
             handle.apply_catalog(view, name, topic).await;
-        } else if topic.delivery == Delivery::Reliable {
-            let log = topics.deps.store.topic(topic.id, topic.epoch);
-            let settings = topics.deps.catalog.settings(view, name, topic);
-            set_retention(&log, &settings, topic);
-            log.set_persistence(settings.persistence.value);
-            let ids = |topic: &Topic| -> BTreeSet<_> {
-                topic.subscriptions.values().map(|subscription| subscription.id).collect()
-            };
-            if previous.is_none_or(|(_, previous)| ids(previous) != ids(topic)) {
-                // Load the topic: only its actor may update the log's subscription list, because
-                // consumers may attach concurrently. If the load fails, the next one updates the
-                // list.
-                let _ = topics.get_by_id(topic.id).await;
-            }
+        } else if is_reliable && !self.apply_without_actor(name, topic, previous, remaining) {
+            topics.configure_log(view, name, topic);
+            // If the load fails, the next one updates the log's subscriptions.
+            let _ = topics.get_by_id(topic.id).await;
+        }
+        if topics.is_uninitialized_branch(topic) {
+            remaining.uninitialized_branches.push(topic.id);
         }
     }
+
+    /// Applies the changes of an unloaded reliable topic. Returns false if that takes its actor.
+    fn apply_without_actor(
+        &self,
+        name: &TopicName,
+        topic: &Topic,
+        previous: Option<&Topic>,
+        remaining: &mut Remaining,
+    ) -> bool {
+        let ReconcilePass { topics, view, .. } = self;
+        let log = topics.deps.store.topic(topic.id, topic.epoch);
+        if previous.is_some_and(|previous| has_current_subscriptions(&log, previous, topic)) {
+            topics.configure_log(view, name, topic);
+            return true;
+        }
+        if topics.is_uninitialized_branch(topic) || topics.dormant_count(topic.id) > 0 {
+            return false;
+        }
+        if log.is_recorded() {
+            // A new subscription takes over stored signals and first logs.
+            if previous.is_some() {
+                return false;
+            }
+            remaining.arrived.push(topic.id);
+        }
+        topics.register_log(topic)
+    }
+}
+
+/// Returns whether `log` has the subscriptions of `topic`, and none that only `previous` has.
+fn has_current_subscriptions(log: &TopicLog, previous: &Topic, topic: &Topic) -> bool {
+    let mut removed = previous.subscriptions.iter().filter(|(name, record)| {
+        topic.subscriptions.get(*name).is_none_or(|current| current.id != record.id)
+    });
+    topic.subscriptions.values().all(|record| log.has_subscription(record.id))
+        && !removed.any(|(_, record)| log.has_subscription(record.id))
 }
 
 /// Stops a topic that now belongs to the broker `owner`, and deletes its local log.

@@ -7,6 +7,7 @@ use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
+use danube_store::TopicLog;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
@@ -55,9 +56,49 @@ pub struct SpawnBoard {
     news: Mutex<BTreeMap<TopicId, Vec<SpawnNews>>>,
     posted: Notify,
     obstacles: Mutex<BTreeMap<TopicId, BTreeMap<Obstructed, Obstacle>>>,
+    /// The queues that had deferred tasks when they arrived or were last unloaded.
+    deferring: Mutex<BTreeSet<TopicId>>,
+    /// The queues whose dead step logs may list children that have not been told.
+    dead_parents: Mutex<BTreeSet<TopicId>>,
+}
+
+/// Returns whether a task of `queue` has deferred tasks.
+pub(crate) fn has_deferrals(queue: &TopicLog) -> bool {
+    let mut has_any = false;
+    queue.visit_subscriptions(|_, progress| {
+        has_any |= !progress.tasks().logs.deferrals.is_empty();
+    });
+    has_any
 }
 
 impl SpawnBoard {
+    /// Notes whether a cancellation must load `queue`, which has no actor.
+    pub(crate) fn note_deferrals(&self, queue: &TopicLog) {
+        if has_deferrals(queue) {
+            self.deferring.lock().insert(queue.id());
+        } else {
+            self.forget_deferrals(queue.id());
+        }
+    }
+
+    pub(crate) fn forget_deferrals(&self, queue: TopicId) {
+        self.deferring.lock().remove(&queue);
+    }
+
+    pub(crate) fn deferring_queues(&self) -> BTreeSet<TopicId> {
+        self.deferring.lock().clone()
+    }
+
+    /// Asks for the dead step logs of `queue` to be searched for open children.
+    pub fn post_dead_parents(&self, queue: TopicId) {
+        self.dead_parents.lock().insert(queue);
+    }
+
+    /// Takes the queues that were [posted](Self::post_dead_parents).
+    pub fn take_dead_parents(&self) -> BTreeSet<TopicId> {
+        std::mem::take(&mut *self.dead_parents.lock())
+    }
+
     pub(crate) fn post(&self, queue: TopicId, news: SpawnNews) {
         self.news.lock().entry(queue).or_default().push(news);
         self.posted.notify_one();

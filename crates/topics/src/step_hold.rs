@@ -67,6 +67,14 @@ impl Hold {
         Hold { start, marks }
     }
 
+    /// Returns when time alone can next change this hold: a mark is due, or a new one may be made.
+    pub(crate) fn next_change(&self, now: WallMs, kept_ms: u64) -> Option<WallMs> {
+        let after = |mark: &Mark, age_ms: u64| WallMs(mark.at.0.saturating_add(age_ms));
+        let new_mark = self.marks.last().map(|last| after(last, kept_ms / MARKS_PER_PERIOD));
+        let releases = self.marks.iter().map(|mark| after(mark, kept_ms));
+        releases.chain(new_mark.filter(|at| *at > now)).min()
+    }
+
     /// Returns the progress that turns the stored hold `before` into this one.
     pub(crate) fn changes_since(&self, before: &Hold) -> Vec<ProgressRecord> {
         let removed = before.marks.iter().filter(|mark| !self.marks.contains(mark));
@@ -147,6 +155,8 @@ mod tests {
         let marked = Hold::default().advance(mark(0, 7), KEPT_MS);
         assert_eq!(marked.changes_since(&Hold::default()).len(), 1);
         assert_eq!(marked.advance(mark(KEPT_MS - 1, 7), KEPT_MS).changes_since(&marked), []);
+        assert_eq!(marked.next_change(WallMs(0), KEPT_MS), Some(WallMs(100)));
+        assert_eq!(marked.next_change(WallMs(100), KEPT_MS), Some(WallMs(KEPT_MS)));
         let released = marked.advance(mark(KEPT_MS, 7), KEPT_MS);
         assert_eq!(released, Hold { start: Offset(7), marks: Vec::new() });
         assert_eq!(released.advance(mark(9 * KEPT_MS, 7), KEPT_MS), released);

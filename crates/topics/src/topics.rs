@@ -35,6 +35,7 @@ mod task_handover;
 mod task_logs;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unloaded;
 
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::spawn_board::SpawnBoard;
@@ -81,16 +82,18 @@ pub use pull::IfMissing;
 use session_copies::CopyKind;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use table::{Handle, Table, Unavailable};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum number of producer and consumer ids remembered for a "close" response to their next
 /// health check.
 const CLOSING_LEN_MAX: usize = 65_536;
 
-/// Number of topics checked at startup between yields to the runtime.
-const STARTUP_YIELD_INTERVAL: usize = 64;
+/// How long a client waits for the last step of a move, and how often it checks for its end.
+const SUSPENSION_WAIT: Duration = Duration::from_secs(2);
+const SUSPENSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The topics that a broker serves.
 pub struct Topics {
@@ -245,6 +248,7 @@ impl Topics {
                 ready_queue: ReadyQueue::start(config.clock),
                 completions: CompletionTasks::start(),
                 spawn_board: SpawnBoard::default(),
+                sweeps: Default::default(),
             }),
             table: Table::new(),
             volatile: Mutex::default(),
@@ -307,8 +311,7 @@ impl Topics {
         if self.is_uninitialized_branch(topic) {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
-        self.begin_log(topic);
-        self.hold_for_sweep(&view, name);
+        self.prepare_log(&view, name, topic);
         let (handle, actor_future) = TopicHandle::load(&self.deps, &view, name, topic);
         let deps = Arc::clone(&self.deps);
         let closing = Arc::clone(&self.closing);
@@ -409,7 +412,7 @@ impl Topics {
 
     /// Returns whether the topic is a branch whose log does not yet include the messages that it
     /// shares with its source topic.
-    fn is_uninitialized_branch(&self, topic: &catalog::Topic) -> bool {
+    pub(crate) fn is_uninitialized_branch(&self, topic: &catalog::Topic) -> bool {
         let shares = topic.branch_of.as_ref().is_some_and(|branch| branch.end > Offset(0));
         shares
             && topic.owner == self.deps.catalog.node()
@@ -423,6 +426,14 @@ impl Topics {
             self.branch(branch).await?;
         }
         Ok(())
+    }
+
+    /// Notes that `found` has all new uninitialized branches of `view`, so that a topic which
+    /// leaves need not search for them.
+    pub(crate) fn note_branches(&self, view: &catalog::Catalog, found: Vec<TopicId>) {
+        let (next, candidates) = &mut *self.uninitialized_branches.lock();
+        candidates.extend(found);
+        *next = view.next_topic().max(*next);
     }
 
     /// Returns the uninitialized branches of `source`. The scan is incremental, so removing many
@@ -570,32 +581,18 @@ impl Topics {
         self.table.handle_event(id, LifecycleEvent::Assigned(Some(to))).await;
     }
 
+    /// Waits briefly for a topic that is stopped for a move to have left, or to be served again.
+    pub async fn wait_while_suspended(&self, name: &TopicName) {
+        let Ok(id) = self.id_of(name) else { return };
+        let deadline = Instant::now() + SUSPENSION_WAIT;
+        while self.suspended.lock().contains(&id) && Instant::now() < deadline {
+            sleep(SUSPENSION_POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns the scheduled time at which each schedule of `topic` last fired, without loading it.
     pub fn last_firings(&self, topic: &catalog::Topic) -> BTreeMap<KeyHash, WallMs> {
         last_firings(&self.deps.store.topic(topic.id, topic.epoch))
-    }
-
-    /// Loads the topics that have a backlog or dead letters, so that their metrics exist before any
-    /// client connects.
-    pub fn load_backlogged(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let catalog = self.deps.catalog.view();
-            let node = self.deps.catalog.node();
-            for (index, (name, topic)) in catalog.topics().enumerate() {
-                if topic.delivery == Delivery::Reliable
-                    && topic.owner == node
-                    && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))
-                {
-                    // Ignore errors: a deleted topic or a stopping broker needs no metrics.
-                    if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
-                        handle.log_grew();
-                    }
-                }
-                if index % STARTUP_YIELD_INTERVAL == 0 {
-                    tokio::task::yield_now().await;
-                }
-            }
-        })
     }
 
     /// Returns the topic's handle if it is loaded now.
@@ -607,6 +604,11 @@ impl Topics {
     /// older catalog snapshot.
     pub(crate) async fn if_served(&self, id: TopicId) -> Option<TopicHandle> {
         self.table.if_served(id).await
+    }
+
+    /// Returns the topics that are loaded, loading or unloading.
+    pub fn loaded_ids(&self) -> Vec<TopicId> {
+        self.table.ids()
     }
 
     /// Returns the number of topics that are loaded, loading or unloading.
@@ -636,7 +638,9 @@ impl Topics {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
         let is_behind = |subscription: &catalog::Subscription| {
-            log.subscription(subscription.id, subscription.start).backlog(bounds.next) > 0
+            log.read_subscription(subscription.id, subscription.start, |progress| {
+                progress.backlog(bounds.next) > 0
+            })
         };
         bounds.next > bounds.start
             && (name.is_dead_letter() || topic.subscriptions.values().any(is_behind))
@@ -689,6 +693,7 @@ impl Topics {
 
     /// Wakes the dormant consumers of a topic that has moved to another broker.
     pub fn notify_moved(&self, id: TopicId) {
+        self.deps.spawn_board.forget_deferrals(id);
         self.deps.kept.iter().for_each(|kept| kept.state.forget(id));
         self.history_indexes.lock().remove(&id);
         self.dormant.wake(id);
@@ -696,11 +701,9 @@ impl Topics {
 
     /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
-        self.deps.kept.iter().for_each(|kept| kept.state.forget(id));
         self.volatile.lock().remove(&id);
-        self.history_indexes.lock().remove(&id);
-
-        self.dormant.wake(id);
+        self.deps.sweeps.remove(id);
+        self.notify_moved(id);
     }
 }
 

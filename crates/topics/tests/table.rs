@@ -195,6 +195,10 @@ impl Harness {
         let harness = Arc::clone(self);
         future::spawn(async move {
             for id in [KEPT, DELETED] {
+                harness.table.while_unloaded(id, || {
+                    let topic = harness.topics[id.0 as usize].lock().expect("not poisoned");
+                    assert_eq!(topic.actors, 0, "{id} is served while it counts as unloaded");
+                });
                 if !harness.table.hold(id) {
                     continue;
                 }

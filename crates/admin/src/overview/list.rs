@@ -3,7 +3,7 @@
 use super::{PartitionSnapshot, depth, merge};
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_core::{Fault, NamespaceName};
+use danube_core::{Fault, NamespaceName, TopicName};
 use danube_wire::proto::control::{self, ListedTopic};
 use std::sync::Arc;
 
@@ -30,7 +30,11 @@ pub(crate) async fn call(
     };
     let in_namespace = |of: &NamespaceName| namespace.as_ref().is_none_or(|filter| filter == of);
     let is_reported = |topic| merge::is_reported_here(deps, &caller, topic);
-    let mut topics = view.topics().filter(|(name, topic)| {
+    // A later page begins with a seek. The first has no name to seek.
+    let after = TopicName::parse(&request.after).ok();
+    let from_start = after.is_none().then(|| view.topics()).into_iter().flatten();
+    let from_after = view.topics_with_prefix(String::new(), &request.after);
+    let mut topics = from_start.chain(from_after).filter(|(name, topic)| {
         name.as_str() > request.after.as_str()
             && view.topic_role(name) != danube_catalog::TopicRole::Companion
             && broker.is_none_or(|broker| topic.owner == broker)

@@ -52,13 +52,16 @@ pub(super) async fn call(
     }
     let view = deps.catalog.view();
     let health = health::items(deps, &caller, &view).await;
-    let visible = view.topics().filter(|(name, topic)| {
-        merge::is_reported_here(deps, &caller, topic)
+    let mut parts = Vec::new();
+    for (name, topic) in view.topics() {
+        tokio::task::consume_budget().await;
+        if merge::is_reported_here(deps, &caller, topic)
             && view.topic_role(name) != catalog::TopicRole::Companion
             && caller.may_see_topic(&deps.access, &view, name)
-    });
-    let mut parts: Vec<PartitionSnapshot<'_>> =
-        visible.map(|(name, topic)| PartitionSnapshot::capture(deps, &view, name, topic)).collect();
+        {
+            parts.push(PartitionSnapshot::capture(deps, &view, name, topic));
+        }
+    }
     let search = TopicSearch::parse(&request.search)?;
     let is_found = |part: &PartitionSnapshot<'_>| {
         let in_namespace = namespace.as_ref().is_none_or(|filter| part.base.namespace() == *filter);

@@ -7,7 +7,6 @@
 use crate::tasks::TaskDeps;
 use danube_broker_topics::open_children::OpenChildren;
 use danube_broker_topics::owner_down;
-use danube_catalog::Companion;
 use danube_core::{Delivery, Fault, TopicId, TopicName};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,12 +20,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(deps: &TaskDeps) {
     loop {
         sleep(INTERVAL).await;
-        let queues = Vec::from_iter(deps.catalog.view().queues_with(Companion::DeadSteps));
+        let board = deps.topics.spawn_board();
         let mut unavailable = BTreeSet::new();
-        for queue in queues {
+        for queue in board.take_dead_parents() {
             tokio::task::consume_budget().await;
             if let Err(fault) = pass_on_pending(deps, queue, &mut unavailable).await {
                 tracing::debug!(%queue, %fault, "cannot read the children of dead tasks yet");
+                board.post_dead_parents(queue);
             }
         }
     }
@@ -52,6 +52,9 @@ async fn pass_on_pending(
                 unavailable.insert(partition);
                 pending.push(offset);
             }
+        }
+        if !pending.is_empty() {
+            deps.topics.spawn_board().post_dead_parents(queue);
         }
         let silent = |_| Fault::retry("the log does not respond");
         timeout(CALL_TIMEOUT, backlog.finish_batch_except(pending)).await.map_err(silent)??;

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinError, JoinSet};
+use tokio_util::sync::CancellationToken;
 
 /// Keeps a supervisor running for each of this broker's partitions that needs one, and answers the
 /// supervisors of all brokers. Dropping the future stops both.
@@ -45,13 +46,13 @@ pub fn run(queues: &QueueService, deps: Arc<TaskDeps>) -> BoxFuture<'static, ()>
         let _owner = owner;
         let mut changes = TopicChanges::new(deps.catalog.clone());
         let mut all =
-            Supervisors { deps: Arc::clone(&deps), inboxes: HashMap::new(), tasks: JoinSet::new() };
+            Supervisors { deps: Arc::clone(&deps), running: HashMap::new(), tasks: JoinSet::new() };
         let mut dead_parents = std::pin::pin!(dead_parents::run(&deps));
         loop {
             tokio::select! {
                 () = &mut dead_parents => return,
                 change = changes.next_change() => match change {
-                    Some(change) => all.on_change(change),
+                    Some(change) => all.on_change(change).await,
                     None => return,
                 },
                 news = deps.topics.spawn_board().take_news() => all.on_news(news),
@@ -67,26 +68,44 @@ struct Ended {
     inbox: UnboundedReceiver<Vec<SpawnNews>>,
 }
 
+/// The handles of a running supervisor.
+struct Running {
+    family: Arc<Family>,
+    inbox: UnboundedSender<Vec<SpawnNews>>,
+    /// Cancelled when the partition leaves this broker.
+    left: CancellationToken,
+}
+
 struct Supervisors {
     deps: Arc<TaskDeps>,
-    inboxes: HashMap<TopicId, UnboundedSender<Vec<SpawnNews>>>,
+    running: HashMap<TopicId, Running>,
     tasks: JoinSet<Ended>,
 }
 
 impl Supervisors {
-    fn on_change(&mut self, AffectedTopics { view, ids }: AffectedTopics) {
-        if view.accepts_level(danube_catalog::STEPS_LEVEL) {
-            let has_steps = |id: &TopicId| view.companion(*id, Companion::Steps).is_some();
-            // A supervisor loads its queue, which applies the cancellations that it has missed.
-            let is_needed = |family: &Family| family.has_work() || family.needs_actor();
-            ids.into_iter().filter(has_steps).for_each(|id| self.start(id, is_needed));
+    async fn on_change(&mut self, AffectedTopics { view, ids }: AffectedTopics) {
+        let has_steps = |id| {
+            view.accepts_level(danube_catalog::STEPS_LEVEL)
+                && view.companion(id, Companion::Steps).is_some()
+        };
+        for id in ids {
+            tokio::task::consume_budget().await;
+            if let Some(running) = self.running.get(&id) {
+                // The supervisor may be newer than `view`.
+                if !running.family.is_owned(&self.deps.catalog.view()) {
+                    running.left.cancel();
+                }
+            } else if self.deps.topics.has_log(id) && has_steps(id) {
+                // A supervisor loads its queue, which applies the cancellations that it has missed.
+                self.start(id, |family| family.has_work() || family.needs_actor());
+            }
         }
     }
 
     fn on_news(&mut self, news: BTreeMap<TopicId, Vec<SpawnNews>>) {
         for (queue, news) in news {
             self.start(queue, |_| true);
-            if let Some(inbox) = self.inboxes.get(&queue) {
+            if let Some(Running { inbox, .. }) = self.running.get(&queue) {
                 // The receiver outlives its supervisor.
                 let _ = inbox.send(news);
             }
@@ -96,27 +115,30 @@ impl Supervisors {
     fn on_ended(&mut self, ended: Result<Ended, JoinError>) {
         match ended {
             Ok(Ended { queue, inbox }) => {
-                self.inboxes.remove(&queue);
+                self.running.remove(&queue);
                 self.start(queue, |family| !inbox.is_empty() || family.has_work());
             }
             Err(error) => {
                 tracing::error!(%error, "the supervisor of a queue's children has failed");
-                self.inboxes.retain(|_, inbox| !inbox.is_closed());
+                self.running.retain(|_, running| !running.inbox.is_closed());
             }
         }
     }
 
     /// Starts the supervisor of `queue`, unless it has one or belongs to another broker.
     fn start(&mut self, queue: TopicId, is_needed: impl FnOnce(&Family) -> bool) {
-        if self.inboxes.contains_key(&queue) {
+        if self.running.contains_key(&queue) {
             return;
         }
         let Some(family) = Family::of(&self.deps, queue).filter(is_needed) else { return };
         #[expect(clippy::disallowed_methods, reason = "the queue's saved state limits its spawns")]
         let (sender, mut inbox) = unbounded_channel();
-        self.inboxes.insert(queue, sender);
+        let family = Arc::new(family);
+        let left = CancellationToken::new();
+        let running = Running { family: Arc::clone(&family), inbox: sender, left: left.clone() };
+        self.running.insert(queue, running);
         self.tasks.spawn(async move {
-            supervisor::run(Arc::new(family), &mut inbox).await;
+            supervisor::run(family, &mut inbox, &left).await;
             Ended { queue, inbox }
         });
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+use tokio_util::sync::CancellationToken;
 
 /// How often a supervisor looks for parents that have ended before their children, and for
 /// cancellations to pass on.
@@ -22,6 +23,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// After this many sweeps without work a supervisor ends. After as many without room for all
 /// parents, it lets the others have a turn.
 const SWEEPS_OF_WAITING: u32 = 5;
+/// A sweep ends after this many unfinished parents. The next one continues there.
+const PARENTS_PER_SWEEP: usize = 2_048;
 /// This many open children count as one of the broker's watchers.
 const CHILDREN_PER_WATCHER: usize = 100;
 /// The delay before a call, for each of its children. A call's work grows with their number, so
@@ -62,16 +65,19 @@ struct Supervisor {
     has_dead_children: bool,
     /// The share of the broker's watchers for the open children.
     watchers: Permit,
+    /// The last parent that a sweep has visited, unless that was the last of all.
+    swept_to: Option<ParentId>,
     idle_sweeps: u32,
     crowded_sweeps: u32,
 }
 
-/// Supervises until there has been no work for a while, or the partition leaves this broker.
-pub(super) async fn run(family: Arc<Family>, inbox: &mut UnboundedReceiver<Vec<SpawnNews>>) {
-    tokio::select! {
-        () = family.deps.catalog.until(|view| !family.is_owned(view)) => {}
-        () = supervise(Arc::clone(&family), inbox) => {}
-    }
+/// Supervises until there has been no work for a while, or the partition has `left` this broker.
+pub(super) async fn run(
+    family: Arc<Family>,
+    inbox: &mut UnboundedReceiver<Vec<SpawnNews>>,
+    left: &CancellationToken,
+) {
+    left.run_until_cancelled(supervise(Arc::clone(&family), inbox)).await;
     family.deps.topics.spawn_board().retain_obstacles(family.id, |_| false);
 }
 
@@ -144,6 +150,7 @@ impl Supervisor {
             is_cancelling: false,
             copies_in_progress: 0,
             has_dead_children: false,
+            swept_to: None,
             idle_sweeps: 0,
             crowded_sweeps: 0,
         }
@@ -387,13 +394,20 @@ impl Supervisor {
         });
     }
 
-    fn sweep(&mut self) {
-        let has_ended = |parent: &ParentId| {
-            self.family.find(parent.subscription, |logs| logs.get(parent.task)?.steps).is_none()
-        };
-        for parent in Vec::from_iter(self.watches.parents().filter(has_ended)) {
-            self.watches.abandon(parent);
+    fn abandon_ended_parents(&mut self) {
+        let mut unfinished = 0;
+        while unfinished < PARENTS_PER_SWEEP {
+            self.swept_to = self.watches.parent_after(self.swept_to);
+            let Some(parent) = self.swept_to else { return };
+            match self.family.find(parent.subscription, |logs| logs.get(parent.task)?.steps) {
+                Some(_) => unfinished += 1,
+                None => self.watches.abandon(parent),
+            }
         }
+    }
+
+    fn sweep(&mut self) {
+        self.abandon_ended_parents();
         if !self.is_cancelling {
             self.start_cancellations();
         }

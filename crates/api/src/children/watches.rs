@@ -14,6 +14,7 @@ use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::RetryWait;
 use danube_wire::unary::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 mod shared;
@@ -119,8 +120,6 @@ struct Parent {
     stamp: Stamp,
     children: BTreeMap<ChildId, Child>,
     endings: VecDeque<Ending>,
-    /// The children that were dead at their last check, and may yet be retried.
-    dead: Vec<(ChildId, TaskId)>,
 }
 
 #[derive(Default)]
@@ -163,6 +162,8 @@ pub(super) struct Watches {
     /// The partition of the parents.
     queue: TopicName,
     parents: BTreeMap<ParentId, Parent>,
+    /// The children that were dead at their last check, and may yet be retried.
+    dead: BTreeMap<ParentId, Vec<(ChildId, TaskId)>>,
     open_children: usize,
     /// For each parent that must be read, the position after which that is enough.
     unread: BTreeMap<ParentId, u32>,
@@ -182,6 +183,7 @@ impl Watches {
         Watches {
             queue,
             parents: BTreeMap::new(),
+            dead: BTreeMap::new(),
             open_children: 0,
             unread: BTreeMap::new(),
             load_order: VecDeque::new(),
@@ -207,8 +209,10 @@ impl Watches {
         !self.unread.is_empty()
     }
 
-    pub(super) fn parents(&self) -> impl Iterator<Item = ParentId> {
-        self.parents.keys().copied()
+    /// Returns the watched parent that follows `previous`, or else the first.
+    pub(super) fn parent_after(&self, previous: Option<ParentId>) -> Option<ParentId> {
+        let after = previous.map_or(Bound::Unbounded, Bound::Excluded);
+        self.parents.range((after, Bound::Unbounded)).next().map(|(id, _)| *id)
     }
 
     pub(super) fn is_failing(&self, partition: &TopicName) -> bool {
@@ -231,7 +235,7 @@ impl Watches {
 
     /// Lets the unread parents have their turn before the present ones are watched again.
     pub(super) fn rotate(&mut self) {
-        for parent in Vec::from_iter(self.parents()) {
+        for parent in Vec::from_iter(self.parents.keys().copied()) {
             self.abandon(parent);
             self.read(parent, 0);
         }
@@ -241,6 +245,7 @@ impl Watches {
     pub(super) fn abandon(&mut self, id: ParentId) {
         let Some(parent) = self.parents.remove(&id) else { return };
         self.shared.remove(&id);
+        self.dead.remove(&id);
         let mut partitions = BTreeSet::new();
         self.open_children -= parent.children.len();
         for child in parent.children.into_values() {
@@ -309,12 +314,7 @@ impl Watches {
             }
         }
         for (child, open) in children {
-            let new = || Parent {
-                stamp,
-                children: BTreeMap::new(),
-                endings: VecDeque::new(),
-                dead: Vec::new(),
-            };
+            let new = || Parent { stamp, children: BTreeMap::new(), endings: VecDeque::new() };
             let parent = self.parents.entry(id).or_insert_with(new);
             if parent.children.contains_key(&child) {
                 continue;
@@ -450,21 +450,21 @@ impl Watches {
         partition: &TopicName,
         dead_since: WallMs,
     ) -> bool {
-        let Some(parent) = self.parents.get_mut(&parent) else { return false };
         let waits =
             |child: &&mut Child| child.open.retry_wait.is_some_and(|wait| dead_since <= wait.from);
-        let child = parent.children.get_mut(&id).filter(waits);
+        let child = self.child_mut(parent, id).filter(waits);
         let Some(offset) = child.and_then(|child| child.watched.take()) else { return false };
-        parent.dead.push((id, TaskId { topic: partition.clone(), offset }));
+        self.dead
+            .entry(parent)
+            .or_default()
+            .push((id, TaskId { topic: partition.clone(), offset }));
         true
     }
 
     /// Watches the dead children again, for the last time if their wait is over. Returns their
     /// parents.
     pub(super) fn check_dead_children(&mut self, now: WallMs) -> Vec<ParentId> {
-        let waiting = self.parents.iter_mut().filter(|(_, parent)| !parent.dead.is_empty());
-        let dead: BTreeMap<_, _> =
-            waiting.map(|(id, parent)| (*id, std::mem::take(&mut parent.dead))).collect();
+        let dead = std::mem::take(&mut self.dead);
         let parents = dead.keys().copied().collect();
         for (parent, children) in dead {
             for (id, task) in children {

@@ -36,6 +36,9 @@ pub(super) const MEMBERS_MAX: usize = 100_000;
 /// Maximum number of concurrent open and join tasks in a session. At the limit the session stops
 /// reading requests.
 const BACKGROUND_TASKS_MAX: usize = 256;
+/// Below this number of such tasks, a join waits for the end of its topic's move. More would hold
+/// up the session's other topics.
+const WAITING_JOINS: usize = BACKGROUND_TASKS_MAX / 2;
 /// Pattern matches are joined only while fewer background tasks than this run, which leaves
 /// capacity for joins by name.
 const PATTERN_JOINS_MAX: usize = 128;
@@ -365,9 +368,19 @@ impl SessionReader {
             }
             return;
         }
+        let may_wait = self.background.len() < WAITING_JOINS;
+        let awaited = TopicName::parse(&topic).ok().filter(|_| may_wait);
+        let topics = Arc::clone(&self.deps.topics);
         let join = Join { consumer, topic, pattern: None, initial_match_of: None, start: None };
         let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
-        self.spawn_background(joining).await;
+        self.spawn_background(async move {
+            // Each refusal doubles the client's backoff, during which its tasks cannot finish.
+            if let Some(name) = awaited {
+                topics.wait_while_suspended(&name).await;
+            }
+            joining.await
+        })
+        .await;
     }
 
     /// Starts joining topics that match the consumers' patterns, up to the limit on background

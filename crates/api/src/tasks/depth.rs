@@ -39,7 +39,7 @@ pub(super) async fn call(
     for name in selected {
         let Some(topic) = view.topic(name) else { continue };
         if topic.owner != deps.catalog.node() {
-            if view.is_declared_dead(topic.owner) && topic.failover.is_none() {
+            if view.is_declared_dead(topic.owner) && !view.is_failing_over(topic) {
                 unavailable_partitions += 1;
             }
             continue;

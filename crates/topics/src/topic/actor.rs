@@ -288,6 +288,7 @@ impl TopicActor {
                     &totals,
                 );
                 self.measure_at = None;
+                self.shared.deps.sweeps.on_activity(self.shared.topic.id);
                 // Publishes attach producers without the actor.
                 if self.shared.deps.kept.is_some()
                     && self.shared.admission.counted_bytes() != self.counted_producer_bytes
@@ -771,7 +772,9 @@ impl TopicActor {
     fn describe(&mut self, now: Tick) -> TopicDescription {
         let range = self.dispatch.range();
         let mut subscriptions = self.dispatch.describe(now);
+        let view = self.shared.deps.catalog.view();
         for subscription in &mut subscriptions {
+            subscription.explain_separation(&view, self.shared.topic.id);
             let attached =
                 self.consumers.iter().filter(|(_, c)| c.subscription == subscription.name);
             let attached = attached.map(|(id, consumer)| {

@@ -7,6 +7,7 @@ use super::{
 use crate::cluster_hooks::BrokerLease;
 use crate::spawn_board::SpawnBoard;
 use crate::step_retry::DeadCopy;
+use crate::sweep_agenda::Agendas;
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Account, Holder, Resource};
 use danube_broker_access::token_ref::{TokenRef, is_revoked};
@@ -99,6 +100,7 @@ pub(crate) struct TopicDeps {
     pub(crate) ready_queue: ReadyQueue,
     pub(crate) completions: CompletionTasks,
     pub(crate) spawn_board: SpawnBoard,
+    pub(crate) sweeps: Agendas,
 }
 
 impl TopicDeps {

@@ -1,8 +1,9 @@
 //! Snapshots of a topic's state for `describe` and metrics, built by the topic's actor on request.
 
+use danube_catalog::{Catalog, Companion};
 use danube_core::delivery::FailingMessage;
 use danube_core::name::ConsumerName;
-use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicPattern};
+use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicId, TopicPattern};
 
 /// A snapshot of a topic partition's state.
 #[derive(Debug, Clone)]
@@ -43,6 +44,31 @@ pub struct SubscriptionDescription {
     /// A sample of messages that failed and are still unfinished. Those that block the subscription
     /// come first.
     pub failing: Vec<FailingMessage>,
+}
+
+impl SubscriptionDescription {
+    /// Replaces a reason that blames the workers, if they cannot store what their tasks produce.
+    pub(super) fn explain_separation(&mut self, view: &Catalog, queue: TopicId) {
+        let blames_workers = matches!(
+            self.why_code,
+            "no_consumer" | "consumers_full" | "awaiting_ack" | "window_full" | "awaiting_retry"
+        ) && self.backlog > 0;
+        let Some((_, queue)) = view.topic_by_id(queue).filter(|_| blames_workers) else { return };
+        let separated = view.companions(queue.id).find(|(kind, companion)| {
+            companion.owner != queue.owner
+                && matches!(kind, Companion::History | Companion::Steps | Companion::Output)
+        });
+        if let Some((kind, companion)) = separated {
+            self.why_code = "companion_elsewhere";
+            self.why = format!(
+                "the queue's {kind} (`{}`) is on broker {}; tasks that need it cannot finish until \
+                 it has moved to broker {}",
+                kind.topic(queue.id),
+                companion.owner,
+                queue.owner
+            );
+        }
+    }
 }
 
 /// A snapshot of a consumer's state.

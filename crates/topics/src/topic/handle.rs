@@ -231,6 +231,10 @@ impl TopicHandle {
             let producers = shared.admission.close();
             identity.writes.close();
             identity.writes.wait().await;
+            if let Some(log) = &shared.log {
+                shared.deps.sweeps.on_activity(identity.id);
+                shared.deps.spawn_board.note_deferrals(log);
+            }
             match shared.signals.stopping() {
                 // An idle unload is transparent to clients, so they need no notification.
                 Some(DrainReason::Idle) => AttachedClients::default(),

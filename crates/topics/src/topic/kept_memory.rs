@@ -23,6 +23,8 @@ const EXEMPT_PRODUCERS: usize = 8;
 pub(super) const KEY_BYTES: usize = 96;
 /// The memory of a task that waits for its delivery time.
 const DELAYED_BYTES: u64 = 16;
+/// The memory of a journaled delivery or retry time, in the engine and in the log.
+const DUE_TIME_BYTES: usize = 32;
 /// A subscription stops reading at this many delayed tasks.
 const DELAYED_TASKS: u64 = 4_000_000;
 /// How many deduplication keys of a subscription are searched for an expired one.
@@ -56,16 +58,30 @@ impl KeptMemory {
     }
 }
 
+/// Estimates the memory of the subscription and producer state that `log` has stored.
+pub fn stored_state_bytes(log: &TopicLog) -> u64 {
+    let mut bytes = log.producer_bytes() as u64 + name_bytes(log);
+    log.visit_subscriptions(|id, progress| {
+        bytes += if id.is_reserved() {
+            progress.tasks().limited_bytes() as u64
+        } else {
+            progress_bytes(progress)
+        };
+    });
+    bytes
+}
+
 /// Returns the estimated memory of a subscription's journaled state.
 pub(super) fn progress_bytes(progress: &Progress) -> u64 {
     let tasks = progress.tasks();
-    let failures: usize =
-        progress.failures().map(|(_, attempts)| ENTRY_BYTES + attempts.reason.len()).sum();
+    let failed = progress.failure_totals();
+    let failures = failed.messages * ENTRY_BYTES + failed.reason_bytes;
+    let times = tasks.due_times.len() * DUE_TIME_BYTES;
     let entries = (tasks.leases.len() + tasks.saved.len()) * ENTRY_BYTES;
     let keys = (tasks.keys.len() + tasks.end_reasons.len()) * KEY_BYTES;
     let texts = tasks.limited_bytes() + tasks.lease_text_bytes + tasks.notes.bytes();
     let ranges = progress.finished_range_count() * RANGE_BYTES;
-    (failures + entries + keys + texts + ranges) as u64
+    (failures + times + entries + keys + texts + ranges) as u64
 }
 
 /// Returns the estimated memory of the unfinished messages that a subscription has read, without
@@ -100,15 +116,7 @@ impl TopicDeps {
     /// Counts the state that the log has of a topic that is not loaded.
     pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
         let Some(kept) = &self.kept else { return };
-        let mut bytes = log.producer_bytes() as u64 + name_bytes(log);
-        log.visit_subscriptions(|id, progress| {
-            bytes += if id.is_reserved() {
-                progress.tasks().limited_bytes() as u64
-            } else {
-                progress_bytes(progress)
-            };
-        });
-        kept.state.report(&self.catalog.view(), log.id(), name, bytes);
+        kept.state.report(&self.catalog.view(), log.id(), name, stored_state_bytes(log));
     }
 
     /// Returns how far the state of the topic's namespace is past its share.

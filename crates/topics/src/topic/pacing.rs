@@ -83,9 +83,9 @@ impl TopicDeps {
         if let Some(dependents) = cached.filter(|dependents| dependents.revision == revision) {
             return dependents.exist;
         }
-        let exist = self.catalog.view().topics().any(|(name, topic)| {
-            topic.owner == self.catalog.node()
-                && matches!(topic.persistence(), Persistence::WalShipped | Persistence::Tier)
+        let view = self.catalog.view();
+        let exist = view.topics_owned_by(self.catalog.node()).any(|(name, topic)| {
+            matches!(topic.persistence(), Persistence::WalShipped | Persistence::Tier)
                 && !is_audit_topic(name)
         });
         *cached = Some(Dependents { revision, exist });

@@ -1,9 +1,12 @@
-//! Keeps the companions of a queue on the queue's broker.
+//! Creates and loads the companions of a queue.
+//!
+//! They move with their queue. Only a cluster whose format level is too low for that, or was until
+//! recently, can have them on another broker.
 
 use super::Topics;
 use crate::topic::TopicHandle;
-use danube_catalog::Companion;
 use danube_catalog::change::{AssignTopic, UpdateQueue};
+use danube_catalog::{Companion, GROUP_MOVE_LEVEL};
 use danube_core::{Fault, FaultKind, TopicId};
 use danube_store::TopicLog;
 use std::time::Duration;
@@ -11,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long a companion may be on another broker before its queue asks for it. They move one after
-/// the other.
+/// How long a companion may be on another broker before its queue asks for it, at a format
+/// level at which they move one after the other.
 const SEPARATION_MAX: Duration = Duration::from_secs(1);
 
 impl Topics {
@@ -44,13 +47,26 @@ impl Topics {
                 self.try_serve_companion(queue, kind, begun.elapsed() > SEPARATION_MAX).await
             {
                 cause = fault;
+                // The caller may hold up the move, and can try again at the next owner.
+                if !self.keeps_serving(queue) {
+                    return false;
+                }
                 sleep(RETRY_DELAY).await;
             }
+            true
         };
-        let served = timeout(OPEN_TIMEOUT, attempts).await;
-        served.map_err(|_| {
-            Fault::retry(format!("the queue's {kind} is not available: {}", cause.message))
-        })
+        if timeout(OPEN_TIMEOUT, attempts).await == Ok(true) {
+            return Ok(());
+        }
+        Err(Fault::retry(format!("the queue's {kind} is not available: {}", cause.message)))
+    }
+
+    /// Returns whether this broker owns `queue`, and has not stopped it for a move.
+    fn keeps_serving(&self, queue: TopicId) -> bool {
+        let is_suspended = self.suspended.lock().contains(&queue);
+        let view = self.deps.catalog.view();
+        let owner = view.topic_by_id(queue).map(|(_, queue)| queue.owner);
+        !is_suspended && owner == Some(self.deps.catalog.node())
     }
 
     /// Like [`serve_companion`](Self::serve_companion), and returns the companion for writing.
@@ -75,11 +91,15 @@ impl Topics {
         let stays_here =
             view.topic_by_id(queue).is_some_and(|(_, queue)| queue.eventual_owner() == node);
         match view.companion(queue, kind) {
-            None if stays_here => {
+            None if !self.keeps_serving(queue) => {
+                return Err(Fault::retry("the queue is leaving this broker; try again"));
+            }
+            None if stays_here || view.accepts_level(GROUP_MOVE_LEVEL) => {
                 _ = self.deps.catalog.commit(UpdateQueue::keep(kind, queue)).await?
             }
             Some(companion)
                 if may_move
+                    && !view.moves_groups()
                     && stays_here
                     && companion.eventual_owner() != node
                     && !view.is_declared_dead(companion.owner) =>
@@ -99,6 +119,19 @@ impl Topics {
         self.load(self.id_of(&name)?, &name).await.map(drop)
     }
 
+    /// Waits for a companion of `queue` that another broker still has.
+    pub(super) async fn await_companion(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+    ) -> Result<(), Fault> {
+        let owner = self.deps.catalog.view().companion(queue, kind).map(|found| found.owner);
+        if owner.is_some_and(|owner| owner != self.deps.catalog.node()) {
+            self.serve_companion(queue, kind).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the log of a companion of `queue` for reading, if the queue has that companion.
     ///
     /// # Errors
@@ -108,11 +141,7 @@ impl Topics {
         queue: TopicId,
         kind: Companion,
     ) -> Result<Option<TopicLog>, Fault> {
-        let node = self.deps.catalog.node();
-        if self.deps.catalog.view().companion(queue, kind).is_some_and(|found| found.owner != node)
-        {
-            self.serve_companion(queue, kind).await?;
-        }
+        self.await_companion(queue, kind).await?;
         let view = self.deps.catalog.view();
         view.companion(queue, kind).map(|found| self.log_of(&kind.topic(queue), found)).transpose()
     }

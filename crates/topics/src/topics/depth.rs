@@ -22,8 +22,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, OnceLock};
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -156,13 +156,7 @@ impl Topics {
         current: usize,
     ) -> BoxFuture<'a, Vec<PartitionDepth>> {
         Box::pin(async move {
-            let query = &Query {
-                topics: self,
-                view,
-                only,
-                deadline: Instant::now() + READ_TIME,
-                cancelling: OnceLock::new(),
-            };
+            let query = &Query { topics: self, view, only, deadline: Instant::now() + READ_TIME };
             let mut depths: Vec<PartitionDepth> = vec![Ok(Vec::new()); partitions.len()];
             let mut calls = FuturesUnordered::new();
             let mut unstarted = 0..partitions.len();
@@ -190,8 +184,6 @@ struct Query<'a> {
     only: Option<&'a SubscriptionName>,
     /// The end of [`READ_TIME`].
     deadline: Instant,
-    /// The namespaces in which tasks have been cancelled.
-    cancelling: OnceLock<HashSet<NamespaceName>>,
 }
 
 impl Query<'_> {
@@ -242,11 +234,7 @@ impl Query<'_> {
     }
 
     fn has_cancellations_in(&self, namespace: &NamespaceName) -> bool {
-        let cancelling = self.cancelling.get_or_init(|| {
-            let topics = self.view.topics().filter(|(_, topic)| !topic.cancelled.is_empty());
-            topics.map(|(name, _)| name.namespace()).collect()
-        });
-        cancelling.contains(namespace)
+        self.view.footprint_of(namespace).cancellation_bytes > 0
     }
 }
 
@@ -314,10 +302,10 @@ impl Measurement<'_> {
         Ok(depth)
     }
 
-    /// Returns the whole backlog as ready, for a count that has run out of time.
+    /// Returns what the journal alone says, for a count that has run out of time.
     fn estimate(&self) -> Depth {
-        let ready = self.reader.read_progress(self.log, |progress| progress.backlog(self.end));
-        Depth { ready, is_estimate: true, ..Depth::default() }
+        let progress = self.reader.read_progress(self.log, Progress::clone);
+        Depth::estimate(&progress, self.end, Clock::wall())
     }
 
     async fn run(&self) -> Result<Depth, Fault> {

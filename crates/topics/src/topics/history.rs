@@ -69,7 +69,7 @@ impl Topics {
         budget: &ReadBudget,
     ) -> Result<Option<Vec<Range<Offset>>>, Fault> {
         let kind = Companion::History;
-        self.serve_here(queue, kind).await?;
+        self.await_companion(queue, kind).await?;
         let view = self.deps.catalog.view();
         let Some(history) = view.companion(queue, kind) else { return Ok(Some(Vec::new())) };
         let log = self.log_of(&kind.topic(queue), history)?;
@@ -103,16 +103,6 @@ impl Topics {
         Ok(Some(union(tasks)))
     }
 
-    /// Waits for a companion of `queue` that another broker still has.
-    async fn serve_here(&self, queue: TopicId, kind: Companion) -> Result<(), Fault> {
-        let node = self.deps.catalog.node();
-        if self.deps.catalog.view().companion(queue, kind).is_some_and(|found| found.owner != node)
-        {
-            self.serve_companion(queue, kind).await?;
-        }
-        Ok(())
-    }
-
     async fn search_events(
         &self,
         queue: TopicId,
@@ -123,7 +113,7 @@ impl Topics {
         if search.is_complete() {
             return Ok(());
         }
-        self.serve_here(queue, kind).await?;
+        self.await_companion(queue, kind).await?;
         let view = self.deps.catalog.view();
         let Some(history) = view.companion(queue, kind) else { return Ok(()) };
         let log = self.log_of(&kind.topic(queue), history)?;

@@ -1,7 +1,8 @@
 //! Unloads idle topics to free their memory. The next request loads them again, so clients do not
 //! notice.
 //!
-//! One task polls [`TopicHandle::is_idle`] for all topics, so no topic needs a timer for this.
+//! One task polls [`TopicHandle::is_idle`] for the loaded topics in turn, so no topic needs a
+//! timer for this.
 
 use super::Topics;
 use crate::topic::TopicHandle;

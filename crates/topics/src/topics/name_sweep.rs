@@ -3,12 +3,13 @@
 //! It reads the queue's log, so an idle queue is loaded only when an entry changes.
 
 use super::Topics;
-use super::step_sweep::DueQueue;
-use crate::topic::sessions::{self, EntryChange};
+use super::step_sweep::{DueQueue, next_review};
+use crate::sweep_agenda::FollowUp;
+use crate::topic::sessions::EntryChange;
 use danube_broker_telemetry::Clock;
 use danube_core::session::NameEntry;
 use danube_core::task::KeyHash;
-use danube_core::{Fault, Offset, SubscriptionId};
+use danube_core::{Fault, Offset, SubscriptionId, WallMs};
 use std::ops::Bound;
 
 /// How many entries are read under one lock of the queue's log, and changed in one frame.
@@ -44,10 +45,11 @@ fn changes(queue: &DueQueue<'_>, slice: &[(KeyHash, NameEntry)]) -> Vec<EntryCha
 }
 
 impl Topics {
-    pub(super) async fn sweep_names(&self, due: &DueQueue<'_>) -> Result<(), Fault> {
-        if sessions::has_work(&due.log) {
-            self.get_by_id(due.topic.id).await?;
-        }
+    pub(super) async fn sweep_names(
+        &self,
+        due: &DueQueue<'_>,
+        next: &mut FollowUp,
+    ) -> Result<(), Fault> {
         let mut after = Bound::Unbounded;
         loop {
             let slice: Vec<_> = due.log.read_entries(SubscriptionId::NAMES, |all| {
@@ -57,9 +59,17 @@ impl Topics {
             let Some((last, _)) = slice.last() else { return Ok(()) };
             after = Bound::Excluded(*last);
             let changes = changes(due, &slice);
+            // A change pays for its own visit, so that a busy queue frees its names in time.
+            next.scanned += (slice.len() - changes.len()) as u64;
+            next.repeat_by(next_review(due.kept_ms));
+            if let Some(first_end) = slice.iter().filter_map(|(_, entry)| entry.ended_at).min() {
+                next.repeat_by(WallMs(first_end.0.saturating_add(due.kept_ms)));
+            }
             if !changes.is_empty()
                 && let Some(queue) = self.get_by_id(due.topic.id).await?
             {
+                // A change is skipped if another write has claimed its entry.
+                next.repeat();
                 queue.change_entries(changes).await?;
             }
             tokio::task::yield_now().await;

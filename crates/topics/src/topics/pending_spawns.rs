@@ -2,6 +2,7 @@
 //! deletion of their queue wait for them.
 
 use super::Topics;
+use crate::spawn_board;
 use crate::step_hold::LogExtent;
 use crate::task_logs::LogReader;
 use crate::topic::{OrphanId, TopicHandle};
@@ -99,11 +100,7 @@ impl Topics {
         if !has_steps || topic.owner != self.deps.catalog.node() {
             return false;
         }
-        let mut has_any = false;
-        self.deps.store.topic(topic.id, topic.epoch).visit_subscriptions(|_, progress| {
-            has_any |= !progress.tasks().logs.deferrals.is_empty();
-        });
-        has_any
+        spawn_board::has_deferrals(&self.deps.store.topic(topic.id, topic.epoch))
     }
 
     /// Counts the unfinished tasks of a partition that have deferred tasks, in one subscription or

@@ -11,12 +11,13 @@
 #[cfg(test)]
 mod tests;
 
-use super::step_sweep::{DueQueue, record};
+use super::step_sweep::{DueQueue, next_review, record};
 use super::{ArchiveBacklog, Topics};
 use crate::history_search::{
     AWAITED, DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory, TaskKey, UNRECORDED,
 };
 use crate::step_retry::dead_kept_ms;
+use crate::sweep_agenda::FollowUp;
 use crate::topic::sessions;
 use crate::{scan, task_events};
 use danube_broker_access::shares::Holder;
@@ -142,14 +143,14 @@ impl Topics {
         let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
         let target = self.companion_handle(queue, Companion::Retries).await?;
         let records = events.into_iter().map(encode).collect();
-        target.append_copies(Copies { records, ..Copies::default() }).await
+        let stored = target.append_copies(Copies { records, ..Copies::default() }).await;
+        self.deps.sweeps.on_activity(queue);
+        stored
     }
 
-    /// Holds back the retention of a history for the sweep, if `name` is that history or the
-    /// archive that needs it.
-    pub(super) fn hold_history(&self, view: &Catalog, name: &TopicName) {
-        if let Some((Companion::History | Companion::Retries, queue)) = Companion::of(name)
-            && view.companion(queue, Companion::Retries).is_some()
+    /// Holds back the retention of a queue's history for the sweep, if its archive needs that.
+    pub(super) fn hold_history(&self, view: &Catalog, queue: TopicId) {
+        if view.companion(queue, Companion::Retries).is_some()
             && let Some(history) = view.companion(queue, Companion::History)
             && let Ok(log) = self.log_of(&Companion::History.topic(queue), history)
         {
@@ -161,8 +162,15 @@ impl Topics {
         &self,
         view: &Catalog,
         queue: &DueQueue<'_>,
+        next: &mut FollowUp,
     ) -> Result<(), Fault> {
         let archived = self.archive_and_release(view, queue).await;
+        let has_records = |kind| {
+            self.settled_companion(view, queue.topic.id, kind).is_some_and(|log| log.count() > 0)
+        };
+        if has_records(Companion::Retries) || has_records(Companion::DeadSteps) {
+            next.repeat_by(next_review(queue.kept_ms));
+        }
         if let Some(log) = self.settled_companion(view, queue.topic.id, Companion::DeadSteps) {
             self.trim_dead_logs(view, queue, &log).await?;
         }

@@ -3,11 +3,13 @@
 //!
 //! The sweep reads the logs of a queue and of its companions, so an idle queue stays unloaded
 //! until the log of a task is worth copying. It also tends the queue's
-//! [archives](super::retry_archive).
+//! [archives](super::retry_archive). [`crate::sweep_agenda`] says which queues need a sweep.
 
 use super::{Topics, pending_spawns};
 use crate::scan;
 use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
+use crate::sweep_agenda::{FollowUp, Sweep};
+use crate::topic::sessions;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, Companion, Topic, finished_kept_ms};
 use danube_core::delivery::ProgressRecord;
@@ -17,14 +19,13 @@ use danube_core::{
     Fault, Offset, Position, SubscriptionId, TopicId, TopicName, WalSyncMode, WallMs,
 };
 use danube_store::TopicLog;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
-/// A queue is swept at least once in this many ticks, and more often if it keeps little.
+/// A queue has a turn at least once in this many ticks, and more often if it keeps little.
 const TICKS_BETWEEN_SWEEPS: u64 = 60;
 /// How long a sweep begins further copies for one queue, so that the others get their turn.
 const COPY_TIME: Duration = Duration::from_secs(10);
@@ -35,22 +36,17 @@ const OUTPUT_COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
 
-/// The sweeps that run side by side.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Sweep {
-    Steps,
-    Output,
-    /// A copy can take minutes, and must not delay deletions. Its task's old output holds back
-    /// the records that it writes.
-    OutputCopies,
-}
-
 /// A queue whose turn has come.
 pub(super) struct DueQueue<'a> {
     pub(super) name: &'a TopicName,
     pub(super) topic: &'a Topic,
     pub(super) log: TopicLog,
     pub(super) kept_ms: u64,
+}
+
+/// Returns when to sweep a queue again that has not changed, but keeps something for `kept_ms`.
+pub(super) fn next_review(kept_ms: u64) -> WallMs {
+    WallMs(Clock::wall().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
 }
 
 /// Journals the sweep's own progress in a companion, if there is any.
@@ -95,11 +91,28 @@ impl SweptQueue<'_> {
         floor
     }
 
+    fn log_count(&self) -> u64 {
+        let mut count = 0;
+        self.queue.visit_subscriptions(|_, progress| count += progress.tasks().logs.task_count());
+        count as u64
+    }
+
     fn hold(&self) -> Hold {
         let marks = self.records.read_entries(SubscriptionId::STEP_HOLD, |entries| {
             entries.values().map(Mark::of).collect()
         });
         Hold { start: self.records.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), marks }
+    }
+
+    /// Adds up the logs that begin before `end`, for each subscription.
+    fn extents_before(&self, end: Offset) -> Vec<LogExtent> {
+        let mut extents = Vec::new();
+        self.queue.visit_subscriptions(|_, progress| {
+            extents.extend(progress.tasks().logs.kept_before(self.kind, end).map(|sum| {
+                LogExtent { first: sum.oldest, bytes: sum.bytes + RECORD_OVERHEAD * sum.records }
+            }));
+        });
+        extents
     }
 
     /// Returns the logs that begin before `end`, oldest first.
@@ -116,93 +129,126 @@ impl SweptQueue<'_> {
     }
 }
 
-/// Runs the sweep of one queue. After a failure, its next sweep tries again.
+/// Runs a part of the sweep of one queue, and returns whether it has succeeded.
 async fn run_limited(
     queue: TopicId,
     limit: Duration,
     sweep: impl Future<Output = Result<(), Fault>>,
-) {
+) -> bool {
     let timed_out = |_| Err(Fault::retry("the log does not respond"));
-    if let Err(fault) = timeout(limit, sweep).await.unwrap_or_else(timed_out) {
+    let result = timeout(limit, sweep).await.unwrap_or_else(timed_out);
+    if let Err(fault) = &result {
         tracing::debug!(%queue, %fault, "cannot trim the task logs of a queue yet");
     }
+    result.is_ok()
 }
 
 impl Topics {
-    /// Keeps the retention policy of `name` from deleting what is the sweep's to release. Call this
-    /// before its log gets that policy.
-    pub(crate) fn hold_for_sweep(&self, view: &Catalog, name: &TopicName) {
-        self.hold_history(view, name);
-        if let Some((Companion::Output, queue)) = Companion::of(name)
-            && let Some(output) = view.companion(queue, Companion::Output)
-        {
-            self.deps.store.topic(output.id, output.epoch).hold();
+    /// Tells the sweeps of a topic that is new here or has changed in the catalog, and keeps its
+    /// retention policy from deleting what is theirs to release. Call this before its log gets that
+    /// policy.
+    pub(super) fn announce_to_sweeps(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
+        let Some((kind, queue)) = Companion::of(name) else {
+            return self.deps.sweeps.on_settings(topic.id);
+        };
+        match kind {
+            Companion::History | Companion::Retries => self.hold_history(view, queue),
+            Companion::Output if view.companion(queue, kind).is_some() => {
+                self.deps.store.topic(topic.id, topic.epoch).hold();
+            }
+            Companion::DeadSteps => self.deps.spawn_board.post_dead_parents(queue),
+            Companion::Steps | Companion::Output => {}
         }
+        self.deps.sweeps.on_companion(queue, kind);
     }
 
     /// Starts the tasks that trim the steps and output topics. They end when `self` is dropped.
     pub fn start_sweeping_steps(self: &Arc<Topics>) {
-        for sweep in [Sweep::Steps, Sweep::Output, Sweep::OutputCopies] {
+        for sweep in Sweep::ALL {
             let topics = Arc::downgrade(self);
             tokio::spawn(async move {
                 for tick in 0.. {
                     sleep(TICK).await;
                     let Some(topics) = topics.upgrade() else { return };
-                    match sweep {
-                        Sweep::Steps => topics.sweep_steps(tick).await,
-                        Sweep::Output | Sweep::OutputCopies => {
-                            topics.sweep_output(sweep, tick).await
-                        }
-                    }
+                    topics.sweep(sweep, tick).await;
                 }
             });
         }
     }
 
-    pub(super) async fn sweep_steps(&self, tick: u64) {
-        let view = self.deps.catalog.view();
-        let kinds = [Companion::Steps, Companion::Retries];
-        let queues: BTreeSet<_> =
-            kinds.into_iter().flat_map(|kind| view.queues_with(kind)).collect();
-        drop(view);
+    /// Sweeps the queues that need it and whose turn is `tick`.
+    pub(super) async fn sweep(&self, sweep: Sweep, tick: u64) {
+        let agenda = self.deps.sweeps.of(sweep);
+        let queues = agenda.lock().take_due(tick, Clock::wall());
         for id in queues {
             tokio::task::consume_budget().await;
             let view = self.deps.catalog.view();
-            let Some(due) = self.due_queue(&view, id, LogKind::Steps, tick) else { continue };
-            run_limited(id, SWEEP_TIMEOUT, self.sweep_names(&due)).await;
-            let sweep = async {
-                let archived = self.tend_archives(&view, &due).await;
-                if let Some(records) = self.settled_companion(&view, id, Companion::Steps) {
-                    let DueQueue { topic, log: queue, kept_ms, .. } = due;
-                    let swept = SweptQueue { topic, queue, kind: LogKind::Steps, records, kept_ms };
-                    self.expire_parents(&swept).await?;
-                    self.advance_hold(&swept).await?;
-                    self.copy_old_logs(&swept).await?;
-                }
-                archived
-            };
-            run_limited(id, SWEEP_TIMEOUT, sweep).await;
+            let Some(due) = self.due_queue(&view, id, sweep, tick) else { continue };
+            let may_scan = agenda.lock().may_scan(id, tick);
+            let mut next = FollowUp::default();
+            let mut is_done = may_scan;
+            if sweep == Sweep::Steps {
+                let tending = self.tend_tasks(&view, &due, &mut next);
+                is_done &= run_limited(id, SWEEP_TIMEOUT, tending).await;
+            }
+            if sweep == Sweep::Steps && may_scan {
+                is_done &= run_limited(id, SWEEP_TIMEOUT, self.sweep_names(&due, &mut next)).await;
+            }
+            if may_scan {
+                let limit = match sweep {
+                    Sweep::Steps | Sweep::Output => SWEEP_TIMEOUT,
+                    Sweep::OutputCopies => OUTPUT_COPY_TIMEOUT,
+                };
+                is_done &= run_limited(id, limit, self.trim(&view, due, sweep, &mut next)).await;
+            }
+            if !is_done {
+                next.repeat();
+            }
+            agenda.lock().finish(id, tick, &next);
         }
     }
 
-    async fn sweep_output(&self, sweep: Sweep, tick: u64) {
-        let kind = LogKind::Output;
-        let queues = Vec::from_iter(self.deps.catalog.view().queues_with(Companion::Output));
-        for id in queues {
-            tokio::task::consume_budget().await;
-            let view = self.deps.catalog.view();
-            let Some(due) = self.due_queue(&view, id, kind, tick) else { continue };
-            let Some(records) = self.settled_companion(&view, id, Companion::Output) else {
-                continue;
-            };
-            let DueQueue { topic, log: queue, kept_ms, .. } = due;
-            let swept = SweptQueue { topic, queue, kind, records, kept_ms };
-            if sweep == Sweep::OutputCopies {
-                run_limited(id, OUTPUT_COPY_TIMEOUT, self.copy_old_logs(&swept)).await;
-            } else {
-                run_limited(id, SWEEP_TIMEOUT, self.advance_hold(&swept)).await;
-            }
+    /// Does the work for which tasks may be waiting. It does not visit all of them.
+    async fn tend_tasks(
+        &self,
+        view: &Catalog,
+        due: &DueQueue<'_>,
+        next: &mut FollowUp,
+    ) -> Result<(), Fault> {
+        if sessions::has_work(&due.log) {
+            self.get_by_id(due.topic.id).await?;
         }
+        let archived = self.tend_archives(view, due, next).await;
+        self.expire_parents(due, next).await.and(archived)
+    }
+
+    /// Releases the records of a steps or output topic, and copies the logs that hold them back.
+    async fn trim(
+        &self,
+        view: &Catalog,
+        DueQueue { topic, log: queue, kept_ms, .. }: DueQueue<'_>,
+        sweep: Sweep,
+        next: &mut FollowUp,
+    ) -> Result<(), Fault> {
+        let (kind, companion) = match sweep {
+            Sweep::Steps => (LogKind::Steps, Companion::Steps),
+            Sweep::Output | Sweep::OutputCopies => (LogKind::Output, Companion::Output),
+        };
+        let Some(records) = self.settled_companion(view, topic.id, companion) else {
+            return Ok(());
+        };
+        let swept = SweptQueue { topic, queue, kind, records, kept_ms };
+        next.scanned += swept.log_count();
+        if swept.records.count() > 0 {
+            next.repeat_by(next_review(kept_ms));
+        }
+        if sweep != Sweep::OutputCopies {
+            self.advance_hold(&swept, next).await?;
+        }
+        if sweep != Sweep::Output {
+            self.copy_old_logs(&swept).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether this broker has all that a topic has stored, and keeps it.
@@ -223,22 +269,28 @@ impl Topics {
         self.log_of(&kind.topic(queue), topic).ok()
     }
 
-    /// Returns a queue if its turn has come, and this broker has all that it has stored.
+    /// Returns a queue if its turn has come, and this broker has all that it has stored. Otherwise
+    /// it is due again at its turn, or at its next catalog change.
     fn due_queue<'a>(
         &self,
         view: &'a Catalog,
         id: TopicId,
-        kind: LogKind,
+        sweep: Sweep,
         tick: u64,
     ) -> Option<DueQueue<'a>> {
         let (name, topic) =
             view.topic_by_id(id).filter(|(_, topic)| self.is_settled_here(topic))?;
-        let kept_ms = match kind {
-            LogKind::Steps => finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?),
-            LogKind::Output => view.companion(id, Companion::Output)?.overrides.retention_time_ms?,
+        let kept_ms = match sweep {
+            Sweep::Steps => finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?),
+            Sweep::Output | Sweep::OutputCopies => {
+                view.companion(id, Companion::Output)?.overrides.retention_time_ms?
+            }
         };
         let interval = (kept_ms / MARKS_PER_PERIOD / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
-        if !(tick + u64::from(id.0)).is_multiple_of(interval) {
+        let phase = u64::from(id.0);
+        let turn = (tick + phase).next_multiple_of(interval) - phase;
+        if turn > tick {
+            self.deps.sweeps.of(sweep).lock().schedule(id, turn);
             return None;
         }
         let log = self.log_of(name, topic).ok().filter(|log| log.damage().is_none())?;
@@ -247,17 +299,19 @@ impl Topics {
 
     /// Gives the queue's actor a turn if a parent of deferred tasks has reached `expire_after`. An
     /// idle queue has no timer for that.
-    async fn expire_parents(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
-        let policy = QueuePolicy::parse(&swept.topic.overrides.queue).unwrap_or_default();
-        for (name, record) in &swept.topic.subscriptions {
+    async fn expire_parents(&self, due: &DueQueue<'_>, next: &mut FollowUp) -> Result<(), Fault> {
+        let policy = QueuePolicy::parse(&due.topic.overrides.queue).unwrap_or_default();
+        for (name, record) in &due.topic.subscriptions {
             let Some(age_ms) = policy.expire_after_ms.get(name.as_str()) else { continue };
-            let oldest = swept.queue.read_subscription(record.id, record.start, |progress| {
+            let oldest = due.log.read_subscription(record.id, record.start, |progress| {
                 progress.tasks().logs.deferrals.iter().next()
             });
             let Some((oldest, _)) = oldest else { continue };
+            let stored_at = *due.log.stored_between(oldest.task).start();
+            next.repeat_by(WallMs(stored_at.0.saturating_add(*age_ms)));
             let kept_from = WallMs(Clock::wall().0.saturating_sub(*age_ms));
-            if oldest.task < scan::locate(&swept.queue, Position::Time(kept_from)).await?
-                && let Some(queue) = self.get_by_id(swept.topic.id).await?
+            if oldest.task < scan::locate(&due.log, Position::Time(kept_from)).await?
+                && let Some(queue) = self.get_by_id(due.topic.id).await?
             {
                 return queue.barrier().await;
             }
@@ -265,7 +319,7 @@ impl Topics {
         Ok(())
     }
 
-    async fn advance_hold(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
+    async fn advance_hold(&self, swept: &SweptQueue<'_>, next: &mut FollowUp) -> Result<(), Fault> {
         let before = swept.hold();
         let advance = || {
             let floor = swept.floor();
@@ -274,7 +328,8 @@ impl Topics {
         let mut after = advance();
         // An actor may be about to journal a head for records that it has written long ago.
         if after.start > before.start && self.table.contains(swept.topic.id) {
-            let Some(queue) = self.if_loaded(swept.topic.id) else { return Ok(()) };
+            let changing = || Fault::retry("the queue is being loaded or unloaded");
+            let queue = self.if_loaded(swept.topic.id).ok_or_else(changing)?;
             let claimed = queue.oldest_claimed_record().filter(|_| swept.kind == LogKind::Steps);
             let fence =
                 claimed.map_or(after.start, |record| record.clamp(before.start, after.start));
@@ -282,17 +337,19 @@ impl Topics {
             after = advance();
             after.start = after.start.min(fence);
         }
+        if let Some(at) = after.next_change(Clock::wall(), swept.kept_ms) {
+            next.repeat_by(at);
+        }
         record(&swept.records, after.changes_since(&before)).await
     }
 
     async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
         let kept_from = WallMs(Clock::wall().0.saturating_sub(swept.kept_ms));
         let old_end = scan::locate(&swept.records, Position::Time(kept_from)).await?;
-        let old = swept.logs_before(old_end);
-        let extents = old.iter().map(|HeldLog { chain, .. }| LogExtent {
-            first: chain.oldest,
-            bytes: u64::from(chain.bytes) + RECORD_OVERHEAD * u64::from(chain.records),
-        });
+        if old_end <= swept.records.bounds().start {
+            return Ok(());
+        }
+        let extents = swept.extents_before(old_end).into_iter();
         let orphans = match swept.kind {
             LogKind::Steps => pending_spawns::orphans_before(&swept.queue, old_end),
             LogKind::Output => Vec::new(),
@@ -306,7 +363,8 @@ impl Topics {
         for orphan in orphans.into_iter().take_while(|_| Instant::now() < deadline) {
             self.copy_orphan(&queue, &swept.records, orphan).await?;
         }
-        for log in old.into_iter().take_while(|_| Instant::now() < deadline) {
+        for log in swept.logs_before(old_end).into_iter().take_while(|_| Instant::now() < deadline)
+        {
             let HeldLog { subscription, task, chain } = log;
             match swept.kind {
                 LogKind::Steps => {

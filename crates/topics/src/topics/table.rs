@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::futures::OwnedNotified;
 
+/// A search for idle topics ends after this many that are in use. The next one continues there.
+const BUSY_TOPICS_PER_SEARCH: usize = 4_096;
+
 /// A handle to a topic actor.
 pub trait Handle: Clone + Send + Sync + 'static {
     /// Asks the actor to stop, without waiting for it.
@@ -33,6 +36,8 @@ struct Topics<H> {
     by_id: BTreeMap<TopicId, Topic<H>>,
     /// Set at shutdown, after which no topic is loaded.
     is_closed: bool,
+    /// Where the next search for idle topics begins.
+    search_from: TopicId,
 }
 
 struct Topic<H> {
@@ -56,7 +61,7 @@ pub enum Unavailable<E> {
 
 impl<H: Handle> Table<H> {
     pub(crate) fn new() -> Table<H> {
-        let topics = Topics { by_id: BTreeMap::new(), is_closed: false };
+        let topics = Topics { by_id: BTreeMap::new(), is_closed: false, search_from: TopicId(0) };
         Table { topics: Arc::new(RwLock::new(topics)) }
     }
 
@@ -82,7 +87,26 @@ impl<H: Handle> Table<H> {
 
     /// Returns the topics that are loaded, loading or unloading.
     pub(crate) fn ids(&self) -> Vec<TopicId> {
-        self.topics.read().by_id.keys().copied().collect()
+        self.ids_where(|_| true)
+    }
+
+    /// Like [`ids`](Self::ids), without the loaded topics whose handle `is_selected` rejects.
+    pub(crate) fn ids_where(&self, is_selected: impl Fn(&H) -> bool) -> Vec<TopicId> {
+        let topics = self.topics.read();
+        let all = topics.by_id.iter();
+        let selected = all.filter(|(_, topic)| topic.handle.as_ref().is_none_or(&is_selected));
+        selected.map(|(id, _)| *id).collect()
+    }
+
+    /// Runs `act` unless the table [contains](Self::contains) the topic, and returns whether it has
+    /// run. No topic can be loaded meanwhile, so `act` must be brief and must not use the table.
+    pub(crate) fn while_unloaded(&self, id: TopicId, act: impl FnOnce()) -> bool {
+        let topics = self.topics.read();
+        let is_unloaded = !topics.by_id.contains_key(&id);
+        if is_unloaded {
+            act();
+        }
+        is_unloaded
     }
 
     /// Returns the number of topics that are loaded, loading or unloading.
@@ -153,7 +177,8 @@ impl<H: Handle> Table<H> {
 
     /// Starts stopping the actors for which `is_idle` holds. Returns the number found idle.
     pub(crate) fn unload_idle(&self, is_idle: impl Fn(&H) -> bool) -> usize {
-        let idle = self.topics.read().idle(&is_idle);
+        let (idle, search_from) = self.topics.read().idle(&is_idle);
+        self.topics.write().search_from = search_from;
         let count = idle.len();
         for id in idle {
             let mut topics = self.topics.write();
@@ -233,10 +258,19 @@ impl<H: Handle> Topics<H> {
         loading.map(|topic| Arc::clone(&topic.changed).notified_owned())
     }
 
-    /// Returns the loaded topics that are idle.
-    fn idle(&self, is_idle: impl Fn(&H) -> bool) -> Vec<TopicId> {
-        let served = self.by_id.iter().filter_map(|(id, topic)| Some((id, topic.handle.as_ref()?)));
-        served.filter(|(_, handle)| is_idle(handle)).map(|(id, _)| *id).collect()
+    /// Returns the next loaded topics that are idle, and where to continue.
+    fn idle(&self, is_idle: impl Fn(&H) -> bool) -> (Vec<TopicId>, TopicId) {
+        let mut idle = Vec::new();
+        let ring = self.by_id.range(self.search_from..).chain(self.by_id.range(..self.search_from));
+        for (visited, (id, topic)) in ring.enumerate() {
+            if visited - idle.len() == BUSY_TOPICS_PER_SEARCH {
+                return (idle, *id);
+            }
+            if topic.handle.as_ref().is_some_and(&is_idle) {
+                idle.push(*id);
+            }
+        }
+        (idle, self.search_from)
     }
 
     /// Asks all actors to stop. Returns each draining topic with its state-change notifier.

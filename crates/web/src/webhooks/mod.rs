@@ -43,6 +43,7 @@ pub fn run(
         while let Some(AffectedTopics { view, ids }) = changes.next_change().await {
             tasks.deps.note_level();
             for id in ids {
+                tokio::task::consume_budget().await;
                 tasks.update(&view, id);
             }
         }

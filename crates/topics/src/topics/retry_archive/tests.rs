@@ -1,6 +1,7 @@
 //! Tests that a history outlasts an outage until the sweep has archived what is awaited.
 
 use super::*;
+use crate::sweep_agenda::Sweep;
 use crate::topic::{ClientDisposition, ClientSettlement, PullOrigin};
 use crate::topics::tests::{on_store, standalone_catalog};
 use crate::{IfMissing, reconcile};
@@ -84,7 +85,7 @@ async fn an_awaited_result_survives_an_outage_that_is_longer_than_results_are_ke
     assert_eq!(history.bounds().start, Offset(0));
     // Each queue has its turn once in 60 ticks.
     for tick in 0..60 {
-        topics.sweep_steps(tick).await;
+        topics.sweep(Sweep::Steps, tick).await;
     }
     topics.deps.store.run_maintenance().unwrap();
     assert!(history.bounds().start > Offset(0), "the sweep has released the history");

@@ -1,0 +1,231 @@
+//! Decides which queues a sweep looks at, so that a queue in which nothing happens costs no work
+//! per second. Time is counted in the sweep's ticks.
+//!
+//! Invariant: a queue that changes after it was [taken](Agenda::take_due) is taken again.
+
+use crate::FastMap;
+use danube_catalog::Companion;
+use danube_core::{TopicId, WallMs};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// How many logs of tasks, and names, a sweep visits in one queue per tick, on average.
+const SCANNED_PER_TICK: u64 = 2_000;
+
+/// The sweeps that run side by side.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sweep {
+    Steps,
+    Output,
+    /// A copy can take minutes, and must not delay deletions. Its task's old output holds back
+    /// the records that it writes.
+    OutputCopies,
+}
+
+impl Sweep {
+    pub(crate) const ALL: [Sweep; 3] = [Sweep::Steps, Sweep::Output, Sweep::OutputCopies];
+
+    fn tends(self, kind: Companion) -> bool {
+        match self {
+            Sweep::Steps => matches!(kind, Companion::Steps | Companion::Retries),
+            Sweep::Output | Sweep::OutputCopies => kind == Companion::Output,
+        }
+    }
+}
+
+/// What one sweep of a queue means for the next.
+#[derive(Default)]
+pub(crate) struct FollowUp {
+    /// When time alone gives the sweep more to do.
+    due: Option<WallMs>,
+    /// The number of logs and names that were visited.
+    pub(crate) scanned: u64,
+}
+
+impl FollowUp {
+    /// Asks for another sweep at the queue's first turn after `at`, at the latest.
+    pub(crate) fn repeat_by(&mut self, at: WallMs) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    /// Asks for another sweep at the queue's next turn.
+    pub(crate) fn repeat(&mut self) {
+        self.repeat_by(WallMs(0));
+    }
+}
+
+#[derive(Default)]
+struct Entry {
+    turn: Option<u64>,
+    alarm: Option<WallMs>,
+    /// The first tick at which the queue's tasks may be scanned again.
+    next_scan: u64,
+}
+
+/// The queues of one sweep.
+#[derive(Default)]
+pub(crate) struct Agenda {
+    queues: FastMap<TopicId, Entry>,
+    turns: BTreeSet<(u64, TopicId)>,
+    alarms: BTreeSet<(WallMs, TopicId)>,
+}
+
+impl Agenda {
+    /// Makes a queue due at `tick`, unless it is due earlier.
+    pub(crate) fn schedule(&mut self, queue: TopicId, tick: u64) {
+        let Some(entry) = self.queues.get_mut(&queue) else { return };
+        if entry.turn.is_some_and(|turn| turn <= tick) {
+            return;
+        }
+        if let Some(later) = entry.turn.replace(tick) {
+            self.turns.remove(&(later, queue));
+        }
+        self.turns.insert((tick, queue));
+    }
+
+    /// Makes a queue due, unless it already waits for its turn.
+    fn wake(&mut self, queue: TopicId) {
+        if self.queues.get(&queue).is_some_and(|entry| entry.turn.is_none()) {
+            self.schedule(queue, 0);
+        }
+    }
+
+    /// Returns the queues that are due, which then no longer are.
+    pub(crate) fn take_due(&mut self, tick: u64, now: WallMs) -> Vec<TopicId> {
+        while let Some(&(_, queue)) = self.alarms.first().filter(|(at, _)| *at <= now) {
+            self.alarms.pop_first();
+            self.wake(queue);
+        }
+        let mut due = Vec::new();
+        while let Some(&(_, queue)) = self.turns.first().filter(|(turn, _)| *turn <= tick) {
+            self.turns.pop_first();
+            self.queues.entry(queue).and_modify(|entry| entry.turn = None);
+            due.push(queue);
+        }
+        due
+    }
+
+    /// Returns whether a sweep at `tick` may visit all tasks and names of a queue.
+    pub(crate) fn may_scan(&self, queue: TopicId, tick: u64) -> bool {
+        self.queues.get(&queue).is_none_or(|entry| entry.next_scan <= tick)
+    }
+
+    /// Notes that a queue was swept at `tick`.
+    pub(crate) fn finish(&mut self, queue: TopicId, tick: u64, follow_up: &FollowUp) {
+        let Some(entry) = self.queues.get_mut(&queue) else { return };
+        entry.next_scan = entry.next_scan.max(tick + follow_up.scanned / SCANNED_PER_TICK);
+        if let Some(earlier) = std::mem::replace(&mut entry.alarm, follow_up.due) {
+            self.alarms.remove(&(earlier, queue));
+        }
+        self.alarms.extend(follow_up.due.map(|at| (at, queue)));
+    }
+
+    fn remove(&mut self, queue: TopicId) {
+        let Some(entry) = self.queues.remove(&queue) else { return };
+        if let Some(turn) = entry.turn {
+            self.turns.remove(&(turn, queue));
+        }
+        if let Some(at) = entry.alarm {
+            self.alarms.remove(&(at, queue));
+        }
+    }
+}
+
+/// The agendas of all sweeps of a broker.
+#[derive(Default)]
+pub(crate) struct Agendas([Mutex<Agenda>; Sweep::ALL.len()]);
+
+impl Agendas {
+    pub(crate) fn of(&self, sweep: Sweep) -> &Mutex<Agenda> {
+        &self.0[sweep as usize]
+    }
+
+    /// Notes that a companion of `queue` has arrived or changed in the catalog.
+    pub(crate) fn on_companion(&self, queue: TopicId, kind: Companion) {
+        for sweep in Sweep::ALL.into_iter().filter(|sweep| sweep.tends(kind)) {
+            self.of(sweep).lock().queues.entry(queue).or_default();
+        }
+        self.on_settings(queue);
+    }
+
+    /// Notes that a queue has changed in the catalog, which may bring its turn forward.
+    pub(crate) fn on_settings(&self, queue: TopicId) {
+        self.0.iter().for_each(|agenda| agenda.lock().schedule(queue, 0));
+    }
+
+    /// Notes that the log of a queue, or that of a companion, may have changed.
+    pub(crate) fn on_activity(&self, queue: TopicId) {
+        self.0.iter().for_each(|agenda| agenda.lock().wake(queue));
+    }
+
+    /// Forgets a deleted queue. One that has moved stays listed, because it may return to
+    /// companions that have not followed it.
+    pub(crate) fn remove(&self, queue: TopicId) {
+        self.0.iter().for_each(|agenda| agenda.lock().remove(queue));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUEUE: TopicId = TopicId(7);
+
+    fn take(agendas: &Agendas, tick: u64, now: u64) -> Vec<TopicId> {
+        agendas.of(Sweep::Steps).lock().take_due(tick, WallMs(now))
+    }
+
+    fn with_swept_queue() -> Agendas {
+        let agendas = Agendas::default();
+        agendas.on_companion(QUEUE, Companion::Steps);
+        assert_eq!(take(&agendas, 0, 0), [QUEUE]);
+        agendas
+    }
+
+    #[test]
+    fn only_a_queue_with_steps_is_due_and_only_after_a_change() {
+        let agendas = with_swept_queue();
+        agendas.on_companion(TopicId(8), Companion::History);
+        agendas.on_activity(TopicId(8));
+        assert_eq!(take(&agendas, 1_000, u64::MAX), []);
+        agendas.on_activity(QUEUE);
+        assert_eq!(take(&agendas, 1_001, 0), [QUEUE]);
+        agendas.on_activity(QUEUE);
+        agendas.remove(QUEUE);
+        assert_eq!(take(&agendas, 1_002, 0), []);
+    }
+
+    #[test]
+    fn new_settings_bring_a_turn_forward_and_activity_does_not() {
+        let agendas = with_swept_queue();
+        agendas.of(Sweep::Steps).lock().schedule(QUEUE, 60);
+        agendas.on_activity(QUEUE);
+        assert_eq!(take(&agendas, 1, 0), []);
+        agendas.on_settings(QUEUE);
+        assert_eq!(take(&agendas, 2, 0), [QUEUE]);
+        assert_eq!(take(&agendas, 60, 0), []);
+    }
+
+    #[test]
+    fn only_the_due_time_of_the_last_sweep_counts() {
+        let agendas = with_swept_queue();
+        for at in [100, 500] {
+            let mut follow_up = FollowUp::default();
+            follow_up.repeat_by(WallMs(at));
+            follow_up.repeat_by(WallMs(900));
+            agendas.of(Sweep::Steps).lock().finish(QUEUE, 0, &follow_up);
+        }
+        assert_eq!(take(&agendas, 1, 499), []);
+        assert_eq!(take(&agendas, 2, 500), [QUEUE]);
+        assert_eq!(take(&agendas, 3, 900), []);
+    }
+
+    #[test]
+    fn a_queue_with_more_tasks_is_scanned_less_often() {
+        let agendas = with_swept_queue();
+        let mut agenda = agendas.of(Sweep::Steps).lock();
+        agenda.finish(QUEUE, 10, &FollowUp { due: None, scanned: 500 * SCANNED_PER_TICK });
+        agenda.finish(QUEUE, 70, &FollowUp::default());
+        assert_eq!([509, 510].map(|tick| agenda.may_scan(QUEUE, tick)), [false, true]);
+    }
+}
