@@ -172,7 +172,11 @@ impl GroupClient {
         data: Bytes,
     ) -> Result<CommandApplied, Fault> {
         let at_us = self.groups.options.cluster.now().0.saturating_mul(1_000);
-        let proposal = Proposal { command: ObjectCommand { at_us, command: Some(command) }, data };
+        let proposal = Proposal {
+            command: ObjectCommand { at_us, command: Some(command) },
+            data,
+            omitted_len: 0,
+        };
         match self.call_leader(Rpc::Propose(proposal.encode())).await? {
             Reply::Applied(applied) => Ok(applied),
             _ => Err(unexpected_reply()),

@@ -20,6 +20,20 @@ const RESERVATION_US: u64 = 3_600_000_000;
 /// Maximum number of objects in one response to a listing.
 const PAGE_OBJECTS: usize = 10_000;
 
+/// Reduces an entry to what [`ObjectIndex::apply`] needs of it.
+pub(crate) fn without_content(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(proposal) = &mut entry.payload {
+        let data = std::mem::take(&mut proposal.data);
+        if data.len() <= INLINE_BYTES_MAX {
+            // A slice would keep the whole read buffer alive.
+            proposal.data = Bytes::copy_from_slice(&data);
+        } else {
+            proposal.omitted_len = data.len();
+        }
+    }
+    entry
+}
+
 /// The index of the objects that make up one broker's replicated log, as of the Raft entry
 /// `applied`.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -53,10 +67,12 @@ impl ObjectIndex {
             EntryPayload::Membership(members) => {
                 self.membership = Membership::new(self.applied, members)
             }
-            EntryPayload::Normal(Proposal { command, data }) => {
+            EntryPayload::Normal(Proposal { command, data, omitted_len }) => {
                 self.clock_us = command.at_us.max(self.clock_us.saturating_add(1));
                 match command.command {
-                    Some(Command::Put(put)) => return self.put(put, &data, entry.log_id.index),
+                    Some(Command::Put(put)) => {
+                        return self.put(put, &data, data.len() + omitted_len, entry.log_id.index);
+                    }
                     Some(Command::Reserve(_)) => {
                         _ = self.reserved.insert(entry.log_id.index, self.clock_us)
                     }
@@ -78,6 +94,7 @@ impl ObjectIndex {
         &mut self,
         PutObject { name, is_create, blobs }: PutObject,
         data: &[u8],
+        len: usize,
         index: u64,
     ) -> bool {
         let reserved = blobs.iter().filter_map(|blob| self.reserved.remove(&blob.index)).count();
@@ -86,9 +103,9 @@ impl ObjectIndex {
         if is_taken || reserved < blobs.len() {
             return false;
         }
-        let is_inline = data.len() <= INLINE_BYTES_MAX;
+        let is_inline = len <= INLINE_BYTES_MAX;
         let object = StoredObject {
-            size: data.len() as u64 + blobs.iter().map(|blob| u64::from(blob.len)).sum::<u64>(),
+            size: len as u64 + blobs.iter().map(|blob| u64::from(blob.len)).sum::<u64>(),
             modified_us: self.clock_us,
             is_immutable: is_create,
             // Copied, because `data` may be a slice of a large network buffer.

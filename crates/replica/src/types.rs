@@ -35,6 +35,10 @@ pub(crate) struct Proposal {
     pub command: ObjectCommand,
     #[serde(skip)]
     pub data: Bytes,
+    /// The size of content that was left in the log files instead of being read into `data`. Such a
+    /// proposal can be applied, but not stored or sent.
+    #[serde(skip)]
+    pub omitted_len: usize,
 }
 
 impl fmt::Display for Proposal {
@@ -45,6 +49,7 @@ impl fmt::Display for Proposal {
 
 impl EntryData for Proposal {
     fn encode(&self) -> Commands {
+        assert_eq!(self.omitted_len, 0, "an entry is replicated with its content");
         Commands { commands: vec![self.command.encode_to_vec().into(), self.data.clone()] }
     }
 
@@ -53,7 +58,7 @@ impl EntryData for Proposal {
             return Err("expected a command and its data".to_owned());
         };
         let command = ObjectCommand::decode(&**command).map_err(|error| error.to_string())?;
-        Ok(Proposal { command, data: data.clone() })
+        Ok(Proposal { command, data: data.clone(), omitted_len: 0 })
     }
 }
 

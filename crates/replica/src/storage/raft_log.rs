@@ -1,6 +1,7 @@
 //! Implements openraft's log storage traits on a replica's Raft log files.
 
 use super::Storage;
+use crate::index::without_content;
 use crate::types::{ENTRY_BYTES_MAX, Entry, LogId, Types, Vote};
 use futures::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -16,7 +17,7 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
-    /// Reads the entries of `range` that the log has, a few at a time.
+    /// Reads the entries of `range` that the log has, a few at a time, and drops their content.
     fn read(
         &self,
         range: impl RangeBounds<u64>,
@@ -38,7 +39,8 @@ impl RaftLog {
             }
             let entries = storage.read(next..end, ENTRY_BYTES_MAX).await?;
             let after = next + entries.len() as u64;
-            let entries = stream::iter(entries.into_iter().map(io::Result::Ok));
+            let entries =
+                stream::iter(entries.into_iter().map(without_content).map(io::Result::Ok));
             io::Result::Ok((after > next).then_some((entries, (storage, after))))
         };
         stream::try_unfold((Arc::clone(&self.storage), start), read_more).try_flatten()
@@ -46,6 +48,8 @@ impl RaftLog {
 }
 
 impl RaftLogReader<Types> for RaftLog {
+    /// Omits the content of objects. openraft calls this to apply entries and to find log ids and
+    /// memberships, and after a restart it collects the whole log before it applies any of it.
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
@@ -53,15 +57,7 @@ impl RaftLogReader<Types> for RaftLog {
         self.read(range).try_collect().await
     }
 
-    /// Streams entries in small batches, because at startup openraft applies the whole log from one
-    /// stream.
-    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + Send>(
-        &mut self,
-        range: R,
-    ) -> impl Stream<Item = io::Result<Entry>> + Send {
-        self.read(range)
-    }
-
+    /// Returns complete entries. openraft replicates only what it reads here.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.storage.read(start..end, ENTRY_BYTES_MAX).await
     }

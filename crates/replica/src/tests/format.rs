@@ -5,12 +5,13 @@ use super::disk::MemoryDisk;
 use crate::blobs::Blobs;
 use crate::index::ObjectIndex;
 use crate::storage::record::{self, is_damage, read_all};
-use crate::storage::{ReplicaDir, Storage};
-use crate::types::{Entry, LogId, Proposal, Vote};
+use crate::storage::{RaftLog, ReplicaDir, Storage};
+use crate::types::{Entry, LogId, Proposal, Vote, entry_bytes};
 use bytes::Bytes;
 use danube_wire::peer::object_command::Command;
 use danube_wire::peer::{Blob, IndexSnapshot, ListObjects, ObjectCommand, PutObject};
-use openraft::EntryPayload;
+use futures::TryStreamExt;
+use openraft::{EntryPayload, RaftLogReader};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::io::IoSlice;
@@ -21,7 +22,7 @@ const LOG: &str = "/2/raft/00000000000000000000.log";
 fn put(index: u64, name: &str, data: &[u8]) -> Entry {
     let put = PutObject { name: name.to_owned(), is_create: true, blobs: Vec::new() };
     let command = ObjectCommand { at_us: 1_700_000_000_000_000, command: Some(Command::Put(put)) };
-    let proposal = Proposal { command, data: Bytes::copy_from_slice(data) };
+    let proposal = Proposal { command, data: Bytes::copy_from_slice(data), omitted_len: 0 };
     Entry {
         log_id: LogId::new(Vote::new(3, 7).leader_id, index),
         payload: EntryPayload::Normal(proposal),
@@ -35,6 +36,28 @@ async fn with_two_entries() -> (ReplicaDir, Arc<Storage>) {
     storage.append([put(0, "log/0", b"first"), put(1, "log/1", b"second")]);
     storage.save_state(1, Vote::new_committed(3, 7)).await.unwrap();
     (dir, storage)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reopened_log_is_applied_without_its_content_and_replicated_with_it() {
+    let (dir, storage) = with_two_entries().await;
+    storage.append((2..10).map(|index| put(index, &format!("log/{index}"), &vec![7; 100_000])));
+    storage.sync(storage.last()).await.unwrap();
+    let (storage, mut index) = Storage::open(dir, 0).unwrap();
+    let mut log = RaftLog { storage };
+    let to_apply: Vec<Entry> = log.entries_stream(0..10).await.try_collect().await.unwrap();
+    assert!(to_apply.iter().map(entry_bytes).sum::<usize>() < 10_000);
+
+    let mut expected = ObjectIndex::default();
+    let mut replicated_bytes = 0;
+    for (at, entry) in (0..).zip(to_apply) {
+        let complete = log.limited_get_log_entries(at, at + 1).await.unwrap().remove(0);
+        replicated_bytes += entry_bytes(&complete);
+        expected.apply(complete);
+        index.apply(entry);
+    }
+    assert_eq!(index, expected);
+    assert!(replicated_bytes > 800_000);
 }
 
 #[tokio::test(start_paused = true)]
