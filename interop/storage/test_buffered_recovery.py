@@ -78,6 +78,22 @@ class LostCluster(BufferCase):
         restored = self.start_broker(*self.restore_flags)
         self.assert_has(restored, LINES)
 
+    def test_large_catalog_is_restored_from_deltas_that_were_buffered_with_and_without_append(self):
+        for number in range(20):
+            self.broker.ctl("topics", "create", f"/default/wide{number}", "--intent", "realtime", "--partitions", "50")
+        for broker in self.brokers:
+            wait_until_uploaded(broker)
+        self.shared.rename(self.away)
+        self.broker.ctl(*CREATE, "wal_buffered")
+        self.broker.publish(["first"])
+        self.buffer.ask("ACL SETUSER default -append")
+        self.broker.ctl("topics", "create-subscription", TOPIC, "--subscription", "late")
+        self.broker.publish(LINES)
+        self.lose_cluster()
+        restored = self.start_broker(*self.restore_flags)
+        self.assert_has(restored, ["first", *LINES])
+        self.assertIn("late", str(ctl_json(restored, "topics", "subscriptions", TOPIC)))
+
     def test_topic_that_became_buffered_during_a_storage_outage_is_restored(self):
         self.broker.ctl(*CREATE, "tier")
         self.broker.publish(["stored"])

@@ -11,6 +11,7 @@
 mod adopt;
 mod backup;
 mod buffer;
+mod catalog_update;
 mod causes;
 mod cluster_claim;
 mod committed;
@@ -41,11 +42,14 @@ mod sweep;
 mod tiered_disk;
 mod uploader;
 
-pub use adopt::{RemoteCheckpoints, SegmentAdoption};
+pub use adopt::{
+    ObjectCopier, OfferedCheckpoint, RemoteCheckpoints, SegmentAdoption, copier_within,
+};
 pub use backup::{
     BackupError, BackupGarbage, BackupManifest, BackupStore, BackupWriter, DirectoryId, UploadedLog,
 };
 pub use buffer::{ValkeyBuffer, ValkeyWriter, WriteBufferError};
+pub use catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 pub use cluster_claim::ClusterClaim;
 pub use confirmed_end::{read_confirmed_end, write_confirmed_end};
 pub use cost::{StorageCosts, TopicStorageCost};
@@ -68,7 +72,7 @@ pub use owner::{
 pub use probe::{
     PROBE_PREFIX, ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe, probe_for_backups,
 };
-pub use progress::{CatalogSnapshotFn, UploadProgress};
+pub use progress::UploadProgress;
 pub use remote_store::RemoteStore;
 pub use restore::{
     RestoreError, RestoreMode, RestoredLog, check_owner_idle, prefixes, restore, salvage,

@@ -53,12 +53,15 @@ pub(crate) enum ObjectKind {
     BackupManifest = 6,
     /// The checkpoint of one log in a backup, and the names of its objects.
     BackupIndex = 7,
+    /// A change of the catalog, which a reader appends to the last snapshot.
+    CatalogDelta = 8,
 }
 
 /// A decoded object from a log generation's numbered sequence.
 pub(crate) enum LogObject {
     Fence,
     CatalogSnapshot(Bytes),
+    CatalogDelta(Bytes),
     WalChunk(Bytes),
 }
 
@@ -101,6 +104,12 @@ pub(crate) fn segment_path(file: &SnapshotSegment) -> Path {
     Path::from(format!("{DATA}/{:016x}-{:016x}", file.number, file.fingerprint))
 }
 
+/// Returns the object name of the segment `object` of another log under the file number `number`.
+pub(crate) fn renumbered_segment_path(object: &str, number: u64) -> Option<Path> {
+    let (_, fingerprint) = object.rsplit_once('-')?;
+    Some(Path::from(format!("{DATA}/{number:016x}-{fingerprint}")))
+}
+
 /// Returns whether a segment with these first and last 64 bytes has the checksums that its object
 /// name gives.
 pub(crate) fn matches_segment_path(at: &Path, begin: &[u8], end: &[u8]) -> bool {
@@ -141,6 +150,7 @@ fn parse_header(head: &[u8]) -> Option<(ObjectKind, WriteId)> {
         ObjectKind::Pack,
         ObjectKind::BackupManifest,
         ObjectKind::BackupIndex,
+        ObjectKind::CatalogDelta,
     ];
     let kind = kinds.into_iter().find(|kind| *kind as u8 == head[14]).filter(|_| is_valid)?;
     Some((kind, WriteId(u128::from_le_bytes(*head[16..].first_chunk()?))))
@@ -160,6 +170,7 @@ pub(crate) fn decode_object(bytes: &Bytes) -> Option<(ObjectKind, Bytes)> {
 pub(crate) fn decode_log_object(bytes: Bytes) -> LogObject {
     match decode_object(&bytes) {
         Some((ObjectKind::Fence, _)) => LogObject::Fence,
+        Some((ObjectKind::CatalogDelta, body)) => LogObject::CatalogDelta(body),
         Some((_, body)) => LogObject::CatalogSnapshot(body),
         None => LogObject::WalChunk(bytes),
     }

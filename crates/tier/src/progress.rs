@@ -1,6 +1,5 @@
 //! Types shared by the uploader and the write buffer.
 
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -53,10 +52,6 @@ impl UploadProgress {
         idle <= limit && !(has_only_failed && since_commit > PROMPT_LAG)
     }
 }
-
-/// Callback that returns the serialized catalog if it has changed since the last call, or always if
-/// the argument is `true`. It runs on a blocking thread and may be slow.
-pub type CatalogSnapshotFn = Arc<dyn Fn(bool) -> Option<Vec<u8>> + Send + Sync>;
 
 #[cfg(test)]
 mod tests {

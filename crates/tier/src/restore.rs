@@ -75,7 +75,7 @@ impl RestoreMode {
 /// Result of restoring a log from remote storage.
 #[derive(Debug, Clone)]
 pub struct RestoredLog {
-    /// The newest catalog snapshot stored with the log.
+    /// The newest catalog snapshot stored with the log, followed by its deltas.
     pub catalog_snapshot: Bytes,
     /// The highest broker incarnation that wrote to the restored log.
     pub last_start: Incarnation,
@@ -185,7 +185,7 @@ pub async fn restore(
         progress(bytes);
     })
     .await?;
-    let mut catalog_snapshot = remote_checkpoint.catalog_snapshot;
+    let mut catalog_snapshot = Vec::from(remote_checkpoint.catalog_snapshot);
     let mut entries = pack::objects(store, checkpoint_generation, remote_checkpoint.from).await?;
     let mut skipped = 0;
     for number in remote_checkpoint.from.. {
@@ -206,7 +206,11 @@ pub async fn restore(
             None if number > end.committed && mode == RestoreMode::Copy => break,
             None | Some(LogObject::Fence) => Some("is missing".to_owned()),
             Some(LogObject::CatalogSnapshot(newer)) => {
-                catalog_snapshot = newer;
+                catalog_snapshot = newer.into();
+                None
+            }
+            Some(LogObject::CatalogDelta(delta)) => {
+                catalog_snapshot.extend_from_slice(&delta);
                 None
             }
             Some(LogObject::WalChunk(chunk)) => match rebuilder.append_chunk(&chunk) {
@@ -232,6 +236,7 @@ pub async fn restore(
         }
         entries = pack::objects(store, checkpoint_generation, number + 1).await?;
     }
+    let mut catalog_snapshot = Bytes::from(catalog_snapshot);
     let is_replayed = damage.is_none();
     let lacks_segments = segment_damage.is_some();
     let damage = segment_damage.into_iter().chain(damage).reduce(|a, b| format!("{a}, and {b}"));

@@ -70,7 +70,7 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
         return Ok(StoredCatalog { snapshot: None, damage: lost_checkpoint, recoveries });
     };
     let end = committed::find_end(store, generation, checkpoint.from).await?;
-    let mut snapshot = checkpoint.catalog_snapshot;
+    let mut snapshot = Vec::from(checkpoint.catalog_snapshot);
     let mut last = None;
     let mut lost = None;
     let mut entries = pack::objects(store, generation, checkpoint.from).await?;
@@ -84,7 +84,14 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
             Some(LogObject::Fence) if number > end.committed => break,
             None | Some(LogObject::Fence) => lost = Some(number),
             Some(LogObject::CatalogSnapshot(newer)) => {
-                (snapshot, last, lost) = (newer, Some(number), None)
+                (snapshot, last, lost) = (newer.into(), Some(number), None)
+            }
+            // A delta does not make up for a lost object, which may have been another delta.
+            Some(LogObject::CatalogDelta(delta)) => {
+                snapshot.extend_from_slice(&delta);
+                if lost.is_none() {
+                    last = Some(number);
+                }
             }
             Some(LogObject::WalChunk(_)) => {}
         }
@@ -97,7 +104,7 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
     let lost =
         lost.map(|number| format!("object `{}` is missing", log_object_path(generation, number)));
     Ok(StoredCatalog {
-        snapshot: Some((stored, snapshot)),
+        snapshot: Some((stored, snapshot.into())),
         damage: lost_checkpoint.or(lost),
         recoveries,
     })

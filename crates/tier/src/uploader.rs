@@ -22,12 +22,13 @@ pub use error::UploadError;
 pub use options::{OffloadOptions, ScrubOptions, UploadMode, UploaderOptions};
 
 use crate::adopt::RemoteCheckpoints;
+use crate::catalog_update::CatalogSnapshotFn;
 use crate::committed;
 use crate::cost::StorageCosts;
 use crate::objects::generation_prefix;
 use crate::pacing::JournalMark;
 use crate::pack::Packer;
-use crate::progress::{CatalogSnapshotFn, UploadProgress};
+use crate::progress::UploadProgress;
 use crate::remote_checkpoint::{self, UploadedCheckpoint};
 use crate::remote_store::RemoteStore;
 use crate::scrub::{ScrubStop, Scrubber};
@@ -222,6 +223,7 @@ impl LogUploader {
             self.start_uploads();
             self.update_backpressure(&wal_reader);
             if state.checkpoint_step.is_none() {
+                self.replay.before_checkpoint(self.objects.next_number());
                 state.checkpoint_step = self.checkpoint_if_due(&wal_reader, &state.snapshotter);
             }
             self.scrub_if_due();
@@ -308,7 +310,7 @@ impl LogUploader {
             error => error.into(),
         })?;
         if let Some(catalog_snapshot) = catalog_snapshot {
-            self.chunks.push_catalog_snapshot(&catalog_snapshot);
+            self.chunks.push_catalog_snapshot(catalog_snapshot);
         }
         self.restorability.on_read(number);
         let Some(chunk) = chunk else {
@@ -468,7 +470,7 @@ impl LogUploader {
     fn upload_checkpoint(&mut self, taken: TakenCheckpoint) -> PendingStep {
         let next_number = self.objects.next_number();
         let bytes_chunked = self.chunks.bytes_chunked();
-        let from = self.replay.begin_checkpoint(taken.snapshot.lsn, next_number, bytes_chunked);
+        let from = self.replay.begin_checkpoint(taken.snapshot.lsn, bytes_chunked);
         self.schedule.on_taken(Instant::now(), taken.snapshot.releases);
         if let Some(scrubber) = &mut self.scrubber {
             self.checkpointer.forget_segments(&scrubber.begin_checkpoint());
@@ -482,12 +484,12 @@ impl LogUploader {
             scrubber.finish_checkpoint(&uploaded);
         }
         self.packer.forget_before(uploaded.from);
-        let UploadedCheckpoint { objects, bytes, lsn, files, .. } = uploaded;
+        let UploadedCheckpoint { at, objects, bytes, lsn, files, .. } = uploaded;
         if self.schedule.is_gc_due(Instant::now(), self.checkpointer.handle().gc_grace) {
             self.start_gc();
         }
         self.replay.finish_checkpoint();
-        self.checkpointer.finish(files, objects);
+        self.checkpointer.finish(at, files, objects);
         self.reporter.record_checkpoint(lsn, bytes);
         self.restorability.on_checkpoint(lsn);
         self.reporter.publish_checkpoint_lsn_min(self.restorability.checkpoint_lsn_min());

@@ -156,7 +156,7 @@ impl RemoteLog {
         if replacement.must_keep_all && !rebuilt.is_complete {
             return unusable("that one lacks the newest messages");
         }
-        let stored = Catalog::decode(&restored.catalog_snapshot);
+        let stored = Catalog::decode_outline(&restored.catalog_snapshot);
         if stored.map_err(|fault| ReplaceError::Unusable(fault.message))?.is_ahead_of(view) {
             return unusable(
                 "the catalog went back in time too, and lacks topics or subscriptions that the \

@@ -1,6 +1,7 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names. It carries
 //! out the effects of `danube_protocol::session`.
 
+mod catalog_source;
 mod replicas;
 
 use super::destination::{Destination, protected_topics};
@@ -14,22 +15,19 @@ use danube_core::Fault;
 use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_protocol::claim::Claimant;
-use danube_protocol::session::{
-    Effect, Failure, FailureKind, Interruption, UploadSession, affects_topics_of,
-};
+use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, LocalRetention, LogUploader, OffloadOptions, OwnershipError, RemoteBackend,
-    RemoteStore, RemoteStoreHealth, ScrubOptions, StorageLocation, StorageLocationError,
-    UploadError, UploadMode, UploadProgress, UploaderOptions, ValkeyWriter, WriteBufferError,
-    begin_generation, monitor_replicas, open_monitored,
+    LocalRetention, LogUploader, OffloadOptions, OwnershipError, RemoteBackend, RemoteStore,
+    RemoteStoreHealth, ScrubOptions, StorageLocation, StorageLocationError, UploadError,
+    UploadMode, UploadProgress, UploaderOptions, ValkeyWriter, WriteBufferError, begin_generation,
+    monitor_replicas, open_monitored,
 };
-use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long to wait for the catalog leader after a fence before this broker considers itself
@@ -37,9 +35,6 @@ use tokio::sync::watch;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the comparison with the write buffer waits for it.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Minimum interval between uploaded catalog snapshots in a cluster, for changes that do not
-/// affect this broker's topics.
-const CLUSTER_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error that stopped the upload of the log.
 #[derive(Debug, thiserror::Error)]
@@ -377,8 +372,8 @@ impl UploadSupervisor {
         let backend = location.as_ref().map_or(RemoteBackend::Filesystem, StorageLocation::backend);
         let (tx, rx) = watch::channel(UploadProgress::default());
         let snapshots = match location {
-            Some(_) => catalog_snapshot_source(self.meta.clone()),
-            None => replicas::checkpoint_snapshot_source(self.meta.clone()),
+            Some(_) => catalog_source::for_restores(self.meta.clone()),
+            None => catalog_source::for_replicas(self.meta.clone()),
         };
         let mode = match location {
             Some(_) => UploadMode::ObjectStore,
@@ -464,7 +459,7 @@ impl UploadSupervisor {
                 buffer(config),
                 &location,
                 run,
-                catalog_snapshot_source(self.meta.clone()),
+                catalog_source::for_restores(self.meta.clone()),
                 progress.clone(),
                 tx,
             )
@@ -483,29 +478,4 @@ impl UploadSupervisor {
             }
         }
     }
-}
-
-/// Returns the callback that encodes catalog snapshots to upload with the log, for use in a
-/// restore. Unless forced, it skips a snapshot that is unchanged, or that is too recent and changes
-/// nothing that this broker's frames can depend on.
-fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
-    let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
-    Arc::new(move |force| {
-        let view = meta.view();
-        let mut last = last.lock();
-        let is_fresh = last.as_ref().is_some_and(|(last, at)| {
-            let is_replicated = view.brokers().nth(1).is_some();
-            view.is_unchanged_since(last)
-                || (is_replicated
-                    && at.elapsed() < CLUSTER_SNAPSHOT_INTERVAL
-                    && last.write_buffer() == view.write_buffer()
-                    && !affects_topics_of(meta.node(), last, &view))
-        });
-        if is_fresh && !force {
-            return None;
-        }
-        let bytes = view.without_storage().encode();
-        *last = Some((view, Instant::now()));
-        Some(bytes)
-    })
 }

@@ -3,6 +3,7 @@
 use super::connection::{PrimarySearch, Server, UNKNOWN_POLICY, require_no_eviction};
 use super::keys::{STREAM_NUMBER, SessionMarker, ValkeyKeys};
 use super::{ValkeyBuffer, WriteBufferError};
+use crate::catalog_update::CatalogUpdate;
 use crate::objects::random_write_id;
 
 impl ValkeyBuffer {
@@ -46,7 +47,8 @@ impl ValkeyBuffer {
 async fn run_trial(server: &mut Server, keys: &ValkeyKeys) -> Result<(), WriteBufferError> {
     let marker = SessionMarker { session: 1, id: 0, end: 1 };
     server.open_stream(keys, marker, 0).await?;
-    server.set_catalog_snapshot(keys, b"trial").await?;
+    server.update_catalog(keys, &CatalogUpdate::Snapshot(b"trial".to_vec())).await?;
+    server.update_catalog(keys, &CatalogUpdate::Delta(b"trial".to_vec())).await?;
     server.append_chunk(keys, marker, marker.end, b"trial").await?;
     server.read_chunks(&keys.stream(STREAM_NUMBER), 0).await?;
     server.trim_and_renew(keys, marker.end).await

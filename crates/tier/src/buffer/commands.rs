@@ -9,6 +9,7 @@ use super::connection::Server;
 use super::keys::{
     STREAM_NUMBER, SessionMarker, ValkeyKeys, entry_id, first_entry_id_from, parse_entry_id,
 };
+use crate::catalog_update::CatalogUpdate;
 use bytes::Bytes;
 use redis::{Cmd, cmd, pipe};
 
@@ -52,6 +53,16 @@ local last = redis.call('XREVRANGE', stream, '+', '-', 'COUNT', 1)[1]
 return last and last[1] or false
 ";
 const SET_CATALOG_SNAPSHOT: &str = "return redis.call('SET', snapshot, ARGV[2], 'EX', ttl)";
+/// Rewrites the value if the user's ACL does not allow `APPEND`.
+const APPEND_CATALOG_DELTA: &str = "
+if redis.call('EXISTS', snapshot) == 0 then
+  return redis.error_reply('REMOVED a key of this log has disappeared')
+end
+if type(redis.pcall('APPEND', snapshot, ARGV[2])) == 'number' then
+  return redis.status_reply('OK')
+end
+return redis.call('SET', snapshot, redis.call('GET', snapshot) .. ARGV[2], 'EX', ttl)
+";
 /// Fails if a key has disappeared. Appending to a new stream would leave a gap.
 const REQUIRE_KEYS: &str = "
 if redis.call('EXISTS', stream, marker, counter) < 3 then
@@ -103,12 +114,16 @@ impl Server {
         Ok(last.as_deref().and_then(parse_entry_id).unwrap_or(uploaded_end))
     }
 
-    pub async fn set_catalog_snapshot(
+    pub async fn update_catalog(
         &mut self,
         keys: &ValkeyKeys,
-        catalog_snapshot: &[u8],
+        update: &CatalogUpdate,
     ) -> Result<(), WriteBufferError> {
-        self.query(writer_script(keys, &[SET_CATALOG_SNAPSHOT]).arg(catalog_snapshot)).await
+        let (script, bytes) = match update {
+            CatalogUpdate::Snapshot(bytes) => (SET_CATALOG_SNAPSHOT, bytes),
+            CatalogUpdate::Delta(bytes) => (APPEND_CATALOG_DELTA, bytes),
+        };
+        self.query(writer_script(keys, &[script]).arg(bytes.as_slice())).await
     }
 
     /// Appends a WAL chunk that ends before `end`, and sets `marker` in the same step.

@@ -8,8 +8,9 @@ use super::connection::{PrimarySearch, Server, UNKNOWN_POLICY, require_no_evicti
 use super::keys::ValkeyKeys;
 use super::session::Session;
 use super::{ValkeyBuffer, WriteBufferError};
+use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::objects::random_write_id;
-use crate::progress::{CatalogSnapshotFn, UploadProgress};
+use crate::progress::UploadProgress;
 use crate::remote_store::RemoteStore;
 use danube_store::{MaintenanceError, WalChunk, WalReader};
 use std::sync::Arc;
@@ -198,11 +199,16 @@ impl ValkeyWriter {
         let mut trim_at = Instant::now() + TRIM_INTERVAL;
         loop {
             let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+            let request = if !is_caught_up && number == 0 {
+                CatalogRequest::Snapshot
+            } else {
+                CatalogRequest::UpdateIfNeeded
+            };
             let read = tokio::task::spawn_blocking(move || {
                 let chunk = wal_reader.next_chunk(number, random_write_id().0, CHUNK_BYTES);
                 // Take the catalog snapshot after reading the chunk and store it before the chunk,
                 // so that it covers every topic in the chunk.
-                (wal_reader, chunk, catalog_snapshot(!is_caught_up && number == 0))
+                (wal_reader, chunk, catalog_snapshot(request))
             });
             // The blocking task is never cancelled.
             let (returned_reader, chunk, catalog_snapshot) =
@@ -239,11 +245,11 @@ impl ValkeyWriter {
         &self,
         server: &mut Server,
         session: &Session,
-        catalog_snapshot: Option<Vec<u8>>,
+        catalog_snapshot: Option<CatalogUpdate>,
         chunk: Result<Option<WalChunk>, MaintenanceError>,
     ) -> Result<Option<u64>, WriteBufferError> {
         if let Some(catalog_snapshot) = catalog_snapshot {
-            server.set_catalog_snapshot(&self.keys, &catalog_snapshot).await?;
+            server.update_catalog(&self.keys, &catalog_snapshot).await?;
         }
         let Some(WalChunk { bytes, end, .. }) = chunk? else { return Ok(None) };
         server.append_chunk(&self.keys, session.marker(end), end, &bytes).await?;

@@ -3,9 +3,9 @@
 use super::error::UploadError;
 use super::options::UploadMode;
 use crate::adopt::RemoteCheckpoints;
+use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::local_damage::{check_snapshot, unreadable_segment};
 use crate::monitored::RemoteStoreHealth;
-use crate::progress::CatalogSnapshotFn;
 use crate::remote_checkpoint::{CheckpointName, UploadedCheckpoint, upload_checkpoint};
 use crate::remote_store::RemoteStore;
 use crate::tiered_disk::retention::UploadedSegment;
@@ -45,9 +45,9 @@ pub(super) struct Checkpointer {
     /// Number in the object name of the last remote checkpoint.
     last_number: u64,
     handle: RemoteCheckpoints,
-    requests: mpsc::Receiver<oneshot::Sender<()>>,
+    requests: mpsc::Receiver<oneshot::Sender<Path>>,
     /// Notified when the requested remote checkpoint has been uploaded.
-    waiter: Option<oneshot::Sender<()>>,
+    waiter: Option<oneshot::Sender<Path>>,
     /// Segments referenced by the newest remote checkpoint, published for local retention.
     files: watch::Sender<Vec<UploadedSegment>>,
 }
@@ -93,13 +93,13 @@ impl Checkpointer {
     }
 
     /// Waits for a request for a checkpoint. Cancel safe.
-    pub(super) async fn next_request(&mut self) -> Option<oneshot::Sender<()>> {
+    pub(super) async fn next_request(&mut self) -> Option<oneshot::Sender<Path>> {
         self.requests.recv().await
     }
 
     /// Notifies `waiter` when the next checkpoint is uploaded. No step may be in progress, or that
     /// checkpoint could be older than the request.
-    pub(super) fn accept_request(&mut self, waiter: oneshot::Sender<()>) {
+    pub(super) fn accept_request(&mut self, waiter: oneshot::Sender<Path>) {
         self.waiter = Some(waiter);
     }
 
@@ -115,8 +115,11 @@ impl Checkpointer {
         let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
         Box::pin(async move {
             // Snapshot the catalog second, so that it covers every topic in the checkpoint.
-            let take =
-                move || snapshotter.take().map(|snapshot| (snapshot, catalog_snapshot(true)));
+            let take = move || {
+                snapshotter
+                    .take()
+                    .map(|snapshot| (snapshot, catalog_snapshot(CatalogRequest::Snapshot)))
+            };
             let taken = tokio::task::spawn_blocking(take).await;
             // A panic in the task is a bug, so propagate it.
             let (mut snapshot, catalog_snapshot) =
@@ -129,7 +132,8 @@ impl Checkpointer {
                     .await?
                     .map_err(UploadError::LocalDamage)?;
             }
-            let catalog_snapshot = catalog_snapshot.unwrap_or_default();
+            let catalog_snapshot =
+                catalog_snapshot.map(CatalogUpdate::into_bytes).unwrap_or_default();
             Ok(CheckpointStep::Taken(TakenCheckpoint { snapshot, catalog_snapshot }))
         })
     }
@@ -173,12 +177,17 @@ impl Checkpointer {
 
     /// Publishes the `files` of an uploaded checkpoint, which are stored as `objects`, and notifies
     /// the caller that requested it.
-    pub(super) fn finish(&mut self, files: Vec<UploadedSegment>, objects: BTreeSet<Path>) {
+    pub(super) fn finish(
+        &mut self,
+        at: Path,
+        files: Vec<UploadedSegment>,
+        objects: BTreeSet<Path>,
+    ) {
         self.files.send_replace(files);
         self.uploaded_segments = Some(objects);
         if let Some(waiter) = self.waiter.take() {
             // The caller need not wait.
-            let _ = waiter.send(());
+            let _ = waiter.send(at);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Reads WAL chunks and catalog snapshots, and holds them until their upload starts.
 
+use crate::catalog_update::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use crate::objects::{ObjectKind, encode_object, random_write_id};
 use crate::pacing::{JournalMark, UnreadMarks};
-use crate::progress::CatalogSnapshotFn;
 use danube_core::upload::WriteId;
 use danube_store::{AppendError, MaintenanceError, WalChunk, WalReader};
 use object_store::PutPayload;
@@ -56,7 +56,7 @@ pub(super) struct JournalRead {
     /// `None` if the journal had no new frames.
     pub chunk: Result<Option<WalChunk>, MaintenanceError>,
     /// A snapshot that must be stored before the chunk.
-    pub catalog_snapshot: Option<Vec<u8>>,
+    pub catalog_snapshot: Option<CatalogUpdate>,
 }
 
 /// The log objects that wait for their upload, in order. The caller reads only while the queue is
@@ -116,16 +116,24 @@ impl ChunkQueue {
             };
             // Take the catalog snapshot after reading the chunk and store it before the chunk, so
             // that it covers every topic in the chunk.
-            let catalog_snapshot = catalog_snapshot(forces_snapshot);
+            let catalog_snapshot = catalog_snapshot(if forces_snapshot {
+                CatalogRequest::Update
+            } else {
+                CatalogRequest::UpdateIfNeeded
+            });
             (wal_reader, JournalRead { mark, chunk, catalog_snapshot })
         });
         // The blocking task is never cancelled.
         read.await.expect("the WAL reader task does not panic")
     }
 
-    pub(super) fn push_catalog_snapshot(&mut self, catalog_snapshot: &[u8]) {
+    pub(super) fn push_catalog_snapshot(&mut self, update: CatalogUpdate) {
+        let kind = match update {
+            CatalogUpdate::Snapshot(_) => ObjectKind::CatalogSnapshot,
+            CatalogUpdate::Delta(_) => ObjectKind::CatalogDelta,
+        };
         let id = random_write_id();
-        let payload = encode_object(ObjectKind::CatalogSnapshot, id, catalog_snapshot).into();
+        let payload = encode_object(kind, id, &update.into_bytes()).into();
         self.queue.push_back(QueuedObject {
             id,
             payload,

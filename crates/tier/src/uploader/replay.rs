@@ -24,6 +24,8 @@ pub(super) struct ReplayWindow {
     replay_from: u64,
     /// The value that `replay_from` takes when the checkpoint in progress is uploaded.
     pending_replay_from: u64,
+    /// Number of the first object that may hold a later catalog than the checkpoint in progress.
+    catalog_from: u64,
 }
 
 impl ReplayWindow {
@@ -32,21 +34,20 @@ impl ReplayWindow {
         self.chunks.push_back(ChunkStart { number, span });
     }
 
+    /// Records the number of the next object before a checkpoint and its catalog are captured.
+    pub(super) fn before_checkpoint(&mut self, next_number: u64) {
+        self.catalog_from = next_number;
+    }
+
     /// Returns the number of the first object to replay after a checkpoint that covers the frames
-    /// below `lsn`. Before the first chunk, that is `next_number`, which follows `bytes_chunked`
-    /// bytes of the journal.
-    pub(super) fn begin_checkpoint(
-        &mut self,
-        lsn: u64,
-        next_number: u64,
-        bytes_chunked: u64,
-    ) -> u64 {
+    /// below `lsn`. `bytes_chunked` bytes of the journal have been read.
+    pub(super) fn begin_checkpoint(&mut self, lsn: u64, bytes_chunked: u64) -> u64 {
         while self.chunks.get(1).is_some_and(|chunk| chunk.span.begin <= lsn) {
             self.chunks.pop_front();
         }
         let first = self.chunks.front();
         self.pending_replay_from = first.map_or(bytes_chunked, |chunk| chunk.span.bytes_before);
-        first.map_or(next_number, |chunk| chunk.number)
+        first.map_or(self.catalog_from, |chunk| chunk.number.min(self.catalog_from))
     }
 
     /// Records that the checkpoint in progress is uploaded.
@@ -57,5 +58,22 @@ impl ReplayWindow {
     /// Returns the total bytes journaled beyond which a replay would take too long.
     pub(super) fn limit(&self, file_bytes_max: u64) -> u64 {
         self.replay_from.saturating_add(file_bytes_max.saturating_add(REPLAY_SLACK_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_includes_the_catalog_updates_that_follow_the_capture_of_a_checkpoint() {
+        let mut window = ReplayWindow::default();
+        window.add_chunk(4, ChunkSpan { begin: 10, end: 20, bytes_before: 0 });
+        window.before_checkpoint(5);
+        // Object 5 is the update on which this chunk depends.
+        window.add_chunk(6, ChunkSpan { begin: 20, end: 30, bytes_before: 100 });
+        assert_eq!(window.begin_checkpoint(20, 200), 5);
+        window.before_checkpoint(7);
+        assert_eq!(window.begin_checkpoint(25, 200), 6);
     }
 }

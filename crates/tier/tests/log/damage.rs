@@ -79,7 +79,9 @@ impl Owner {
     async fn begin(&mut self) {
         let generation = begin_generation(&self.store, "memory", self.dir.path(), 1).await;
         let (tx, mut progress) = watch::channel(UploadProgress::default());
-        let snapshot = Arc::new(|is_forced: bool| is_forced.then(Vec::new));
+        let snapshot = Arc::new(|request| {
+            (request != CatalogRequest::UpdateIfNeeded).then(|| CatalogUpdate::Snapshot(Vec::new()))
+        });
         let options = UploaderOptions {
             scrub: Some(ScrubOptions {
                 backend: RemoteBackend::S3,
@@ -323,6 +325,7 @@ async fn copies_of_adopted_segments_are_counted() {
     let mut segment = owner.log.snapshotter().take().unwrap().files[0].clone();
     segment.path = stubs.path().join("offloaded");
     let adoption = owner.running.unwrap().checkpoints.begin_adoption().await;
-    adoption.copy_segments(&owner.store, ["", "own"], &[(segment.clone(), segment)]).await.unwrap();
+    let copier = danube_tier::copier_within(owner.store.clone(), String::new(), "own".into());
+    adoption.copy_segments(&copier, &[(segment.clone(), segment)]).await.unwrap();
     assert_eq!(owner.health.requests().writes, 1);
 }

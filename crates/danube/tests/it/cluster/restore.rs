@@ -221,3 +221,33 @@ fn the_old_majority_acknowledges_nothing_after_a_forced_recovery() {
     cluster.kill_all();
     assert_has(&cluster.restore(), &acknowledged);
 }
+
+#[test]
+fn a_large_catalog_is_restored_from_its_deltas() {
+    const CATALOG_DELTA: u8 = 8;
+    let mut cluster = Cluster::start();
+    for number in 0..20 {
+        cluster
+            .ok(&format!("topics create /default/wide{number} --intent realtime --partitions 50"));
+    }
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    let mut acknowledged = Vec::new();
+    cluster.publish_jobs(2, &mut acknowledged);
+    let former = cluster.owner(JOBS);
+    cluster.avoid(former);
+    cluster.nodes[former].kill();
+    cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != former);
+    cluster.publish_jobs(2, &mut acknowledged);
+    for at in (0..3).filter(|at| *at != former) {
+        cluster.nodes[at].kill();
+    }
+
+    let objects = files_below(&cluster.home.path().join("shared"));
+    let mut objects = objects.iter().map(|path| std::fs::read(path).expect("readable"));
+    assert!(objects.any(|bytes| bytes.starts_with(b"DANUBEOB") && bytes[14] == CATALOG_DELTA));
+    let url = cluster.storage_url();
+    let copy = Node::start_with(&["--restore-from", &url, "--restore-owner", "stays"]);
+    assert_has(&copy, &acknowledged);
+    assert_has(&cluster.restore(), &acknowledged);
+}

@@ -3,11 +3,10 @@
 use super::{Destination, LEADER_TIMEOUT, UploadSupervisor, UploaderError};
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::UpdateReplication;
-use danube_catalog::{Catalog, ReplicaSet, Topic};
-use danube_meta::Meta;
+use danube_catalog::{Catalog, ReplicaSet};
 use danube_protocol::admission::UploadPhase;
 use danube_protocol::session::Interruption;
-use danube_tier::{CatalogSnapshotFn, RemoteStore, SegmentLinker, UploadError, UploadProgress};
+use danube_tier::{RemoteStore, SegmentLinker, UploadError, UploadProgress};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,25 +76,24 @@ impl UploadSupervisor {
     /// Waits until one of this broker's replicated topics is deleted, moved or set to `wal`.
     async fn until_a_topic_is_unprotected(&self) {
         let node = self.meta.node();
-        let view = self.meta.view();
-        let is_protected =
-            |topic: &Topic| topic.owner == node && topic.persistence().needs_object_store();
-        let protected: Vec<_> = view
-            .topics()
-            .filter(|(_, topic)| is_protected(topic))
-            .map(|(_, topic)| topic.id)
-            .collect();
-        drop(view);
-        let all_remain = |view: &Catalog| {
-            Some(
-                protected
-                    .iter()
-                    .all(|id| view.topic_by_id(*id).is_some_and(|(_, topic)| is_protected(topic))),
-            )
+        let is_protected = |view: &Catalog, id| {
+            view.topic_by_id(id).is_some_and(|(_, topic)| {
+                topic.owner == node && topic.persistence().needs_object_store()
+            })
         };
-        let _ =
-            tokio::time::timeout(DAMAGE_RETRY_DELAY, self.wait_for_change(&Some(true), all_remain))
-                .await;
+        let unprotected = async {
+            let mut revisions = self.meta.watch();
+            let mut before = self.meta.view();
+            while revisions.changed().await.is_ok() {
+                let view = self.meta.view();
+                let mut affected = view.affected_since(&before).into_iter();
+                if affected.any(|id| is_protected(&before, id) && !is_protected(&view, id)) {
+                    return;
+                }
+                before = view;
+            }
+        };
+        let _ = tokio::time::timeout(DAMAGE_RETRY_DELAY, unprotected).await;
     }
 
     /// Records in the catalog when a replica group that was formed again has the whole log.
@@ -123,10 +121,4 @@ impl UploadSupervisor {
         }
         std::future::pending().await
     }
-}
-
-/// Returns a callback that encodes the catalog only for checkpoints. No cluster is restored from
-/// replicas, so a publish need not wait for the catalog to be uploaded to them.
-pub(super) fn checkpoint_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
-    Arc::new(move |force| force.then(|| meta.view().without_storage().encode()))
 }

@@ -1,0 +1,122 @@
+//! Encodes the catalog that is stored with this broker's log.
+
+#[cfg(test)]
+mod tests;
+
+use danube_catalog::Catalog;
+use danube_core::NodeId;
+use danube_meta::Meta;
+use danube_protocol::session::affects_topics_of;
+use danube_tier::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Minimum interval between updates in a cluster, for changes that do not affect this broker's
+/// topics.
+const CLUSTER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns the callback for replicas, which stores an outline, and only with checkpoints. No
+/// cluster is restored from replicas, so a publish need not wait for the catalog to reach them.
+pub(super) fn for_replicas(meta: Meta) -> CatalogSnapshotFn {
+    let last: Mutex<Option<(Arc<Catalog>, Vec<u8>)>> = Mutex::default();
+    Arc::new(move |request| {
+        if request == CatalogRequest::UpdateIfNeeded {
+            return None;
+        }
+        let mut last = last.lock();
+        let view = meta.view();
+        last.take_if(|(encoded, _)| !view.is_unchanged_since(encoded));
+        let (_, outline) = last.get_or_insert_with(|| {
+            let outline = view.without_storage().encode_outline(meta.node());
+            (view, outline)
+        });
+        Some(CatalogUpdate::Snapshot(outline.clone()))
+    })
+}
+
+/// Returns the callback for remote storage or the write buffer, whose catalog a restore uses.
+pub(super) fn for_restores(meta: Meta) -> CatalogSnapshotFn {
+    updates_of(meta.node(), move || meta.view())
+}
+
+fn updates_of(
+    node: NodeId,
+    view: impl Fn() -> Arc<Catalog> + Send + Sync + 'static,
+) -> CatalogSnapshotFn {
+    let chain: Mutex<UpdateChain> = Mutex::default();
+    Arc::new(move |request| {
+        let mut chain = chain.lock();
+        // Read under the lock, so that the states are numbered in their order.
+        let view = view();
+        let now = Instant::now();
+        if chain.is_due(request, node, &view, now) {
+            chain.advance(Arc::clone(&view), now);
+        }
+        if request != CatalogRequest::Snapshot {
+            return chain.unsent.take();
+        }
+        if let Some(CatalogUpdate::Snapshot(_)) = chain.unsent {
+            return chain.unsent.clone();
+        }
+        let number = chain.number;
+        // Uploads go on while a checkpoint's snapshot is encoded.
+        drop(chain);
+        Some(CatalogUpdate::Snapshot(view.without_storage().encode_numbered(number).0))
+    })
+}
+
+/// The states of the catalog that one log generation stores.
+#[derive(Default)]
+struct UpdateChain {
+    /// The latest state, and when it was encoded.
+    last: Option<(Arc<Catalog>, Instant)>,
+    /// The number of the latest state.
+    number: u64,
+    /// The size of the last snapshot less that of the deltas since, before compression. At 0 a new
+    /// snapshot is cheaper to read.
+    delta_budget: usize,
+    /// What leads from the last update that was handed out to the latest state.
+    unsent: Option<CatalogUpdate>,
+}
+
+impl UpdateChain {
+    /// Returns whether `view` must become the next state. A change on which the frames of `node`
+    /// cannot depend may wait.
+    fn is_due(&self, request: CatalogRequest, node: NodeId, view: &Catalog, now: Instant) -> bool {
+        let Some((last, at)) = &self.last else { return true };
+        match request {
+            CatalogRequest::Update => true,
+            _ if view.is_unchanged_since(last) => false,
+            CatalogRequest::Snapshot => true,
+            CatalogRequest::UpdateIfNeeded => {
+                view.brokers().nth(1).is_none()
+                    || now >= *at + CLUSTER_UPDATE_INTERVAL
+                    || last.write_buffer() != view.write_buffer()
+                    || affects_topics_of(node, last, view)
+            }
+        }
+    }
+
+    fn advance(&mut self, view: Arc<Catalog>, now: Instant) {
+        self.number += 1;
+        let stored = view.without_storage();
+        let base = self.last.replace((view, now)).map(|(last, _)| last).filter(|last| {
+            last.uses_deltas() && last.level() == stored.level() && self.delta_budget > 0
+        });
+        let Some(base) = base else {
+            let (snapshot, len) = stored.encode_numbered(self.number);
+            self.delta_budget = len;
+            self.unsent = Some(CatalogUpdate::Snapshot(snapshot));
+            return;
+        };
+        let (delta, len) = stored.encode_delta(&base, self.number);
+        self.delta_budget = self.delta_budget.saturating_sub(len);
+        match &mut self.unsent {
+            Some(CatalogUpdate::Snapshot(bytes) | CatalogUpdate::Delta(bytes)) => {
+                bytes.extend(delta)
+            }
+            None => self.unsent = Some(CatalogUpdate::Delta(delta)),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Tests that a reader gets the catalog from any checkpoint and the updates around it.
+
+use super::*;
+use danube_catalog::BrokerAddresses;
+use danube_catalog::change::{Change, Command, CreateTopic, DeleteTopic, LEVEL, RegisterBroker};
+use danube_core::{Delivery, TopicName, WallMs};
+
+const NODE: NodeId = NodeId(7);
+
+struct Source {
+    catalog: Arc<Mutex<Catalog>>,
+    updates: CatalogSnapshotFn,
+}
+
+fn name(number: usize) -> TopicName {
+    TopicName::parse(&format!("/default/t{number}")).unwrap()
+}
+
+impl Source {
+    fn new(level: u32, topics: usize) -> Source {
+        let catalog: Arc<Mutex<Catalog>> = Arc::default();
+        let shared = Arc::clone(&catalog);
+        let updates = updates_of(NODE, move || Arc::new(shared.lock().clone()));
+        let source = Source { catalog, updates };
+        let [broker, admin, http, raft] = Default::default();
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        source.apply(RegisterBroker { at, level, drained: false });
+        (0..topics).for_each(|number| source.create(number));
+        source
+    }
+
+    fn apply(&self, change: impl Into<Change>) {
+        self.catalog.lock().apply(&Command::new(change.into(), WallMs(1)).from_node(NODE)).unwrap();
+    }
+
+    fn create(&self, number: usize) {
+        self.apply(CreateTopic {
+            name: name(number),
+            partitions: None,
+            intent: None,
+            delivery: Delivery::Reliable,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: false,
+        });
+    }
+
+    fn next(&self) -> CatalogUpdate {
+        (self.updates)(CatalogRequest::UpdateIfNeeded).unwrap()
+    }
+
+    fn next_delta(&self) -> Vec<u8> {
+        let CatalogUpdate::Delta(delta) = self.next() else { panic!("a snapshot") };
+        assert!(delta.len() < 3_000, "{} bytes", delta.len());
+        delta
+    }
+}
+
+#[test]
+fn a_checkpoint_between_two_deltas_hides_no_change() {
+    let source = Source::new(LEVEL, 1_000);
+    let first = source.next().into_bytes();
+    let at_first = source.catalog.lock().clone();
+    source.create(2_000);
+    let earlier = source.next_delta();
+    source.create(2_001);
+    source.create(2_002);
+    let checkpoint = (source.updates)(CatalogRequest::Snapshot).unwrap().into_bytes();
+    let at_checkpoint = source.catalog.lock().clone();
+    source.apply(DeleteTopic { name: name(2_001) });
+    let later = source.next_delta();
+    assert_eq!((source.updates)(CatalogRequest::UpdateIfNeeded), None);
+
+    let read = |parts: &[&[u8]]| Catalog::decode(&parts.concat()).unwrap();
+    let at_end = source.catalog.lock().clone();
+    assert!(read(&[&first, &earlier, &later]) == at_end);
+    assert!(read(&[&checkpoint, &earlier, &later]) == at_end);
+    assert!(read(&[&checkpoint, &later]) == at_end);
+    assert!(read(&[&checkpoint, &earlier]) == at_checkpoint);
+    assert!(read(&[&first, &later]) == at_first, "nothing applies after a lost delta");
+}
+
+#[test]
+fn a_snapshot_follows_once_the_deltas_are_as_large() {
+    let source = Source::new(LEVEL, 1_000);
+    source.next();
+    (1_000..2_100).for_each(|number| source.create(number));
+    assert!(matches!(source.next(), CatalogUpdate::Delta(_)));
+    source.create(3_000);
+    assert!(matches!(source.next(), CatalogUpdate::Snapshot(_)));
+}
+
+#[test]
+fn small_catalogs_and_those_of_earlier_levels_are_stored_whole() {
+    for source in [Source::new(LEVEL, 10), Source::new(20, 1_000)] {
+        source.next();
+        source.create(2_000);
+        let whole = CatalogUpdate::Snapshot(source.catalog.lock().encode());
+        assert!((source.updates)(CatalogRequest::Snapshot).unwrap() == whole);
+        assert!(source.next() == whole, "the checkpoint may never be uploaded");
+    }
+}
