@@ -4,9 +4,11 @@
 
 use crate::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_cluster::drain;
+use danube_broker_cluster::drain::{self, DrainOutcome, Pace, Selection};
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{FinalizeUpgrade, ForceMove, Outcome, RemoveBroker, SetBrokerState};
+use danube_catalog::change::{
+    FinalizeUpgrade, ForceMove, LOSE_TOPICS_MAX, Outcome, RemoveBroker, SetBrokerState,
+};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::{MembershipChange, RaftMember};
@@ -184,14 +186,14 @@ pub(super) async fn remove(
 /// no other topics. If the broker is unreachable, only the part in remote storage is kept.
 async fn move_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
     let view = deps.catalog.view();
-    let owned = view.topics().filter(|(_, topic)| topic.owner == broker);
+    let owned = view.topics_owned_by(broker);
     let owned: Vec<&TopicName> = owned.map(|(name, _)| name).collect();
     if !owned.iter().all(|name| is_audit_topic(name)) {
         return Ok(());
     }
     if view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none()) {
-        drain::run(&deps.catalog, drain::plan(&view, broker, |_| true)?, 1, MOVE_WAIT_TIMEOUT)
-            .await;
+        let is_selected: Selection = Arc::new(is_audit_topic);
+        drain::run(&deps.catalog, broker, &is_selected, Pace::AllAtOnce, MOVE_WAIT_TIMEOUT).await?;
         return Ok(());
     }
     for name in owned {
@@ -232,16 +234,22 @@ pub(super) async fn force_move(
     brokers.insert(broker);
     let mut topics = 0;
     for &broker in &brokers {
-        let change = ForceMove { broker, topic: topic.clone() };
-        let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
-        topics += if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
+        // One change plans a bounded number of topics.
+        loop {
+            let change = ForceMove { broker, topic: topic.clone() };
+            let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
+            let moved = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
+            topics += moved;
+            if (moved as usize) < LOSE_TOPICS_MAX {
+                break;
+            }
+        }
     }
-    let pending = |view: &Catalog| {
-        let failing_over = view.topics().filter(|(_, entry)| entry.failover.is_some());
-        failing_over.filter(|(_, entry)| brokers.contains(&entry.owner)).count() as u64
-    };
-    let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| pending(view) == 0)).await;
-    let pending = pending(&deps.catalog.view());
+    let is_done =
+        |view: &Catalog| brokers.iter().all(|broker| view.failovers_from(*broker).next().is_none());
+    let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(is_done)).await;
+    let view = deps.catalog.view();
+    let pending = brokers.iter().map(|broker| view.failovers_from(*broker).count() as u64).sum();
     Ok(control::ForceMoveResponse { broker_id: broker.0, topics, pending })
 }
 
@@ -280,8 +288,7 @@ pub(super) async fn unload(
 ) -> Result<proto::UnloadBrokerResponse, Fault> {
     require_cluster_mode(deps)?;
     let broker = parse_broker_id(&request.broker_id)?;
-    let view = deps.catalog.view();
-    let is_selected = |name: &TopicName| {
+    let is_selected: Selection = Arc::new(move |name| {
         let namespace = name.namespace();
         let named = |list: &[String]| {
             list.iter().any(|entry| entry.trim_start_matches('/') == namespace.as_str())
@@ -290,9 +297,9 @@ pub(super) async fn unload(
             && !named(&request.namespaces_exclude)
             // A broker writes to its audit topic for as long as it runs.
             && !is_audit_topic(name)
-    };
+    });
     // Plan first, so that a planning error leaves the broker's state unchanged.
-    let moves = drain::plan(&view, broker, is_selected)?;
+    let moves = drain::plan(deps.catalog.view(), broker, &is_selected).await?;
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
     let started = !request.dry_run;
     let total = count(moves.len());
@@ -310,15 +317,19 @@ pub(super) async fn unload(
         request.timeout_seconds
     };
     let move_timeout = Duration::from_secs(seconds.into());
-    let unmoved =
-        drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
-    response.pending = count(unmoved.len());
-    response.succeeded = total - count(unmoved.len());
+    let pace = match request.max_parallel {
+        0 => Pace::Growing,
+        topics => Pace::Fixed(topics as usize),
+    };
+    let DrainOutcome { moved, remaining } =
+        drain::run(&deps.catalog, broker, &is_selected, pace, move_timeout).await?;
+    response.total = count(moved + remaining.len());
+    response.pending = count(remaining.len());
+    response.succeeded = count(moved);
     response.failed_topics =
-        unmoved.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
+        remaining.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
     let view = deps.catalog.view();
-    let has_more =
-        view.topics().any(|(name, entry)| entry.owner == broker && !is_audit_topic(name));
+    let has_more = view.topics_owned_by(broker).any(|(name, _)| !is_audit_topic(name));
     if !has_more {
         let drained = SetBrokerState { broker, state: BrokerState::Drained, reason };
         deps.catalog.commit_and_wait(drained).await?;

@@ -23,13 +23,18 @@ pub(super) async fn call(
     let findings = findings
         .into_iter()
         .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
-    let mut moving = view.topics().filter_map(|(name, topic)| moving(&view, name, topic));
-    let moves: Vec<TopicMove> = moving.by_ref().take(MOVES_MAX).collect();
+    let mut leaving: Vec<_> = view
+        .brokers()
+        .flat_map(|(node, _)| view.topics_leaving(node).chain(view.failovers_from(node)))
+        .collect();
+    leaving.sort_by_key(|(name, _)| *name);
+    let listed = leaving.iter().take(MOVES_MAX);
+    let moves = listed.filter_map(|(name, topic)| moving(&view, name, topic)).collect();
     Ok(control::DescribeClusterResponse {
         health: health.to_owned(),
         findings: findings.collect(),
         members: members.iter().filter_map(|entry| member(deps, &view, entry)).collect(),
-        moves_total: (moves.len() + moving.count()) as u64,
+        moves_total: leaving.len() as u64,
         moves,
         // A standalone broker always uses the newest format level that it supports.
         level: if deps.catalog.in_cluster() { view.level() } else { LEVEL },
@@ -58,7 +63,7 @@ fn member(deps: &AdminDeps, view: &Catalog, member: &RaftMember) -> Option<Clust
         reason: reason.to_owned(),
         role: role.to_owned(),
         topics: view.topics_owned(member.node),
-        pinned: view.pinned_topics(member.node).count() as u64,
+        pinned: view.pinned_count(member.node) as u64,
         level,
     })
 }

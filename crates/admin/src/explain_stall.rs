@@ -111,6 +111,7 @@ fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Opt
             "check the endpoint, then resume at once: danube ctl topics set-webhook {args} \
              --push-url URL"
         ),
+        "companion_elsewhere" => "wait for the move: danube ctl brokers moves".to_owned(),
         "paused" => format!("see what is paused: danube ctl topics describe {topic}"),
         "rate_limited" => format!(
             "raise the dispatch rate limit: danube ctl topics configure {topic} --limit \

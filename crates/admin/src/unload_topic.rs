@@ -3,7 +3,7 @@
 //! placement group to another broker, if one is active.
 
 use crate::deps::AdminDeps;
-use danube_broker_cluster::drain;
+use danube_broker_cluster::drain::{self, Pace};
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::change::AssignTopic;
 use danube_core::ownership::DrainReason;
@@ -25,10 +25,12 @@ pub(super) async fn call(
         to,
         is_free: false,
     });
-    let moves = moves.collect();
+    let moves: Vec<_> = moves.collect();
     if deps.catalog.in_cluster()
         && let Some(unmoved) =
-            drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
+            drain::move_topics(&deps.catalog, &moves, Pace::AllAtOnce, CALL_TIMEOUT / 2)
+                .await
+                .first()
     {
         return Err(Fault::precondition(format!(
             "topic `{unmoved}` has not moved to another broker yet; check progress with danube \

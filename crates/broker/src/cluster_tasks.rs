@@ -6,7 +6,7 @@ use crate::parts::Parts;
 use danube_broker_cluster::gateway::pullers;
 use danube_broker_cluster::{
     Failovers, SuffixRecovery, drain, evacuation, failure_detector, keep_member_file, removal,
-    replication, retired,
+    replication, retired, reunion,
 };
 use danube_broker_node::storage::SpaceMonitor;
 use futures::FutureExt;
@@ -71,6 +71,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
             Arc::clone(topics),
         )
         .boxed(),
+        Arc::clone(transfers).run(options.storage.journal_file_bytes).boxed(),
         Arc::new(failovers).run().boxed(),
         Arc::clone(&recovery).record_confirmed_end().boxed(),
         recovery.run().boxed(),
@@ -78,6 +79,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         Arc::clone(&parts.load).run().boxed(),
         LogEndRecorder::new(parts).run().boxed(),
         replication::record_zone(catalog.clone(), cluster.zone.clone()).boxed(),
+        reunion::run(catalog.clone()).boxed(),
         retired::run(catalog.clone()).boxed(),
         pullers::keep_reporting(Arc::clone(&parts.admin_deps.partitions.gateway)).boxed(),
         drain::when_failing(catalog.clone(), Arc::clone(store), Arc::clone(&parts.storage)).boxed(),

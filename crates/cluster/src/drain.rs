@@ -1,16 +1,20 @@
-//! Drains a broker: moves some or all of its topics to other brokers. The catalog chooses the
-//! targets, and the `transfer` module copies the data.
+//! Drains a broker: moves some or all of its topics to other brokers. `danube_protocol::drain`
+//! plans the moves, and the `transfer` module copies the data.
 //!
 //! A timeout only ends the wait. Moves that have started continue.
 
+pub use danube_protocol::drain::Pace;
+
+use crate::background::blocking;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::Topics;
-use danube_catalog::change::{AssignTopic, SetBrokerState};
+use danube_catalog::change::{AssignTopic, Change, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
+use danube_protocol::drain::{self, MoveQueue, unmoved};
 use danube_store::Store;
 use futures::StreamExt;
 use std::sync::Arc;
@@ -18,11 +22,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Maximum number of topic moves requested concurrently.
-pub const MOVES_MAX: usize = 64;
-/// Maximum number of moves that a broker requests concurrently when it must give up all its topics.
-/// It exceeds what `transfer` runs at once, so that the next moves are already in the catalog.
-const URGENT_MOVES_MAX: usize = 1_024;
+/// Number of catalog changes that are proposed concurrently if each moves one topic.
+const CONCURRENT_CHANGES: usize = 256;
+/// Number of consecutive plans that move nothing after which a drain gives up, and the delay after
+/// each.
+const FRUITLESS_PLANS: u32 = 3;
+const REPLAN_DELAY: Duration = Duration::from_millis(200);
 /// How long a broker that is shutting down waits for its topics to move.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a draining broker waits for the catalog to record its new state.
@@ -32,91 +37,115 @@ const SHUTDOWN_REASON: &str = "sigterm_drain";
 /// Seconds for which the local log must fail or stall before the broker gives up its topics.
 const DISK_FAILURE_SECS: u32 = 10;
 
-/// Chooses a target broker for each topic of `broker` that the filter selects.
+/// Selects the topics to move. A companion is selected by the name of its queue.
+pub type Selection = Arc<dyn Fn(&TopicName) -> bool + Send + Sync>;
+
+/// The result of [`run`].
+#[derive(Debug, Default)]
+pub struct DrainOutcome {
+    pub moved: usize,
+    /// The selected topics that the broker still owns.
+    pub remaining: Vec<TopicName>,
+}
+
+/// Chooses a target broker for each selected topic of `broker`.
 ///
 /// # Errors
 /// `Precondition` if no other broker accepts topics.
-pub fn plan(
-    view: &Catalog,
+pub async fn plan(
+    view: Arc<Catalog>,
     broker: NodeId,
-    is_selected: impl Fn(&TopicName) -> bool,
+    is_selected: &Selection,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    // A companion is selected with its queue and moves next to it, or the queue would ask for
-    // it back.
-    let listed_as = |name: &TopicName| {
-        if danube_catalog::is_companion_topic(name) {
-            view.placement_group(name)
-        } else {
-            name.clone()
-        }
-    };
-    let owned = view.topics().filter(|(_, topic)| topic.owner == broker);
-    let mut topics: Vec<_> = owned.filter(|(name, _)| is_selected(&listed_as(name))).collect();
-    topics.sort_by_cached_key(|(name, _)| listed_as(name));
-    let selected = || topics.iter().copied();
-    let targets =
-        view.choose_successors(broker, selected().map(|(name, _)| name)).ok_or_else(|| {
-            Fault::precondition(format!(
-                "cannot move the topics of broker {broker}: no other broker accepts topics; \
-             activate one: danube ctl brokers activate"
-            ))
-        })?;
-    let moves = selected().zip(targets);
-    Ok(moves
-        .map(|((_, topic), to)| AssignTopic {
-            topic: topic.id,
-            epoch: topic.epoch,
-            to,
-            is_free: false,
-        })
-        .collect())
+    let is_selected = Arc::clone(is_selected);
+    let moves = blocking(move || drain::plan(&view, broker, |name, _| is_selected(name))).await?;
+    moves.ok_or_else(|| {
+        Fault::precondition(format!(
+            "cannot move the topics of broker {broker}: no other broker accepts topics; activate \
+             one: danube ctl brokers activate"
+        ))
+    })
 }
 
-/// Runs `moves`, at most `parallel` at a time. Returns the topics that have not moved within
-/// `wait_limit`.
+/// Moves the selected topics off `broker`, including those that it gets meanwhile.
+///
+/// # Errors
+/// As [`plan`], unless that leaves a partial result to report.
 pub async fn run(
     catalog: &CatalogClient,
-    moves: Vec<AssignTopic>,
-    parallel: usize,
+    broker: NodeId,
+    is_selected: &Selection,
+    pace: Pace,
     wait_limit: Duration,
-) -> Vec<TopicName> {
-    move_all(catalog, moves, parallel.clamp(1, MOVES_MAX), wait_limit).await
-}
-
-async fn move_all(
-    catalog: &CatalogClient,
-    moves: Vec<AssignTopic>,
-    parallel: usize,
-    wait_limit: Duration,
-) -> Vec<TopicName> {
+) -> Result<DrainOutcome, Fault> {
     let deadline = Instant::now() + wait_limit;
-    let moving = futures::stream::iter(moves).map(|assign| move_one(catalog, assign, deadline));
-    let unmoved: Vec<_> = moving.buffer_unordered(parallel).collect().await;
-    unmoved.into_iter().flatten().collect()
+    let mut outcome = DrainOutcome::default();
+    let mut fruitless = 0;
+    loop {
+        let refusals = drain::refuse_arrivals(&catalog.view(), broker, &**is_selected);
+        let _ = timeout_at(deadline, request(catalog, &refusals)).await;
+        let moves = match plan(catalog.view(), broker, is_selected).await {
+            Ok(moves) => moves,
+            Err(_) if outcome.moved > 0 && !outcome.remaining.is_empty() => return Ok(outcome),
+            Err(fault) => return Err(fault),
+        };
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        outcome.remaining = move_topics(catalog, &moves, pace, time_left).await;
+        let moved = moves.len() - outcome.remaining.len();
+        outcome.moved += moved;
+        fruitless = if moved == 0 { fruitless + 1 } else { 0 };
+        if moves.is_empty() || time_left.is_zero() || fruitless == FRUITLESS_PLANS {
+            return Ok(outcome);
+        }
+        if moved == 0 {
+            tokio::time::sleep(REPLAN_DELAY).await;
+        }
+    }
 }
 
-/// Requests one move and waits for it until the deadline. Returns the topic's name if it has not
-/// moved.
-async fn move_one(
+/// Carries out `moves`. Returns the topics that have not moved within `wait_limit`.
+pub async fn move_topics(
     catalog: &CatalogClient,
-    assign: AssignTopic,
-    deadline: Instant,
-) -> Option<TopicName> {
-    let moved = async {
-        // Ignore a rejection: a topic that has already moved or been deleted counts as done.
-        let _ = catalog.commit(assign).await;
-        let is_moving = |view: &Catalog| {
-            view.topic_by_id(assign.topic)
-                .is_some_and(|(_, topic)| topic.moving_to == Some(assign.to))
-        };
-        catalog.until(|view| !is_moving(view)).await;
-    };
-    if Instant::now() < deadline {
-        let _ = timeout_at(deadline, moved).await;
+    moves: &[AssignTopic],
+    pace: Pace,
+    wait_limit: Duration,
+) -> Vec<TopicName> {
+    if !wait_limit.is_zero() {
+        let _ = timeout(wait_limit, drive(catalog, MoveQueue::new(moves, pace))).await;
     }
     let view = catalog.view();
-    let unmoved = view.topic_by_id(assign.topic).filter(|(_, topic)| topic.epoch == assign.epoch);
-    unmoved.map(|(name, _)| name.clone())
+    moves.iter().filter_map(|planned| Some(unmoved(&view, planned)?.0.clone())).collect()
+}
+
+async fn drive(catalog: &CatalogClient, mut queue: MoveQueue) {
+    let started = Instant::now();
+    let mut revisions = catalog.watch();
+    loop {
+        let moves = queue.advance(&catalog.view(), started.elapsed());
+        if !moves.is_empty() {
+            request(catalog, &moves).await;
+        } else if queue.is_done() || revisions.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Asks the catalog to schedule `moves`. Its state afterwards shows which ones it has accepted.
+pub(crate) async fn request(catalog: &CatalogClient, moves: &[AssignTopic]) {
+    let changes = drain::changes(&catalog.view(), moves);
+    commit_all(catalog, changes).await;
+}
+
+/// Proposes each of `changes` once.
+pub(crate) async fn commit_all(catalog: &CatalogClient, changes: Vec<Change>) {
+    // Concurrent proposals share a Raft entry, which would undo the bound on a batch.
+    let concurrency = if catalog.view().moves_groups() { 1 } else { CONCURRENT_CHANGES };
+    let commit = |change: Change| async move {
+        if let Err(fault) = catalog.commit(change).await {
+            tracing::debug!(%fault, "cannot commit a change that moves topics");
+        }
+    };
+    futures::stream::iter(changes).for_each_concurrent(concurrency, commit).await;
 }
 
 /// Moves this broker's topics away before shutdown. The broker accepts no topics until its next
@@ -141,10 +170,10 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
             );
             committed.await.map_err(|_| Fault::retry("the catalog does not respond"))??;
         }
-        let moves = plan(&catalog.view(), broker, |name| !is_audit_topic(name))?;
-        let topics = moves.len();
-        let stayed = move_all(catalog, moves, URGENT_MOVES_MAX, STOP_TIMEOUT).await;
-        Ok::<_, Fault>((topics, stayed.len()))
+        let is_selected: Selection = Arc::new(|name| !is_audit_topic(name));
+        let DrainOutcome { moved, remaining } =
+            run(catalog, broker, &is_selected, Pace::AllAtOnce, STOP_TIMEOUT).await?;
+        Ok::<_, Fault>((moved + remaining.len(), remaining.len()))
     };
     tokio::select! {
         biased;
@@ -175,7 +204,7 @@ pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Ar
         tokio::time::sleep(Duration::from_secs(1)).await;
         if store.disk_failure().is_some() {
             let store = Arc::clone(&store);
-            let _ = crate::background::blocking(move || store.probe()).await;
+            let _ = blocking(move || store.probe()).await;
         }
         let is_failing = store.disk_failure().is_some();
         let count = store.out_of_space_count() + space.avoidable_refusals();

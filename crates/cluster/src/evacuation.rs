@@ -1,13 +1,12 @@
 //! Drives `danube_protocol::evacuation`, which takes topics off a broker that cannot upload its
 //! log.
 
-use crate::drain::MOVES_MAX;
+use crate::drain;
 use crate::storage_checks::StorageChecks;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::change::Change;
 use danube_protocol::evacuation::{CHECK_INTERVAL, Evacuation, Observation, are_followers_alive};
-use futures::StreamExt;
 use std::sync::Arc;
 
 /// Watches this broker's uploads. Never returns.
@@ -37,21 +36,18 @@ pub async fn run(
         };
         let changes = evacuation.on(observation, &catalog.view());
         availability.set_evacuating(evacuation.must_fail_over());
-        let commits = futures::stream::iter(changes);
-        commits.for_each_concurrent(MOVES_MAX, |change| commit(&catalog, change)).await;
+        changes.iter().for_each(log_state_change);
+        drain::commit_all(&catalog, changes).await;
     }
 }
 
-async fn commit(catalog: &CatalogClient, change: Change) {
-    if let Change::SetBrokerState(change) = &change {
+fn log_state_change(change: &Change) {
+    if let Change::SetBrokerState(change) = change {
         let state = change.state.as_str();
         tracing::warn!(
             state,
             reason = change.reason,
             "this broker changes its state because of its uploads"
         );
-    }
-    if let Err(fault) = catalog.commit(change).await {
-        tracing::debug!(%fault, "cannot commit a change for the evacuation of this broker");
     }
 }

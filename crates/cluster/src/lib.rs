@@ -34,6 +34,7 @@ pub mod removal;
 pub mod replication;
 mod reports;
 pub mod retired;
+pub mod reunion;
 mod server;
 mod snapshot_pause;
 pub mod startup_endpoint;

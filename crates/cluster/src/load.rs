@@ -10,11 +10,11 @@ use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::ProcessUsage;
 use danube_broker_topics::Topics;
+use danube_catalog::Catalog;
 use danube_catalog::balance::{Balancer, BrokerLoadReport, LoadModel, PlannedMove, TopicTraffic};
-use danube_catalog::{Catalog, Topic};
 use danube_core::NodeId;
+use danube_protocol::drain::unmoved;
 use danube_store::Store;
-use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -95,14 +95,14 @@ impl LoadManager {
         let process = ProcessUsage::read();
         let counters = [process.cpu_seconds, self.store.stats().bytes as f64];
         let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), counters);
-        let activity = |topic: &Topic| {
-            let gauges = self.topics.if_loaded(topic.id)?.gauges().read(self.clock.now());
+        let activity = |id| {
+            let gauges = self.topics.if_loaded(id)?.gauges().read(self.clock.now());
             let activity = TopicTraffic {
                 messages_per_s: (gauges.published_rate + gauges.finished_rate) as f64 / 1_000.0,
                 clients: gauges.producers + gauges.sums.consumers,
                 backlog: gauges.sums.backlog,
             };
-            (activity != TopicTraffic::default()).then_some((topic.id, activity))
+            (activity != TopicTraffic::default()).then_some((id, activity))
         };
         BrokerLoadReport {
             cpu: 100.0 * cpu
@@ -110,7 +110,7 @@ impl LoadManager {
             memory: memory_max()
                 .map_or(0.0, |max| 100.0 * process.resident_bytes as f64 / max as f64),
             megabytes_per_s: bytes / 1e6,
-            topics: self.catalog.view().topics().filter_map(|(_, topic)| activity(topic)).collect(),
+            topics: self.topics.loaded_ids().into_iter().filter_map(activity).collect(),
         }
     }
 
@@ -134,14 +134,16 @@ impl LoadManager {
         Some((node, reports::decode_load(response)))
     }
 
-    /// Starts the given topic moves and returns how many the catalog accepted. Topics that were
-    /// deleted or moved meanwhile are skipped.
+    /// Starts the given topic moves. Returns how many of their topics are moving or have left.
     pub async fn start_moves(&self, moves: &[PlannedMove]) -> usize {
-        let assign = moves.iter().flat_map(|planned| &planned.topics);
-        let requests: Vec<_> = assign.map(|(_, change)| self.catalog.commit(*change)).collect();
-        let results: Vec<_> =
-            futures::stream::iter(requests).buffer_unordered(drain::MOVES_MAX).collect().await;
-        results.iter().flatten().count()
+        let topics = moves.iter().flat_map(|planned| &planned.topics);
+        let mut moves: Vec<_> = topics.map(|(_, assign)| *assign).collect();
+        drain::request(&self.catalog, &moves).await;
+        let view = self.catalog.view();
+        moves.retain(|assign| {
+            unmoved(&view, assign).is_none_or(|(_, topic)| topic.moving_to == Some(assign.to))
+        });
+        moves.len()
     }
 
     /// Returns the catalog view used for balancing, with the rules from this broker's recovery file

@@ -31,7 +31,7 @@ use danube_wire::peer::Copies;
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::record::{self, Record, header};
 use futures::StreamExt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +48,8 @@ pub struct SuffixRecovery {
 
 /// Maximum number of topics recovered concurrently.
 const TOPICS_MAX: usize = 32;
+/// Number of recovered topics that one catalog change records.
+const TOPICS_PER_CHANGE: usize = 2_048;
 const BATCH_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 const END: Offset = Offset(u64::MAX);
 
@@ -97,9 +99,48 @@ impl SuffixRecovery {
         }
     }
 
+    /// Recovers the topics in batches. A topic that fails does not hold up the others.
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
+        // The record does not advance while a suffix depends on it.
+        let confirmed_end = self.confirmed_end().await?;
+        self.report_lost_logs(progress, confirmed_end).await?;
+        let mut topics: Vec<_> = progress.iter_mut().collect();
+        let mut result = Ok(());
+        for batch in topics.chunks_mut(TOPICS_PER_CHANGE) {
+            result = result.and(self.recover_batch(batch, confirmed_end).await);
+        }
+        result
+    }
+
+    /// Reports each restored log that lacked confirmed writes, once for all its `topics`.
+    async fn report_lost_logs(
+        &self,
+        topics: &BTreeMap<TopicId, Offset>,
+        confirmed_end: u64,
+    ) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let mut log_ends = BTreeSet::new();
+        for (id, suffix) in unreplicated_suffixes(&view, self.catalog.node()) {
+            if let Disposition::RepublishLost { log_end, .. } = decide(suffix, confirmed_end)
+                && topics.contains_key(&id)
+                && view.topic_by_id(id).is_some()
+            {
+                log_ends.insert(log_end);
+            }
+        }
+        for log_end in log_ends {
+            self.report_lost_writes(log_end).await?;
+        }
+        Ok(())
+    }
+
+    async fn recover_batch(
+        &self,
+        batch: &mut [(&TopicId, &mut Offset)],
+        confirmed_end: u64,
+    ) -> Result<(), Fault> {
         let recoveries: Vec<_> =
-            progress.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
+            batch.iter_mut().map(|(id, next)| self.recover(**id, next, confirmed_end)).collect();
         let outcomes: Vec<_> =
             futures::stream::iter(recoveries).buffer_unordered(TOPICS_MAX).collect().await;
         let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
@@ -114,7 +155,12 @@ impl SuffixRecovery {
 
     /// Republishes or sets aside the messages that the topic's new owner lacks, starting at `next`
     /// and advancing it.
-    async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
+    async fn recover(
+        &self,
+        id: TopicId,
+        next: &mut Offset,
+        confirmed_end: u64,
+    ) -> Result<TopicId, Fault> {
         let view = self.catalog.view();
         let (Some((name, topic)), Some(suffix)) =
             (view.topic_by_id(id), view.unreplicated_suffix(self.catalog.node(), id))
@@ -134,10 +180,9 @@ impl SuffixRecovery {
         if let Some(lost) = suffix.lost {
             self.republish_lost_segments(&mut left, lost).await?;
         }
-        match decide(suffix, self.confirmed_end(suffix).await?) {
+        match decide(suffix, confirmed_end) {
             Disposition::Republish(from) => self.republish(&mut left, from..END).await?,
-            Disposition::RepublishLost { from, log_end } => {
-                self.report_lost_writes(log_end).await?;
+            Disposition::RepublishLost { from, .. } => {
                 left.keeps_forwarded = true;
                 self.republish(&mut left, from..END).await?;
             }

@@ -6,11 +6,11 @@
 //! itself dead until the rest have failed over. It accepts topics again once its uploads work.
 //! A broker that is cut off from its replicas takes those steps sooner.
 
+use crate::drain;
 use crate::replica_group::is_majority;
-use danube_catalog::change::{AssignTopic, Change, SetBrokerState};
-use danube_catalog::{BrokerState, Catalog, is_audit_topic};
-use danube_core::NodeId;
-use std::collections::BTreeSet;
+use danube_catalog::change::{Change, SetBrokerState};
+use danube_catalog::{BrokerState, Catalog, Topic, is_audit_topic};
+use danube_core::{NodeId, TopicName};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -95,7 +95,8 @@ impl Evacuation {
                 }
                 let check = checks % CHECKS_PER_ROUND;
                 if check == 0 {
-                    changes.extend(self.moves(view).into_iter().map(Change::from));
+                    let moves = drain::plan(view, self.node, needs_upload).unwrap_or_default();
+                    changes.extend(drain::changes(view, &moves));
                 }
                 self.must_fail_over = FAILOVER_CHECKS.contains(&check) && self.can_fail_over(view);
             }
@@ -119,89 +120,23 @@ impl Evacuation {
     }
 
     fn can_fail_over(&self, view: &Catalog) -> bool {
-        view.topics().any(|(name, topic)| {
-            topic.owner == self.node
-                && topic.persistence().needs_object_store()
-                && !is_audit_topic(name)
-        })
+        view.topics_owned_by(self.node).any(|(name, topic)| needs_upload(name, topic))
     }
+}
 
-    fn moves(&self, view: &Catalog) -> Vec<AssignTopic> {
-        let owned = || {
-            view.topics().filter(|(name, topic)| topic.owner == self.node && !is_audit_topic(name))
-        };
-        let groups: BTreeSet<_> = owned()
-            .filter(|(_, topic)| topic.persistence().needs_object_store())
-            .map(|(name, _)| view.placement_group(name))
-            .collect();
-        let mut topics: Vec<_> =
-            owned().filter(|(name, _)| groups.contains(&view.placement_group(name))).collect();
-        // A queue stores no results while a companion is on another broker.
-        topics.sort_by_cached_key(|(name, _)| view.placement_group(name));
-        let selected = || topics.iter().copied();
-        let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
-        selected()
-            .zip(targets.unwrap_or_default())
-            .map(|((_, topic), to)| AssignTopic {
-                topic: topic.id,
-                epoch: topic.epoch,
-                to,
-                is_free: false,
-            })
-            .collect()
-    }
+fn needs_upload(name: &TopicName, topic: &Topic) -> bool {
+    topic.persistence().needs_object_store() && !is_audit_topic(name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outgoing::OutgoingMove;
-    use danube_catalog::change::{
-        Command, ConfigureTopic, CreateTopic, LEVEL, RegisterBroker, ReleaseTopic, UpdateQueue,
-    };
-    use danube_catalog::{BrokerAddresses, TopicOverrides, is_companion_topic};
-    use danube_core::intent::Persistence;
-    use danube_core::{Delivery, Incarnation, TopicName, WallMs};
-
-    fn apply(view: &mut Catalog, node: u64, change: impl Into<Change>) {
-        view.apply(&Command::new(change.into(), WallMs(1)).from_node(NodeId(node))).unwrap();
-    }
-
-    /// Returns a catalog of three brokers and six replicated queues.
-    fn six_queues() -> Catalog {
-        let mut view = Catalog::default();
-        for node in 7..10 {
-            let [broker, admin, http, raft] = Default::default();
-            let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
-            apply(&mut view, node, RegisterBroker { at, level: LEVEL, drained: false });
-        }
-        for number in 0..6 {
-            let name = TopicName::parse(&format!("/default/jobs{number}")).unwrap();
-            let create = CreateTopic {
-                name: name.clone(),
-                partitions: None,
-                intent: Some(danube_core::Intent::TaskQueue),
-                delivery: Delivery::Reliable,
-                schema_subject: None,
-                dead_letter_topic: None,
-                implicit: false,
-            };
-            apply(&mut view, 7, create);
-            let topic = view.topic(&name).unwrap().id;
-            let set = TopicOverrides {
-                persistence: Some(Persistence::Tier),
-                ..TopicOverrides::default()
-            };
-            apply(&mut view, 7, ConfigureTopic { topic: name, set, clear: Vec::new() });
-            apply(&mut view, 7, UpdateQueue::KeepHistory { topic });
-        }
-        view
-    }
+    use crate::drain::tests::queues;
 
     #[test]
     fn a_broker_that_is_cut_off_from_its_replicas_fails_over_sooner() {
         use Observation::{FailingAlone, Stranded};
-        let view = six_queues();
+        let view = queues(6);
         for (observations, checks) in
             [([Stranded; 2], 6), ([Stranded, FailingAlone], 8), ([FailingAlone; 2], 15)]
         {
@@ -212,44 +147,7 @@ mod tests {
                 changes.extend(evacuation.on(observation, &view));
             }
             assert!(evacuation.must_fail_over(), "{observations:?}");
-            assert!(changes.iter().any(|change| matches!(change, Change::AssignTopic(_))));
+            assert!(changes.iter().any(|change| matches!(change, Change::AssignTopics(_))));
         }
-    }
-
-    #[test]
-    fn each_history_topic_moves_right_after_its_queue() {
-        let view = six_queues();
-        let moves = Evacuation::new(NodeId(7)).moves(&view);
-        let names = moves.iter().map(|assign| view.topic_by_id(assign.topic).unwrap().0);
-        let order = names.filter(|name| !name.is_dead_letter()).map(is_companion_topic);
-        assert_eq!(order.collect::<Vec<_>>(), [false, true].repeat(2));
-    }
-
-    #[test]
-    fn a_wal_shipped_queue_needs_an_upload_until_its_history_and_dead_letters_have_left() {
-        let mut view = six_queues();
-        let moves = Evacuation::new(NodeId(7)).moves(&view);
-        let name_of = |assign: &AssignTopic| view.topic_by_id(assign.topic).unwrap().0.clone();
-        let at = moves.iter().position(|assign| is_companion_topic(&name_of(assign))).unwrap();
-        let history = moves[at];
-        let topic = view.placement_group(&name_of(&history));
-        let queue = view.topic(&topic).unwrap().id;
-        let target = topic.dead_letter().unwrap();
-        let dead_letters = *moves.iter().find(|assign| name_of(assign) == target).unwrap();
-        moves.into_iter().for_each(|assign| apply(&mut view, 7, assign));
-        let needs_upload = |view: &Catalog| {
-            let attempt = OutgoingMove::scheduled(view, NodeId(7), queue, Incarnation(1), 1);
-            attempt.unwrap().needs_upload(crate::admission::UploadPhase::Ended, view)
-        };
-        assert!(!needs_upload(&view), "a replicated queue acknowledges only what is uploaded");
-
-        let persistence = Some(Persistence::WalShipped);
-        let set = TopicOverrides { persistence, ..TopicOverrides::default() };
-        apply(&mut view, 7, ConfigureTopic { topic, set, clear: Vec::new() });
-        for AssignTopic { topic, epoch, to, .. } in [history, dead_letters] {
-            assert!(needs_upload(&view));
-            apply(&mut view, 7, ReleaseTopic { topic, epoch, to: Some(to), handover: None });
-        }
-        assert!(!needs_upload(&view));
     }
 }

@@ -7,9 +7,12 @@
 //! Invariant: this crate does no I/O, reads no clock and draws no random numbers.
 
 pub mod admission;
+pub mod adoption;
 pub mod backup;
+pub mod batch;
 pub mod claim;
 pub mod detector;
+pub mod drain;
 pub mod evacuation;
 pub mod incoming;
 pub mod outgoing;
@@ -19,6 +22,8 @@ pub mod space;
 pub mod startup;
 pub mod suffix;
 pub mod takeover;
+#[cfg(test)]
+mod takeover_tests;
 
 #[cfg(test)]
 mod regressions;

@@ -460,7 +460,7 @@ pub fn log_that_needs(view: &Catalog, broker: NodeId) -> Option<(NodeId, NodeId)
 }
 
 fn accepts_loss(view: &Catalog, owner: NodeId) -> bool {
-    let mut owned = view.topics().filter(|(_, topic)| topic.owner == owner);
+    let mut owned = view.failovers_from(owner);
     view.is_declared_dead(owner)
         && owned.any(|(_, topic)| topic.failover.is_some_and(|failover| failover.accepts_loss))
 }

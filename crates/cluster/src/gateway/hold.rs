@@ -18,7 +18,8 @@ const SHORTEST_HOLD: Duration = Duration::from_secs(1);
 /// Returns how long the topic's owner has been dead with no failover under way, or `None` if the
 /// owner is reachable or a successor is taking over.
 pub(super) fn stranded_for(view: &Catalog, topic: &Topic, now: WallMs) -> Option<Duration> {
-    let since = view.broker(topic.owner)?.unreachable_since.filter(|_| topic.failover.is_none())?;
+    let since =
+        view.broker(topic.owner)?.unreachable_since.filter(|_| !view.is_failing_over(topic))?;
     Some(Duration::from_millis(now.0.saturating_sub(since.0)))
 }
 

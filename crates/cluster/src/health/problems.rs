@@ -1,6 +1,6 @@
 //! Turns the brokers' reports about themselves into health problems.
 
-use danube_catalog::{Catalog, Finding, Problem, ProblemKind};
+use danube_catalog::{Catalog, Companion, Finding, Problem, ProblemKind};
 use danube_core::NodeId;
 use danube_wire::peer::StorageReport;
 use std::collections::BTreeMap;
@@ -29,8 +29,29 @@ pub(super) fn of_cluster(view: &Catalog, reports: &[(NodeId, StorageReport)]) ->
         let finding = Finding { description, remedy: Some(remedy(kind).into()) };
         problems.push(Problem { kind, broker: None, finding });
     }
+    problems.extend(split_queue(view));
     problems.sort_by_key(|problem| problem.kind);
     problems
+}
+
+/// Returns a problem if a queue is apart from a companion. While topics move singly, a queue asks
+/// for its companion when it needs it, so only one that is on its way can hold up tasks.
+fn split_queue(view: &Catalog) -> Option<Problem> {
+    let mut awaited = view
+        .separated_topics()
+        .filter(|(_, topic)| view.moves_groups() || topic.moving_to.is_some());
+    let example = awaited.find_map(|(name, companion)| {
+        let (_, id) = Companion::of(name)?;
+        let (queue_name, queue) = view.topic_by_id(id)?;
+        Some(format!(
+            "`{queue_name}` is on broker {}, and its `{name}` on broker {}",
+            queue.owner, companion.owner
+        ))
+    })?;
+    let kind = ProblemKind::QueueSplit;
+    let description = format!("{}: {example}.", kind.statement(None));
+    let finding = Finding { description, remedy: Some(remedy(kind).into()) };
+    Some(Problem { kind, broker: None, finding })
 }
 
 /// Returns a finding for each kind of data that a broker has set aside.
@@ -63,8 +84,8 @@ pub(super) fn of_broker(
 
 /// Returns whether brokers report problems of this kind about themselves.
 pub(super) fn is_self_reported(kind: ProblemKind) -> bool {
-    use ProblemKind::{BrokerDown, NoQuorum, Recovering, StorageNotShared};
-    !matches!(kind, NoQuorum | BrokerDown | StorageNotShared | Recovering)
+    use ProblemKind::{BrokerDown, NoQuorum, QueueSplit, Recovering, StorageNotShared};
+    !matches!(kind, NoQuorum | BrokerDown | StorageNotShared | QueueSplit | Recovering)
 }
 
 /// Returns whether the problem leaves a log without a current copy that another broker can read.
@@ -99,6 +120,10 @@ fn remedy(kind: ProblemKind) -> &'static str {
              \"A replica was set aside\" in docs/replication.md"
         }
         ProblemKind::LinkDown => "repair the network or the firewall between those brokers",
+        ProblemKind::QueueSplit => {
+            "they come together by themselves while both brokers run and the queue's broker is \
+             active; see danube ctl brokers moves"
+        }
         ProblemKind::StorageNotShared => {
             "mount the same directory on every machine, or give all brokers the same endpoint"
         }
@@ -118,10 +143,7 @@ fn stuck_failover(
     why: &str,
     owner_responds: bool,
 ) -> Option<Problem> {
-    let mut waiting = view.topics().filter(|(_, topic)| {
-        topic.owner == owner
-            && topic.failover.is_some_and(|failover| failover.successor == successor)
-    });
+    let mut waiting = view.failovers_to(successor).filter(|(_, topic)| topic.owner == owner);
     let (first, _) = waiting.next()?;
     let topics = match waiting.count() {
         0 => format!("`{first}`"),

@@ -6,7 +6,7 @@ use crate::background::blocking;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use danube_broker_node::set_aside::SetAside;
-use danube_catalog::{UnreplicatedSuffix, is_companion_topic};
+use danube_catalog::is_companion_topic;
 use danube_core::{Fault, Offset, TopicName};
 use danube_protocol::suffix::may_record_confirmed_end;
 use danube_wire::record::Record;
@@ -36,11 +36,8 @@ impl SuffixRecovery {
         }
     }
 
-    /// Reads that record if the decision about `suffix` depends on it.
-    pub(super) async fn confirmed_end(&self, suffix: UnreplicatedSuffix) -> Result<u64, Fault> {
-        if suffix.restored.is_none() {
-            return Ok(0);
-        }
+    /// Reads that record.
+    pub(super) async fn confirmed_end(&self) -> Result<u64, Fault> {
         let dir = self.log_dir.clone();
         blocking(move || danube_tier::read_confirmed_end(&dir)).await
     }

@@ -371,7 +371,7 @@ pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
 /// Values of the `state` label of the replication metrics.
 pub const COPY_STATE_LABELS: [&str; 3] = ["in_sync", "catching_up", "unavailable"];
 /// Values of the `problem` label of the health metric.
-pub const HEALTH_PROBLEM_LABELS: [&str; 15] = [
+pub const HEALTH_PROBLEM_LABELS: [&str; 16] = [
     "no_quorum",
     "log_failing",
     "catalog_failing",
@@ -386,6 +386,7 @@ pub const HEALTH_PROBLEM_LABELS: [&str; 15] = [
     "under_replicated",
     "replica_diverged",
     "link_down",
+    "queue_split",
     "recovering",
 ];
 

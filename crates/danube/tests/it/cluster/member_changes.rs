@@ -111,7 +111,7 @@ fn a_broker_that_was_removed_while_it_hung_stops_serving_and_rejoins_without_its
     cluster.avoid(owner);
     pause(&cluster.nodes[owner]);
     cluster.until_declared_dead(owner);
-    cluster.ok(&format!("topics force-move --accept-loss --broker-id {id} --yes"));
+    cluster.force_move_from(id);
     let remove = format!("cluster remove-node --node-id {id} --yes");
     cluster.until("it is removed", |cluster| cluster.ctl(&remove).code == 0);
     cluster.nodes[owner].signal(Signal::CONT);

@@ -27,11 +27,14 @@ mod late_commits;
 mod links;
 #[cfg(target_os = "linux")]
 mod lossy;
+#[cfg(target_os = "linux")]
 mod lost_steps;
 #[cfg(target_os = "linux")]
 mod member_changes;
 mod membership;
 mod mounts;
+#[cfg(target_os = "linux")]
+mod moves;
 mod operating;
 mod operator_errors;
 mod partitions;
@@ -226,6 +229,14 @@ impl Cluster {
     fn refused(&self, line: &str, reason: &str) {
         let run = self.ctl(line);
         assert!(run.code != 0 && run.stderr.contains(reason), "{line}: {run:?}");
+    }
+
+    /// Starts the forced move of all topics of a broker, which may outlast the command.
+    #[track_caller]
+    fn force_move_from(&self, id: u64) {
+        let run = self.ctl(&format!("topics force-move --accept-loss --broker-id {id}"));
+        let is_pending = run.stdout.contains("still moving");
+        assert_eq!(run.code, if is_pending { 4 } else { 0 }, "{run:?}");
     }
 
     #[track_caller]

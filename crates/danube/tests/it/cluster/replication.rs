@@ -393,7 +393,7 @@ fn the_last_replica_is_used_only_once_an_operator_accepts_a_loss() {
         "no majority of the replicas of broker {}",
         cluster.ids[owner]
     ));
-    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[owner]));
+    cluster.force_move_from(cluster.ids[owner]);
     cluster.until_moves_finish();
     cluster.publish_jobs(1, &mut acknowledged);
     assert_eq!(cluster.payloads(JOBS), acknowledged);
@@ -426,7 +426,7 @@ fn the_last_copy_is_set_aside(bring_back: impl Fn(&mut Cluster, usize)) {
     cluster.ctl_target = behind;
     cluster.until_declared_dead(away);
     cluster.until_declared_dead(owner);
-    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[owner]));
+    cluster.force_move_from(cluster.ids[owner]);
     cluster.until_moves_finish();
     assert!(cluster.payloads(JOBS).is_empty());
 

@@ -1,0 +1,210 @@
+//! Plans the moves that take topics off a broker, and decides when each one is requested.
+//!
+//! Plans list every topic. A request names one topic of each [unit](Catalog::move_unit).
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+use danube_catalog::change::{AssignTopic, AssignTopics, Change};
+use danube_catalog::{Broker, Catalog, OWNER_CHANGES_MAX, Topic, is_companion_topic};
+use danube_core::{NodeId, TopicName};
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+/// Maximum number of topics that move at once at a [fixed](Pace::Fixed) pace.
+const FIXED_MOVES_MAX: usize = 64;
+/// Maximum number of topics that move at once while each needs catalog changes of its own.
+const SINGLE_MOVES_MAX: usize = 1_024;
+/// A move that finishes within this time lets a [growing](Pace::Growing) pace grow.
+const QUICK_MOVE: Duration = Duration::from_secs(2);
+/// By how many topics the pace grows for each such topic.
+const GROWTH: usize = 31;
+
+/// How many topics move at the same time. A unit is never split to keep within that number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    Fixed(usize),
+    /// One at first, and more for each that moves quickly.
+    Growing,
+    AllAtOnce,
+}
+
+fn assign(topic: &Topic, to: NodeId) -> AssignTopic {
+    AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false }
+}
+
+fn accepts_topics(view: &Catalog, node: NodeId) -> bool {
+    view.broker(node).is_some_and(Broker::accepts_topics)
+}
+
+/// Returns the name by which a filter selects a topic: for a companion, that of its `group`.
+fn listed_as<'a>(name: &'a TopicName, group: &'a TopicName) -> &'a TopicName {
+    if is_companion_topic(name) { group } else { name }
+}
+
+/// Returns the topic that `planned` moves, unless it was deleted or has changed its owner.
+pub fn unmoved<'a>(view: &'a Catalog, planned: &AssignTopic) -> Option<(&'a TopicName, &'a Topic)> {
+    view.topic_by_id(planned.topic).filter(|(_, topic)| topic.epoch == planned.epoch)
+}
+
+/// Chooses a target for each placement group of `broker` that has a selected member. Returns `None`
+/// if there is such a group and no other broker accepts topics.
+pub fn plan(
+    view: &Catalog,
+    broker: NodeId,
+    is_selected: impl Fn(&TopicName, &Topic) -> bool,
+) -> Option<Vec<AssignTopic>> {
+    struct Member<'a> {
+        group: TopicName,
+        name: &'a TopicName,
+        topic: &'a Topic,
+    }
+    let mut owned: Vec<_> = view
+        .topics_owned_by(broker)
+        .map(|(name, topic)| Member { group: view.placement_group(name), name, topic })
+        .collect();
+    owned.sort_by(|a, b| (&a.group, a.name).cmp(&(&b.group, b.name)));
+    let mut moves = Vec::new();
+    let mut unassigned = Vec::new();
+    for members in owned.chunk_by(|a, b| a.group == b.group) {
+        let selects =
+            |member: &Member<'_>| is_selected(listed_as(member.name, &member.group), member.topic);
+        if !members.iter().any(selects) {
+            continue;
+        }
+        // Another target would discard what has been copied.
+        let mut targets = members.iter().filter_map(|member| member.topic.moving_to);
+        match targets.find(|to| accepts_topics(view, *to)) {
+            Some(to) => moves.extend(members.iter().map(|member| assign(member.topic, to))),
+            None => unassigned.extend(members),
+        }
+    }
+    let targets = view.choose_successors(broker, unassigned.iter().map(|member| member.name))?;
+    moves.extend(unassigned.iter().zip(targets).map(|(member, to)| assign(member.topic, to)));
+    Some(moves)
+}
+
+/// Returns the assignments that cancel the moves of the selected topics to `broker`.
+pub fn refuse_arrivals(
+    view: &Catalog,
+    broker: NodeId,
+    is_selected: impl Fn(&TopicName) -> bool,
+) -> Vec<AssignTopic> {
+    view.topics_arriving(broker)
+        .filter(|(name, _)| is_selected(listed_as(name, &view.placement_group(name))))
+        .map(|(_, topic)| assign(topic, topic.owner))
+        .collect()
+}
+
+/// Returns the catalog changes that request `moves`, each for a bounded number of topics.
+pub fn changes(view: &Catalog, moves: &[AssignTopic]) -> Vec<Change> {
+    if !view.moves_groups() {
+        return moves.iter().copied().map(Change::from).collect();
+    }
+    let mut changes = Vec::new();
+    let mut batch = Vec::new();
+    let mut topics = 0;
+    let mut units = BTreeSet::new();
+    for planned in moves {
+        let unit = view.move_unit(planned.topic);
+        if !unit.first().is_some_and(|(_, first)| units.insert(first.id)) {
+            continue;
+        }
+        if topics + unit.len() > OWNER_CHANGES_MAX && !batch.is_empty() {
+            changes.push(AssignTopics { moves: std::mem::take(&mut batch) }.into());
+            topics = 0;
+        }
+        topics += unit.len();
+        batch.push(*planned);
+    }
+    if !batch.is_empty() {
+        changes.push(AssignTopics { moves: batch }.into());
+    }
+    changes
+}
+
+/// A unit whose move has been requested.
+#[derive(Debug)]
+struct RunningMove {
+    request: AssignTopic,
+    topics: usize,
+    since: Duration,
+}
+
+impl RunningMove {
+    fn is_pending(&self, view: &Catalog) -> bool {
+        unmoved(view, &self.request).is_some_and(|(_, topic)| topic.moving_to.is_some())
+    }
+}
+
+/// Requests the moves of a plan at a pace, each once, and follows them until they end.
+#[derive(Debug)]
+pub struct MoveQueue {
+    pace: Pace,
+    /// The number of topics that may move at the same time.
+    window: usize,
+    waiting: VecDeque<AssignTopic>,
+    running: Vec<RunningMove>,
+}
+
+impl MoveQueue {
+    pub fn new(moves: &[AssignTopic], pace: Pace) -> MoveQueue {
+        let window = match pace {
+            Pace::Fixed(topics) => topics.clamp(1, FIXED_MOVES_MAX),
+            Pace::Growing => 1,
+            Pace::AllAtOnce => usize::MAX,
+        };
+        MoveQueue { pace, window, waiting: moves.iter().copied().collect(), running: Vec::new() }
+    }
+
+    /// Returns whether every move has finished, or was refused or cancelled.
+    pub fn is_done(&self) -> bool {
+        self.waiting.is_empty() && self.running.is_empty()
+    }
+
+    /// Returns the moves to request now. `view` must show the outcome of all earlier requests, and
+    /// `now` is the time since any fixed moment.
+    pub fn advance(&mut self, view: &Catalog, now: Duration) -> Vec<AssignTopic> {
+        if self.waiting.is_empty() {
+            // Only the end matters now, so one pending move is enough to look at.
+            while self.running.pop_if(|last| !last.is_pending(view)).is_some() {}
+            return Vec::new();
+        }
+        self.remove_ended(view, now);
+        let window = match self.window {
+            window if !view.moves_groups() => window.min(SINGLE_MOVES_MAX),
+            // The owner's batches set the pace from here on.
+            OWNER_CHANGES_MAX.. => usize::MAX,
+            window => window,
+        };
+        let mut moving: usize = self.running.iter().map(|running| running.topics).sum();
+        let mut requests = Vec::new();
+        while let Some(&request) = self.waiting.front() {
+            if unmoved(view, &request).is_none() || !accepts_topics(view, request.to) {
+                self.waiting.pop_front();
+                continue;
+            }
+            let unit = view.move_unit(request.topic);
+            if moving > 0 && moving + unit.len() > window {
+                break;
+            }
+            let is_member =
+                |next: &mut AssignTopic| unit.iter().any(|(_, member)| member.id == next.topic);
+            self.waiting.pop_front();
+            while self.waiting.pop_front_if(is_member).is_some() {}
+            moving += unit.len();
+            self.running.push(RunningMove { request, topics: unit.len(), since: now });
+            requests.push(request);
+        }
+        requests
+    }
+
+    fn remove_ended(&mut self, view: &Catalog, now: Duration) {
+        for ended in self.running.extract_if(.., |running| !running.is_pending(view)) {
+            let has_moved = unmoved(view, &ended.request).is_none();
+            if self.pace == Pace::Growing && has_moved && now <= ended.since + QUICK_MOVE {
+                self.window += GROWTH * ended.topics;
+            }
+        }
+    }
+}
