@@ -23,6 +23,10 @@ pub enum Bug {
     GivesUpRelease,
     /// The owner keeps serving a topic while it sends the last part.
     MovesWhileServing,
+    /// The same, but only for the companions and dead letters of a queue.
+    StopsOnlyQueue,
+    /// The owner releases a queue without the rest of its group.
+    ReleasesOnlyQueue,
     /// The target of a move confirms parts before it has uploaded them.
     ConfirmsPartsBeforeUpload,
     /// A starting broker does not compare its disk with remote storage.
@@ -66,7 +70,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Bug; 30] = [
+    pub const ALL: [Bug; 32] = [
         Bug::RegistersBeforeBeginning,
         Bug::NeverRegisters,
         Bug::KeepsLostTopics,
@@ -77,6 +81,8 @@ impl Bug {
         Bug::ReleasesAnyMove,
         Bug::GivesUpRelease,
         Bug::MovesWhileServing,
+        Bug::StopsOnlyQueue,
+        Bug::ReleasesOnlyQueue,
         Bug::ConfirmsPartsBeforeUpload,
         Bug::TrustsDisk,
         Bug::IgnoresRecordedEnd,

@@ -2,6 +2,7 @@
 //! majority of its voters can reach each other, and a record of when each member was last heard.
 
 use super::broker::Broker;
+use super::groups;
 use super::world::{Machine, World};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
@@ -130,6 +131,7 @@ pub(super) fn commit(
         world.note("commit", format_args!("{cluster}/{node}: {change:?} -> {outcome:?}"));
     }
     if outcome.is_ok() {
+        groups::check_change(world, &command.change, &clusters[cluster].catalog(), &next);
         clusters[cluster].history.push(Rc::new(next));
     }
     outcome

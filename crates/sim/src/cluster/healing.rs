@@ -6,7 +6,7 @@ use super::consensus::current_catalog;
 use super::disk::has_message;
 use super::machines::{self, members};
 use super::world::{Machine, SHARED_STORE, World};
-use super::{health, ledger, workload};
+use super::{groups, health, ledger, workload};
 use danube_catalog::BrokerState;
 use danube_catalog::change::{RemoveBroker, SetBrokerState};
 use danube_core::NodeId;
@@ -102,6 +102,7 @@ fn is_settled(world: &World) -> bool {
         && members(world).iter().all(|machine| has_intact_log(world, machine))
         && catalog.topics().all(|(_, topic)| is_served(topic.clone()))
         && catalog.brokers().all(|(_, broker)| broker.unreplicated_suffixes.is_empty())
+        && !groups::is_reunion_due(&catalog)
 }
 
 async fn intervene(world: &Rc<World>) {

@@ -15,6 +15,7 @@ mod bug;
 mod consensus;
 mod damage;
 mod disk;
+mod groups;
 mod healing;
 mod health;
 mod ledger;

@@ -5,7 +5,7 @@ use super::disk::Disk;
 use super::machines::{self, add_broker, members};
 use super::remote::Store;
 use super::world::{Machine, SHARED_STORE, World};
-use super::{broker, damage, healing, health, ledger, workload};
+use super::{broker, damage, groups, healing, health, ledger, workload};
 use danube_catalog::change::{AssignTopic, ConfigureStorage, LoseBroker, SetBrokerState};
 use danube_catalog::{BrokerState, Catalog, Storage, StorageMode};
 use danube_core::NodeId;
@@ -28,6 +28,7 @@ enum Action {
     StallDisk,
     ChangeAddress,
     CreateTopic,
+    CreateCompanion,
     MoveTopic,
     Drain,
     PutSnapshotBack,
@@ -67,7 +68,7 @@ impl Action {
 
 /// The actions with their weights. Each history uses about half of them, so that rare combinations
 /// are not drowned by the rest.
-const ACTIONS: [(Action, usize); 25] = [
+const ACTIONS: [(Action, usize); 26] = [
     (Action::Crash, 6),
     (Action::CrashAll, 1),
     (Action::Pause, 4),
@@ -80,6 +81,7 @@ const ACTIONS: [(Action, usize); 25] = [
     (Action::StallDisk, 1),
     (Action::ChangeAddress, 1),
     (Action::CreateTopic, 2),
+    (Action::CreateCompanion, 3),
     (Action::MoveTopic, 10),
     (Action::Drain, 2),
     (Action::PutSnapshotBack, 4),
@@ -111,8 +113,13 @@ pub(super) async fn run(world: Rc<World>) {
     world.spawn(workload::produce(world.clone(), end));
     world.ambushes_until.set(if world.one_in(3) { end - 8_000 } else { 0 });
     world.spawn(health::watch(world.clone()));
+    if world.begins_at_old_level && !world.one_in(4) {
+        world.spawn(groups::finalize_upgrade(world.clone(), world.below(FAULT_PHASE_MS * 2 / 3)));
+    }
     let actions = choose_actions(&world);
-    if actions.contains(&Action::PutRemoteLogBack) && world.one_in(2) {
+    // At the old level, the catalog cannot refuse a claim for a record that the successor lacks.
+    let may_outrun_successor = !world.begins_at_old_level && world.one_in(2);
+    if actions.contains(&Action::PutRemoteLogBack) && may_outrun_successor {
         world.rollbacks_until.set(end);
     }
     let gap = world.pick(&[700, 3_000, 3_000, 9_000, 30_000]).expect("there are gaps");
@@ -201,6 +208,7 @@ impl Operator {
                 machine.crash(world.now());
             }
             Action::CreateTopic if has_leader(world) => workload::create_topic(world, cluster),
+            Action::CreateCompanion => groups::create_companion(world),
             Action::MoveTopic => self.move_topic(node),
             Action::Drain => self.drain(node, until),
             Action::PutSnapshotBack => self.put_snapshot_back(machine),
@@ -238,7 +246,9 @@ impl Operator {
         let Some((name, _)) = self.world.pick(&topics) else { return };
         if catalog.broker(to).is_some_and(|broker| broker.accepts_topics()) {
             let group = topics.iter().filter(|(other, _)| catalog.moves_with(name, other));
-            for (_, topic) in group {
+            // An interrupted command splits a group at the old level.
+            let count = if self.world.one_in(3) { 1 } else { topics.len() };
+            for (_, topic) in group.take(count) {
                 let assign =
                     AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false };
                 machines::administer(&self.world, assign);

@@ -8,18 +8,19 @@ use super::world::World;
 use danube_catalog::TopicOverrides;
 use danube_catalog::change::{ConfigureTopic, CreateTopic};
 use danube_core::intent::Persistence;
-use danube_core::{Delivery, NodeId, TopicName};
+use danube_core::{Delivery, Intent, NodeId, TopicName};
 use danube_protocol::admission::UPLOAD_LAG_MAX;
 use std::rc::Rc;
 
-/// Creates a topic in `cluster` with a random persistence level.
+/// Creates a topic in `cluster` with a random persistence level. A task queue comes with its
+/// dead-letter topic.
 pub(super) fn create_topic(world: &World, cluster: usize) {
     let name = TopicName::parse(&format!("/default/t{}", world.new_id())).expect("a valid name");
     let levels = [Persistence::Tier, Persistence::Tier, Persistence::WalShipped, Persistence::Wal];
     let create = CreateTopic {
         name: name.clone(),
         partitions: world.one_in(5).then_some(2),
-        intent: None,
+        intent: world.one_in(3).then_some(Intent::TaskQueue),
         delivery: Delivery::Reliable,
         schema_subject: None,
         dead_letter_topic: None,

@@ -75,6 +75,8 @@ pub(super) struct World {
     pub scheduler: Scheduler,
     /// Whether the object store stands for replicas, which get a chunk during its local sync.
     pub has_replicas: bool,
+    /// Whether a cluster begins at the last format level that moves topics one by one.
+    pub begins_at_old_level: bool,
     pub machines: RefCell<Vec<Rc<Machine>>>,
     pub clusters: RefCell<Vec<Cluster>>,
     pub stores: RefCell<Vec<Store>>,
@@ -105,6 +107,7 @@ impl World {
         Rc::new(World {
             scheduler: Scheduler::new(),
             has_replicas: seed.is_multiple_of(3),
+            begins_at_old_level: seed % 5 == 4,
             machines: RefCell::default(),
             clusters: RefCell::default(),
             stores: RefCell::new(vec![Store::default()]),

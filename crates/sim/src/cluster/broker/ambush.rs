@@ -2,9 +2,10 @@
 
 use super::{Broker, serving};
 use crate::cluster::consensus::commit;
-use crate::cluster::damage;
-use danube_catalog::change::{AssignTopic, Change, LoseBroker, RecordLogEnd, ReleaseTopic};
-use danube_core::NodeId;
+use crate::cluster::{damage, groups, workload};
+use danube_catalog::change::{AssignTopic, Change, LoseBroker, RecordLogEnd};
+use danube_core::{NodeId, TopicId};
+use danube_protocol::outgoing::MovingGroup;
 use std::rc::Rc;
 
 impl Broker {
@@ -83,21 +84,41 @@ impl Broker {
         }
     }
 
+    /// May give a queue that is changing its owner a companion, to which that owner writes at once.
+    pub(super) fn ambush_group(&self, queue: TopicId, owner: NodeId) {
+        let world = &self.world;
+        let Some(owner) = serving(world, self.cluster, owner) else { return };
+        if !world.one_in(2) || !self.is_ambushed() {
+            return;
+        }
+        let create = groups::new_companion(world, queue);
+        owner.clone().spawn(async move {
+            let _ = owner.commit(create).await;
+            for (kind, _) in owner.view().companions(queue) {
+                owner.spawn(workload::publish(owner.clone(), kind.topic(queue)));
+            }
+        });
+    }
+
     /// May make a release time out and land late, after its move was cancelled and scheduled again.
     /// Returns whether it did.
-    pub(super) fn ambush_release(self: &Rc<Self>, release: ReleaseTopic) -> bool {
-        let Some(target) = release.to.filter(|_| self.is_ambushed()) else { return false };
+    pub(super) fn ambush_release(self: &Rc<Self>, group: &MovingGroup, release: Change) -> bool {
+        if !self.is_ambushed() {
+            return false;
+        }
+        let target = group.to;
+        let topic = group.id();
+        let epoch = group.members[0].epoch;
         let broker = self.clone();
         self.world.spawn(async move {
             let world = &broker.world;
-            let ReleaseTopic { topic, epoch, .. } = release;
             let steps = if world.one_in(2) { &[broker.node, target][..] } else { &[] };
             for to in steps {
                 world.sleep(world.below(2_000)).await;
                 broker.interfere(AssignTopic { topic, epoch, to: *to, is_free: false });
             }
             let delay = world.below(400);
-            broker.commit_late(release.into(), delay).await;
+            broker.commit_late(release, delay).await;
         });
         true
     }

@@ -14,7 +14,7 @@ use danube_protocol::takeover::{Assignment, Effect, Event, FailoverTopic, Restor
 use std::rc::Rc;
 
 const RETRY_DELAY_MS: u64 = 1_000;
-const JOURNAL_FILE_BYTES: u64 = 64 << 20;
+pub(super) const JOURNAL_FILE_BYTES: u64 = 64 << 20;
 
 impl Broker {
     pub(super) async fn take_over_topics(self: Rc<Self>) {
@@ -54,8 +54,12 @@ impl Broker {
                 Effect::Seal | Effect::Adopt(_) => {
                     unreachable!("the simulated log has no segments")
                 }
-                Effect::Copy(group) => {
-                    Event::Copied(group, self.copy(&assignment.groups[group], &frames).await)
+                Effect::Copy(groups) => {
+                    let mut copied = Vec::new();
+                    for group in groups {
+                        copied.push((group, self.copy(&assignment.groups[group], &frames).await));
+                    }
+                    Event::Copied(copied)
                 }
                 Effect::Upload => {
                     let is_uploaded = self.world.has(Bug::ClaimsBeforeUpload)
@@ -119,6 +123,7 @@ impl Broker {
     }
 
     async fn copy(&self, group: &[FailoverTopic], frames: &[Frame]) -> Result<Vec<Offset>, Fault> {
+        self.ambush_group(group[0].topic.id, group[0].topic.owner);
         let mut ends = Vec::new();
         for FailoverTopic { topic, .. } in group {
             let empty_log = |epoch| self.empty_log(topic.id, epoch);

@@ -47,7 +47,6 @@ pub(super) struct Broker {
     incoming: RefCell<IncomingTopics<TopicLog>>,
     /// When this process wrote each of its frames, by log sequence number.
     written_at: RefCell<BTreeMap<usize, u64>>,
-    move_attempts: Cell<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -56,7 +55,6 @@ struct TopicState {
     deletions: u32,
     writes_pending: u32,
     is_suspended: bool,
-    is_being_sent: bool,
 }
 
 /// A handle to a topic's log. It stops working when the log is deleted or opened at a later epoch.
@@ -106,7 +104,6 @@ impl Broker {
             topics: RefCell::default(),
             incoming: RefCell::new(IncomingTopics::new(node)),
             written_at: RefCell::default(),
-            move_attempts: Cell::new(1),
         }
     }
 

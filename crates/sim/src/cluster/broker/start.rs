@@ -46,6 +46,7 @@ impl Broker {
         self.spawn(self.clone().upload_session());
         self.spawn(self.clone().detect_failures());
         self.spawn(self.clone().evacuate());
+        self.spawn(self.clone().reunite_groups());
         self.spawn(self.clone().record_log_end(self.log_end() as u64));
         self.spawn(self.clone().record_confirmed_end());
         self.spawn(self.clone().take_over_topics());
