@@ -52,6 +52,23 @@ class Depth(BrokerCase):
     def attention(self) -> list[str]:
         return [item["why"] for item in self.broker.ctl_json("overview")["attention"] if item["topic"] == self.topic]
 
+    def test_many_delayed_tasks_are_cancelled_with_their_root_after_a_restart(self) -> None:
+        def finish_new_task() -> None:
+            self.submit(1)
+            self.api.settle(ack=[message["receipt"] for message in self.api.pull_all(self.topic, 1)])
+
+        self.submit(1, deliver_at_ms=now_ms() + WEEK_MS)
+        root = f"{self.topic}@0"
+        # Enough for the restarted subscription to pass over some without reading them.
+        for _ in range(9):
+            self.submit(1000, deliver_at_ms=now_ms() + WEEK_MS, root_msg_id=root)
+        finish_new_task()
+        self.broker.restart()
+        finish_new_task()
+        assert_becomes(self.counts, {"delayed": 9001})
+        self.api.call(f"/tasks{root}:cancel")
+        wait_until(lambda: self.figures()["backlog"] == 0, "the tasks have ended")
+
     def test_a_queue_that_never_had_a_worker(self) -> None:
         self.submit(50, deliver_at_ms=now_ms() + WEEK_MS)
         self.assert_everywhere("", delayed=50)

@@ -72,15 +72,39 @@ impl ChunkSummary<Offset, Entry> for Summary {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Sizes {
+    all: usize,
+    with_values: usize,
+}
+
+impl Sizes {
+    fn add(&mut self, state: &SavedTaskState) {
+        self.all += state.bytes();
+        self.with_values += value_bytes(state);
+    }
+
+    fn subtract(&mut self, state: &SavedTaskState) {
+        self.all -= state.bytes();
+        self.with_values -= value_bytes(state);
+    }
+}
+
+fn value_bytes(state: &SavedTaskState) -> usize {
+    let has_answer = state.answer.as_ref().is_some_and(|answer| !answer.is_empty());
+    if has_answer || !state.checkpoint.is_empty() { state.bytes() } else { 0 }
+}
+
 /// Maps unfinished tasks to their [`SavedTaskState`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedTasks {
     entries: ChunkMap<Offset, Entry, Summary>,
-    bytes: usize,
+    sizes: Sizes,
 }
 
 impl SavedTasks {
-    pub(super) const EMPTY: SavedTasks = SavedTasks { entries: ChunkMap::new(), bytes: 0 };
+    pub(super) const EMPTY: SavedTasks =
+        SavedTasks { entries: ChunkMap::new(), sizes: Sizes { all: 0, with_values: 0 } };
 
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -92,7 +116,12 @@ impl SavedTasks {
 
     /// Returns their approximate size in the journal.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.sizes.all
+    }
+
+    /// Like [`bytes`](Self::bytes), for the tasks that have a checkpoint or an answer.
+    pub fn value_bytes(&self) -> usize {
+        self.sizes.with_values
     }
 
     #[inline]
@@ -149,9 +178,9 @@ impl SavedTasks {
         if let Some(park) = &mut state.parked {
             self.share_reason(task, park);
         }
-        self.bytes += state.bytes();
+        self.sizes.add(&state);
         if let Some(replaced) = self.entries.insert(task, Entry::pack(state)) {
-            self.bytes -= replaced.unpack().bytes();
+            self.sizes.subtract(&replaced.unpack());
         }
     }
 
@@ -167,6 +196,6 @@ impl SavedTasks {
 
     #[inline]
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
-        self.entries.remove_range(first, end, |entry| self.bytes -= entry.unpack().bytes());
+        self.entries.remove_range(first, end, |entry| self.sizes.subtract(&entry.unpack()));
     }
 }

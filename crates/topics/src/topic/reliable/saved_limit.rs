@@ -1,4 +1,4 @@
-//! The limit on the saved state of a partition's tasks, which depends on the format level.
+//! The limits on the saved state of a partition's tasks.
 
 use crate::topic::TopicDeps;
 use danube_catalog::WORKFLOWS_LEVEL;
@@ -10,6 +10,21 @@ use danube_core::{Fault, TopicName};
 const SAVED_BYTES_MAX: usize = 512 << 20;
 /// The same while a broker of an earlier release may get that state, in one journal frame.
 const UNFINALIZED_SAVED_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of the saved state of those tasks that have a checkpoint or an answer, in bytes.
+const VALUE_BYTES_MAX: usize = 16 << 20;
+
+/// Fails if the checkpoints and answers of a partition's tasks may not grow to `bytes`.
+pub(super) fn check_value_bytes(topic: &TopicName, bytes: usize) -> Result<(), Fault> {
+    if bytes <= VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Fault::exhausted(format!(
+        "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of checkpoints and \
+         answers; make them smaller, use steps and signals instead, or resume or cancel parked \
+         tasks",
+        VALUE_BYTES_MAX >> 20
+    )))
+}
 
 fn allows_large_state(deps: &TopicDeps) -> bool {
     deps.catalog.view().accepts_level(WORKFLOWS_LEVEL)
@@ -40,8 +55,8 @@ fn check(topic: &TopicName, bytes: usize, allows_large_state: bool) -> Result<()
     }
     Err(Fault::exhausted(format!(
         "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of saved state, \
-         in which a waiting task takes about 240 bytes besides its checkpoint and answer; \
-         {way_to_more}, let tasks finish or cancel them, or store large checkpoints elsewhere",
+         in which a waiting task takes about 240 bytes; {way_to_more}, or let tasks finish or \
+         cancel them",
         bytes_max >> 20
     )))
 }

@@ -6,9 +6,10 @@ use super::super::kept_memory::{delayed_bytes, name_bytes, progress_bytes};
 use super::super::message::Reply;
 use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
+use super::ReliableTopic;
+use super::saved_limit::{check_saved_bytes, check_value_bytes};
 use super::subscription::ReliableSubscription;
 use super::watchers::WakeOn;
-use super::{ReliableTopic, check_saved_bytes};
 use crate::Few;
 use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
@@ -343,6 +344,7 @@ impl ReliableTopic {
     ) -> Result<(), Fault> {
         let topic = &self.topic.name;
         let mut added_bytes = 0;
+        let mut added_value_bytes = 0;
         for settlement in settlements {
             let (bytes, status_text) = match &settlement.disposition {
                 ClientDisposition::Report(report) => {
@@ -369,7 +371,7 @@ impl ReliableTopic {
                 .get(subscription)
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
             let empty = SavedTaskState::default().bytes();
-            added_bytes += match (
+            let growth = match (
                 &settlement.disposition,
                 sub.engine.progress().tasks().saved.get(&settlement.first),
             ) {
@@ -389,6 +391,16 @@ impl ReliableTopic {
                 }
                 _ => empty + len + status_text.map_or(0, str::len),
             };
+            added_bytes += growth;
+            // A wait for the step log stores no default answer.
+            if len > 0 && !settlement.uses_logs() {
+                added_value_bytes += growth;
+            }
+        }
+        if added_value_bytes > 0 {
+            let subscriptions = self.subscriptions.all().iter();
+            let used = subscriptions.map(|sub| sub.engine.progress().tasks().saved.value_bytes());
+            check_value_bytes(topic, used.sum::<usize>() + added_value_bytes)?;
         }
         if added_bytes > 0 { self.check_saved_room(0, added_bytes) } else { Ok(()) }
     }

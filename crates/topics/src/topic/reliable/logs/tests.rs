@@ -16,7 +16,7 @@ use danube_broker_node::CatalogClient;
 use danube_catalog::Companion;
 use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{LogKind, PendingSpawn, SpawnId};
-use danube_core::delivery::{ProgressRecord, PullDemand, TaskPhase};
+use danube_core::delivery::{ProgressRecord, PullDemand, TaskHeartbeat, TaskPhase};
 use danube_core::task::attribute;
 use danube_core::{
     Delivery, Fault, FaultKind, Incarnation, Intent, Offset, ProducerId, SubscriptionName,
@@ -328,6 +328,33 @@ async fn entries_are_atomic_with_their_ack_and_outlast_their_task() {
     assert_eq!(Vec::from_iter(chunks), ["0", "1"]);
     assert_eq!(broker.signal(0, "go").await, Err(FaultKind::Precondition));
     assert_eq!(broker.signal(2, "go").await, Err(FaultKind::NotFound));
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn saved_state_is_bounded_and_room_comes_back() {
+    const REPORTS_MAX: usize = (512 << 20) / ((64 << 10) + 64);
+    let broker = Broker::with_tasks(2).await;
+    let running = broker.pull().await;
+    let finished = broker.pull().await;
+    assert_eq!(broker.settle(&finished, vec![ClientDisposition::Ack]).await, ["ok"]);
+    let status = Arc::<str>::from("s".repeat(64 << 10));
+    let save = |task| {
+        let status = Some(Arc::clone(&status));
+        let report = TaskHeartbeat { by_ms: 0, checkpoint: None, status };
+        of(task, ClientDisposition::Report(Box::new(report)))
+    };
+    // Stale reports need room like any others, and store nothing.
+    let fill = |count| Vec::from_iter((0..count).map(|_| save(&finished)));
+    broker.try_settle(vec![save(&running)]).await.unwrap();
+    let refusal = broker.try_settle(fill(REPORTS_MAX)).await.map(drop).unwrap_err();
+    assert!(refusal.message.contains("512 MiB"), "{refusal}");
+
+    let mut replacing = fill(REPORTS_MAX - 1);
+    replacing.push(save(&running));
+    broker.try_settle(replacing).await.unwrap();
+    assert_eq!(broker.settle(&running, vec![ClientDisposition::Ack]).await, ["ok"]);
+    broker.try_settle(fill(REPORTS_MAX)).await.unwrap();
     broker.topics.stop_all().await;
 }
 
