@@ -237,7 +237,10 @@ impl ReconcilePass<'_> {
             topics.configure_log(view, name, topic);
             return true;
         }
-        if topics.is_uninitialized_branch(topic) || topics.dormant_count(topic.id) > 0 {
+        // Retention begins with the log's subscriptions, and must not while the log is filled.
+        let is_incomplete =
+            topics.is_uninitialized_branch(topic) || view.check_not_restoring(name).is_err();
+        if is_incomplete || topics.dormant_count(topic.id) > 0 {
             return false;
         }
         if log.is_recorded() {
