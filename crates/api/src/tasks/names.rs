@@ -54,6 +54,9 @@ pub(crate) async fn look_up(
 ) -> Result<NameState, Fault> {
     let queue = deps.topics.get(partition).await?;
     for _ in 0..LOOKUPS_MAX {
+        // Strictly before the history is read. An end that expires just then would free the name,
+        // and the next lookup would find it taken again, by the later end that the sweep has noted.
+        let as_of = WallMs(Clock::wall().0.saturating_sub(1));
         let Some(entry) = queue.name_entry(name) else {
             return Ok(NameState { latest: None, holder: None });
         };
@@ -83,7 +86,7 @@ pub(crate) async fn look_up(
             if queue.name_entry(name).is_none_or(|entry| entry.task != task) {
                 continue;
             }
-            holder = holder.filter(|_| is_kept(deps, partition, entry, found.tasks.first()));
+            holder = holder.filter(|_| is_kept(deps, partition, entry, found.tasks.first(), as_of));
         }
         return Ok(NameState { latest: Some(task), holder });
     }
@@ -91,13 +94,19 @@ pub(crate) async fn look_up(
 }
 
 /// Returns whether the finished task of `entry` still has its name.
-fn is_kept(deps: &TaskDeps, partition: &TopicName, entry: NameEntry, row: Option<&Task>) -> bool {
+fn is_kept(
+    deps: &TaskDeps,
+    partition: &TopicName,
+    entry: NameEntry,
+    row: Option<&Task>,
+    as_of: WallMs,
+) -> bool {
     let view = deps.catalog.view();
     let policy = view.topic(partition).map(|topic| QueuePolicy::parse(&topic.overrides.queue));
     let kept_ms = finished_kept_ms(&policy.and_then(Result::ok).unwrap_or_default());
     let recorded_end = row.map(|row| WallMs(row.since)).filter(|at| at.0 > 0);
     let entry = NameEntry { ended_at: recorded_end.or(entry.ended_at), ..entry };
-    entry.aged(true, Clock::wall(), kept_ms).is_some()
+    entry.aged(true, as_of, kept_ms).is_some()
 }
 
 /// Returns the task that has a name, if any does. Call it at the owner of the name's `partition`.
