@@ -14,7 +14,7 @@ use danube_catalog::change::{AssignTopic, Change, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::Meta;
-use danube_protocol::drain::{self, MoveQueue, unmoved};
+use danube_protocol::drain::{self, PacedMoves, unmoved};
 use danube_store::Store;
 use futures::StreamExt;
 use std::sync::Arc;
@@ -111,17 +111,16 @@ pub async fn move_topics(
     wait_limit: Duration,
 ) -> Vec<TopicName> {
     if !wait_limit.is_zero() {
-        let _ = timeout(wait_limit, drive(catalog, MoveQueue::new(moves, pace))).await;
+        let _ = timeout(wait_limit, drive(catalog, PacedMoves::new(moves, pace))).await;
     }
     let view = catalog.view();
     moves.iter().filter_map(|planned| Some(unmoved(&view, planned)?.0.clone())).collect()
 }
 
-async fn drive(catalog: &CatalogClient, mut queue: MoveQueue) {
-    let started = Instant::now();
+async fn drive(catalog: &CatalogClient, mut queue: PacedMoves) {
     let mut revisions = catalog.watch();
     loop {
-        let moves = queue.advance(&catalog.view(), started.elapsed());
+        let moves = queue.advance(&catalog.view());
         if !moves.is_empty() {
             request(catalog, &moves).await;
         } else if queue.is_done() || revisions.changed().await.is_err() {

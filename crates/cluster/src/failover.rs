@@ -3,11 +3,14 @@
 //! were never uploaded.
 
 pub(crate) mod branches;
+mod copy;
 
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
-use crate::transfer::{Transfers, read_frames, read_state};
+use crate::transfer::Transfers;
+use crate::transfer::frames::measure;
 use bytes::Bytes;
+use copy::{TopicCopy, copy_batch};
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::fault_points;
@@ -15,23 +18,23 @@ use danube_broker_node::storage;
 use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::change::TakeOver;
 use danube_catalog::{Catalog, LostOffsets};
-use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId, WalSyncMode};
+use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
 use danube_protocol::claim::recoveries;
 use danube_protocol::takeover::{
-    self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
+    self, Assignment, Effect, Event, FailoverTopic, Takeover, not_uploading,
 };
 use danube_store::disk::ScratchDisk;
 use danube_store::doctor::LostRange;
-use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
+use danube_store::{Store, StoreOptions, TopicLog};
 use danube_tier::{RestoreError, RestoreMode, SegmentAdoption, TieredDisk};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -50,10 +53,9 @@ pub struct Failovers {
     pub stopping: CancellationToken,
 }
 
-/// Memory budget shared by all concurrent topic copies, in bytes.
-const COPIED_BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes read from one topic in a single copy step.
-const PART_BYTES_MAX: usize = 4 << 20;
+/// How long a successor waits for the leader's next step in assigning a dead broker's topics. Those
+/// that are assigned after the fence need another restore.
+const PLANNING_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_LOG: &str = "remote storage has no log of the failed broker";
 const NO_REPLICA: &str = "no reachable broker has a replica of its log";
@@ -107,8 +109,6 @@ struct RestoredLog {
     incomplete_branches: BTreeMap<TopicId, Fault>,
     content: RemoteContent,
     catalog: Option<Catalog>,
-    /// Bytes read from one topic in a single copy step.
-    part_bytes: usize,
     /// Size of the restored journal across all topics, excluding sealed segments.
     journal_bytes: u64,
 }
@@ -141,7 +141,7 @@ impl RestoredLog {
         })?;
         let cluster = failovers.catalog.meta().cluster_name().unwrap_or_default();
         let snapshot = content.catalog_snapshot.take().filter(|_| recoveries(&cluster) > 0);
-        let catalog = snapshot.map(|snapshot| Catalog::decode(&snapshot)).transpose()?;
+        let catalog = snapshot.map(|snapshot| Catalog::decode_outline(&snapshot)).transpose()?;
         let options =
             StoreOptions { background: false, ..StoreOptions::new(dir, failovers.incarnation) };
         let mut journal_bytes = 0;
@@ -158,18 +158,13 @@ impl RestoredLog {
                 Some((pending.topic.id, fault))
             })
             .collect();
-        let part_bytes =
-            PART_BYTES_MAX.min(COPIED_BYTES_MAX / assignment.topics().count().clamp(1, COPIES_MAX));
-        Ok(RestoredLog { log, incomplete_branches, content, catalog, part_bytes, journal_bytes })
+        Ok(RestoredLog { log, incomplete_branches, content, catalog, journal_bytes })
     }
 
     fn describe(&self, failovers: &Failovers, assignment: &Assignment) -> takeover::RestoredLog {
-        let unsealed = |topic| {
+        let size = |topic| {
             let log = self.source_log(topic);
-            log.unsealed_bytes(failovers.transfers.first_needed(&log))
-        };
-        let adoptable = |group: &Vec<FailoverTopic>| -> u64 {
-            group.iter().map(|topic| self.source_log(topic).adoptable_bytes()).sum()
+            measure(&log, failovers.transfers.first_needed(&log))
         };
         takeover::RestoredLog {
             damage: self.content.damage.clone(),
@@ -177,8 +172,7 @@ impl RestoredLog {
             lost: self.content.lost_by_topic(),
             catalog: self.catalog.clone(),
             journal_bytes: self.journal_bytes,
-            unsealed_bytes: assignment.topics().map(unsealed).sum(),
-            adoptable_bytes: assignment.groups.iter().map(adoptable).collect(),
+            sizes: assignment.groups.iter().map(|group| group.iter().map(size).sum()).collect(),
         }
     }
 
@@ -195,28 +189,12 @@ impl RestoredLog {
         logs: &[(TopicLog, TopicLog)],
         adoption: &SegmentAdoption,
     ) -> Result<(), Fault> {
-        let view = failovers.catalog.view();
-        let root = view
-            .storage()
-            .map(|storage| storage::log_location(storage, NodeId::STANDALONE)?.open());
-        let root = root.transpose().map_err(|error| Fault::retry(error.to_string()))?;
-        let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
+        let copier = failovers.transfers.object_copier(owner)?;
         let adopted = failovers.store.adopt_segments(&self.log, logs, |files| {
             tracing::info!(
                 broker = %owner, files = files.len(), "adopted sealed segments of the failed broker"
             );
-            let copied = failovers.stopping.run_until_cancelled(async {
-                if let Some(root) = &root {
-                    return adoption.copy_segments(root, [&former, &own], files).await;
-                }
-                let replicas = failovers.storage.replicas().expect("this is a cluster member");
-                let copy = async |from: &_, to: &_| replicas.copy_from(owner, from, to).await;
-                adoption.copy_segments_with(copy, files).await
-            });
-            Handle::current()
-                .block_on(copied)
-                .ok_or(io::ErrorKind::Interrupted)?
-                .map_err(io::Error::other)
+            failovers.transfers.block_on_copy(adoption.copy_segments(&copier, files))
         });
         adopted.map_err(|error| Fault::retry(error.to_string()))
     }
@@ -234,36 +212,16 @@ impl RestoredLog {
         group.iter().map(prepare).collect()
     }
 
-    /// Copies a topic's subscription state and the messages that are not in adopted segments.
-    /// Returns the topic's end offset.
-    async fn copy(
+    /// Returns the copy of a topic into the local log `to`.
+    fn begin_copy(
         &self,
         failovers: &Failovers,
         pending: &FailoverTopic,
         to: TopicLog,
-    ) -> Result<Offset, Fault> {
-        let topic = &pending.topic;
+    ) -> TopicCopy {
         let from = self.source_log(pending);
-        let mut at = failovers.transfers.first_needed(&from).max(to.bounds().next);
-        let end = from.bounds().next;
-        let mut last = Vec::new();
-        while at < end {
-            let upload_limit = failovers.storage.write_bytes_max().unwrap_or(usize::MAX);
-            let bytes = self.part_bytes.min(upload_limit);
-            let ExportedFrames { frames, next } = read_frames(&from, at, bytes).await?;
-            // Write the last batch together with the topic's state, to save an fsync.
-            if next < end {
-                failovers.transfers.append_frames(&to, frames.into()).await?
-            } else {
-                last = frames
-            }
-            at = next;
-        }
-        self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
-        // That offset already skips whatever the former owner may have acknowledged.
-        let rest = [last, read_state(&from, WalSyncMode::FsyncBatch).await?].concat();
-        failovers.transfers.append_frames(&to, rest.into()).await?;
-        Ok(end)
+        self.log.set_min_offsets([(from.id(), pending.topic.first_offset_after(from.end()))]);
+        TopicCopy::new(failovers, from, to)
     }
 }
 
@@ -297,7 +255,7 @@ impl Attempt {
                 let adopted = self.adopt(&groups).await;
                 Event::Adopted(groups, adopted)
             }
-            Effect::Copy(group) => Event::Copied(group, self.copy(group).await),
+            Effect::Copy(groups) => Event::Copied(self.copy(groups).await),
             Effect::Upload => {
                 fault_points::reach("failover.before_upload").await;
                 let Failovers { store, storage, .. } = &*self.failovers;
@@ -347,20 +305,36 @@ impl Attempt {
             move || restored.adopt_segments(&failovers, owner, &logs, &adoption).map(|()| adoption);
         // Publish a remote checkpoint now, because a later failover starts from this broker's
         // newest one.
-        if blocking(adopt).await??.publish().await { Ok(()) } else { Err(not_uploading()) }
+        blocking(adopt).await??.publish().await.map(drop).ok_or_else(not_uploading)
     }
 
-    async fn copy(&self, index: usize) -> Result<Vec<Offset>, Fault> {
+    async fn copy(&self, groups: Vec<usize>) -> Vec<(usize, Result<Vec<Offset>, Fault>)> {
         fault_points::reach("failover.before_copy").await;
+        let mut copies = Vec::new();
+        let begun: Vec<_> = groups
+            .iter()
+            .map(|index| self.begin_copies(*index).map(|more| copies.extend(more)))
+            .collect();
+        let failures = copy_batch(&self.failovers, copies).await;
+        let end_of = |pending: &FailoverTopic| match failures
+            .as_ref()
+            .map(|failures| failures.get(&pending.topic.id))
+        {
+            Ok(None) => Ok(self.restored().source_log(pending).end()),
+            Ok(Some(fault)) | Err(fault) => Err(fault.clone()),
+        };
+        let ends = |index: usize| self.assignment.groups[index].iter().map(end_of).collect();
+        let groups = groups.into_iter().zip(begun);
+        groups.map(|(index, begun)| (index, begun.and_then(|()| ends(index)))).collect()
+    }
+
+    fn begin_copies(&self, index: usize) -> Result<Vec<TopicCopy>, Fault> {
         let restored = self.restored();
         let group = &self.assignment.groups[index];
         let adopted = self.adopted.lock().remove(&index);
         let logs = adopted.unwrap_or_else(|| restored.prepare_group(&self.failovers, group))?;
-        let mut ends = Vec::new();
-        for (pending, to) in group.iter().zip(logs) {
-            ends.push(restored.copy(&self.failovers, pending, to).await?);
-        }
-        Ok(ends)
+        let pairs = group.iter().zip(logs);
+        Ok(pairs.map(|(pending, to)| restored.begin_copy(&self.failovers, pending, to)).collect())
     }
 
     async fn claim(&self, change: TakeOver, is_retry: bool) -> Result<(), Fault> {
@@ -383,7 +357,8 @@ impl Failovers {
         let _ = blocking(move || std::fs::remove_dir_all(leftover_dir)).await;
         let node = self.catalog.node();
         loop {
-            self.catalog.until(|view| !Assignment::pending(view, node).is_empty()).await;
+            self.catalog.until(|view| view.failovers_to(node).next().is_some()).await;
+            self.until_planned().await;
             let found = Assignment::pending(&self.catalog.view(), node);
             let owners: Vec<NodeId> = found.iter().map(|assignment| assignment.owner).collect();
             let taken: Vec<_> = found.into_iter().map(|found| self.take_over(found)).collect();
@@ -403,6 +378,23 @@ impl Failovers {
                     );
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
+            }
+        }
+    }
+
+    /// Waits while the leader is assigning more topics of a dead broker.
+    async fn until_planned(&self) {
+        let progress =
+            |view: &Catalog| -> u64 { view.brokers().map(|(_, broker)| broker.failovers).sum() };
+        let is_planned = |view: &Catalog| {
+            let mut dead = view.brokers().filter(|(node, _)| view.is_declared_dead(*node));
+            !dead.any(|(node, _)| view.has_topics_awaiting_failover(node))
+        };
+        while !is_planned(&self.catalog.view()) {
+            let before = progress(&self.catalog.view());
+            let next_step = self.catalog.until(|view| progress(view) > before || is_planned(view));
+            if tokio::time::timeout(PLANNING_TIMEOUT, next_step).await.is_err() {
+                return;
             }
         }
     }

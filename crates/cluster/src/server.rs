@@ -18,9 +18,9 @@ use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     BackupProgress, BackupStep, Copies, CopiesStored, Empty, InspectRequest, InspectResponse,
-    LoadReport, LogPart, OffloadedSegments, PartTaken, PartitionCall, PartitionResult,
-    PullerReport, ReportRequest, StorageProbe, StorageProbeResult, StorageReport, Tunnelled,
-    UnusableFolders, WaitForUploadRequest,
+    LoadReport, LogPart, LogParts, OffloadedSegments, PartTaken, PartitionCall, PartitionResult,
+    PartsTaken, PullerReport, ReportRequest, SegmentOffer, SegmentsAdopted, StorageProbe,
+    StorageProbeResult, StorageReport, Tunnelled, UnusableFolders, WaitForUploadRequest,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -58,6 +58,17 @@ impl<S: ProducerService + ConsumerService + Clone> PeerService<S> {
 impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
     async fn take(&self, request: Request<LogPart>) -> Result<Response<PartTaken>, Status> {
         respond(self.transfers.receive_part(request.into_inner()).await)
+    }
+
+    async fn take_many(&self, request: Request<LogParts>) -> Result<Response<PartsTaken>, Status> {
+        respond(self.transfers.receive_parts(request.into_inner()).await)
+    }
+
+    async fn adopt(
+        &self,
+        request: Request<SegmentOffer>,
+    ) -> Result<Response<SegmentsAdopted>, Status> {
+        respond(Arc::clone(&self.transfers).adopt_offered(request.into_inner()).await)
     }
 
     async fn ping(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {

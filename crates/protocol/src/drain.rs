@@ -9,23 +9,16 @@ use danube_catalog::change::{AssignTopic, AssignTopics, Change};
 use danube_catalog::{Broker, Catalog, OWNER_CHANGES_MAX, Topic, is_companion_topic};
 use danube_core::{NodeId, TopicName};
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 
 /// Maximum number of topics that move at once at a [fixed](Pace::Fixed) pace.
 const FIXED_MOVES_MAX: usize = 64;
 /// Maximum number of topics that move at once while each needs catalog changes of its own.
 const SINGLE_MOVES_MAX: usize = 1_024;
-/// A move that finishes within this time lets a [growing](Pace::Growing) pace grow.
-const QUICK_MOVE: Duration = Duration::from_secs(2);
-/// By how many topics the pace grows for each such topic.
-const GROWTH: usize = 31;
 
 /// How many topics move at the same time. A unit is never split to keep within that number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
     Fixed(usize),
-    /// One at first, and more for each that moves quickly.
-    Growing,
     AllAtOnce,
 }
 
@@ -128,7 +121,6 @@ pub fn changes(view: &Catalog, moves: &[AssignTopic]) -> Vec<Change> {
 struct RunningMove {
     request: AssignTopic,
     topics: usize,
-    since: Duration,
 }
 
 impl RunningMove {
@@ -139,22 +131,20 @@ impl RunningMove {
 
 /// Requests the moves of a plan at a pace, each once, and follows them until they end.
 #[derive(Debug)]
-pub struct MoveQueue {
-    pace: Pace,
+pub struct PacedMoves {
     /// The number of topics that may move at the same time.
     window: usize,
     waiting: VecDeque<AssignTopic>,
     running: Vec<RunningMove>,
 }
 
-impl MoveQueue {
-    pub fn new(moves: &[AssignTopic], pace: Pace) -> MoveQueue {
+impl PacedMoves {
+    pub fn new(moves: &[AssignTopic], pace: Pace) -> PacedMoves {
         let window = match pace {
             Pace::Fixed(topics) => topics.clamp(1, FIXED_MOVES_MAX),
-            Pace::Growing => 1,
             Pace::AllAtOnce => usize::MAX,
         };
-        MoveQueue { pace, window, waiting: moves.iter().copied().collect(), running: Vec::new() }
+        PacedMoves { window, waiting: moves.iter().copied().collect(), running: Vec::new() }
     }
 
     /// Returns whether every move has finished, or was refused or cancelled.
@@ -162,21 +152,16 @@ impl MoveQueue {
         self.waiting.is_empty() && self.running.is_empty()
     }
 
-    /// Returns the moves to request now. `view` must show the outcome of all earlier requests, and
-    /// `now` is the time since any fixed moment.
-    pub fn advance(&mut self, view: &Catalog, now: Duration) -> Vec<AssignTopic> {
+    /// Returns the moves to request now. `view` must show the outcome of all earlier requests.
+    pub fn advance(&mut self, view: &Catalog) -> Vec<AssignTopic> {
         if self.waiting.is_empty() {
             // Only the end matters now, so one pending move is enough to look at.
             while self.running.pop_if(|last| !last.is_pending(view)).is_some() {}
             return Vec::new();
         }
-        self.remove_ended(view, now);
-        let window = match self.window {
-            window if !view.moves_groups() => window.min(SINGLE_MOVES_MAX),
-            // The owner's batches set the pace from here on.
-            OWNER_CHANGES_MAX.. => usize::MAX,
-            window => window,
-        };
+        self.running.retain(|running| running.is_pending(view));
+        let window =
+            if view.moves_groups() { self.window } else { self.window.min(SINGLE_MOVES_MAX) };
         let mut moving: usize = self.running.iter().map(|running| running.topics).sum();
         let mut requests = Vec::new();
         while let Some(&request) = self.waiting.front() {
@@ -193,18 +178,9 @@ impl MoveQueue {
             self.waiting.pop_front();
             while self.waiting.pop_front_if(is_member).is_some() {}
             moving += unit.len();
-            self.running.push(RunningMove { request, topics: unit.len(), since: now });
+            self.running.push(RunningMove { request, topics: unit.len() });
             requests.push(request);
         }
         requests
-    }
-
-    fn remove_ended(&mut self, view: &Catalog, now: Duration) {
-        for ended in self.running.extract_if(.., |running| !running.is_pending(view)) {
-            let has_moved = unmoved(view, &ended.request).is_none();
-            if self.pace == Pace::Growing && has_moved && now <= ended.since + QUICK_MOVE {
-                self.window += GROWTH * ended.topics;
-            }
-        }
     }
 }

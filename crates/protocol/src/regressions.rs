@@ -1,6 +1,5 @@
 //! Regression tests for bugs around topic moves that the cluster simulation found.
 
-use crate::outgoing::{self, OutgoingMove};
 use crate::session::affects_topics_of;
 use crate::takeover::{self, Assignment, FailoverTopic, RestoredLog, Takeover};
 use danube_catalog::change::{AssignTopic, Change, Command, CreateTopic, ReleaseTopic};
@@ -32,15 +31,6 @@ fn with_topic() -> Catalog {
 }
 
 #[test]
-fn a_move_to_a_broker_that_is_gone_is_cancelled() {
-    let moving = after(&with_topic(), MOVE);
-    let scheduled = |view| OutgoingMove::scheduled(view, OWNER, TOPIC, Incarnation(1), 1);
-    let first = scheduled(&moving).unwrap().start(true, &moving);
-    let outgoing::Effect::Cancel(cancel) = first else { panic!("the move continues") };
-    assert!(scheduled(&after(&moving, cancel)).is_none());
-}
-
-#[test]
 fn the_target_of_a_move_uploads_the_catalog_before_the_topics_frames() {
     let before = with_topic();
     let moving = after(&before, MOVE);
@@ -57,7 +47,7 @@ fn a_topic_is_not_taken_from_a_log_whose_catalog_has_moved_it_away() {
     let failover = Failover { successor: NodeId(8), attempt: 1, accepts_loss: false };
     let assignment =
         Assignment { owner: OWNER, groups: vec![vec![FailoverTopic { topic, failover }]] };
-    for (stored, expected) in [(&view, vec![takeover::Effect::Copy(0)]), (&moved, vec![])] {
+    for (stored, expected) in [(&view, vec![takeover::Effect::Copy(vec![0])]), (&moved, vec![])] {
         let (mut takeover, _) =
             Takeover::start(&assignment, Incarnation(1), 1 << 20, true, &view).unwrap();
         let log = RestoredLog { catalog: Some(stored.clone()), ..RestoredLog::default() };

@@ -2,8 +2,8 @@
 //!
 //! The successor fences and restores that log, copies the topics (or adopts large sealed segments
 //! without reading them), uploads the result, and then claims the topics in the catalog. Placement
-//! groups are copied concurrently and claimed as they complete, so that a large topic does not
-//! delay the others.
+//! groups are copied in concurrent batches, the smallest first, and claimed as they complete, so
+//! that a large topic does not delay the others.
 //!
 //! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
 //! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
@@ -11,18 +11,16 @@
 //! went back in time. The catalog may show that, and the failover then waits. Otherwise the owner
 //! finds it out when it returns: see [`crate::suffix`].
 
+use crate::adoption::adoption_threshold;
+use crate::batch::{LogSize, Weight, take_batch};
 use danube_catalog::change::{CopiedTopic, TakeOver, UPLOADED_END_LEVEL};
 use danube_catalog::{Catalog, Failover, LostOffsets, Topic};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, Incarnation, NodeId, Offset, TopicId, TopicName};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of placement groups (a topic with its partitions and dead-letter topics) copied
-/// concurrently.
-pub const COPIES_MAX: usize = 256;
-/// Sealed segments are adopted only if they hold at least 1/8 of a journal file of data for the
-/// topics being taken over. Below that, copying the messages is faster.
-const ADOPT_THRESHOLD_DIVISOR: u64 = 8;
+/// Maximum number of batches that are copied concurrently.
+const COPIES_MAX: usize = 8;
 /// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
 /// uploading takes about a third of the time of copying.
 const SEAL_THRESHOLD_DIVISOR: u64 = 3;
@@ -47,14 +45,9 @@ pub struct Assignment {
 impl Assignment {
     /// Returns the failovers that the catalog assigns to `successor`.
     pub fn pending(view: &Catalog, successor: NodeId) -> Vec<Assignment> {
-        if view.brokers().all(|(_, broker)| broker.unreachable_since.is_none()) {
-            return Vec::new();
-        }
         let mut found: BTreeMap<NodeId, BTreeMap<TopicName, Vec<FailoverTopic>>> = BTreeMap::new();
-        for (name, topic) in view.topics() {
-            if let Some(failover) =
-                topic.failover.filter(|failover| failover.successor == successor)
-            {
+        for (name, topic) in view.failovers_to(successor) {
+            if let Some(failover) = topic.failover {
                 let group = found.entry(topic.owner).or_default().entry(view.placement_group(name));
                 group.or_default().push(FailoverTopic { topic: topic.clone(), failover });
             }
@@ -91,10 +84,8 @@ pub struct RestoredLog {
     pub catalog: Option<Catalog>,
     /// Size of the journal across all topics, excluding sealed segments.
     pub journal_bytes: u64,
-    /// Bytes of that journal that the successor needs.
-    pub unsealed_bytes: u64,
-    /// For each group, its bytes in sealed segments.
-    pub adoptable_bytes: Vec<u64>,
+    /// What the successor needs of each group.
+    pub sizes: Vec<LogSize>,
 }
 
 /// What the driver must do. Effects run concurrently, and each one produces an event.
@@ -107,8 +98,8 @@ pub enum Effect {
     Seal,
     /// Adopt the sealed segments of these groups, and upload a checkpoint that lists them.
     Adopt(Vec<usize>),
-    /// Copy the group's state, and its messages that were not adopted.
-    Copy(usize),
+    /// Copy the state of these groups, and their messages that were not adopted.
+    Copy(Vec<usize>),
     /// Wait until this broker's log is uploaded. A later failover reads only that log.
     Upload,
     /// Commit the change of ownership, after a delay if `is_retry`.
@@ -121,8 +112,8 @@ pub enum Event {
     Restored(Result<RestoredLog, Fault>),
     Sealed(Result<RestoredLog, Fault>),
     Adopted(Vec<usize>, Result<(), Fault>),
-    /// A group was copied, with the end offset of each of its topics.
-    Copied(usize, Result<Vec<Offset>, Fault>),
+    /// A batch was copied. Each group comes with the end offsets of its topics.
+    Copied(Vec<(usize, Result<Vec<Offset>, Fault>)>),
     Uploaded(Result<(), Fault>),
     Claimed(Result<(), Fault>),
 }
@@ -137,10 +128,11 @@ pub struct Takeover<'a> {
     /// them.
     log_end: Option<u64>,
     lost: BTreeMap<TopicId, LostOffsets>,
-    to_copy: VecDeque<usize>,
+    sizes: Vec<LogSize>,
+    to_copy: VecDeque<(usize, Weight)>,
     copies_running: usize,
-    /// Topics that were copied while the previous batch was being claimed.
-    copied: Vec<CopiedTopic>,
+    /// Groups that are copied and wait for a claim.
+    copied: VecDeque<Vec<CopiedTopic>>,
     /// The batch that is being uploaded or claimed.
     claiming: Vec<CopiedTopic>,
     failure: Option<Fault>,
@@ -171,9 +163,10 @@ impl<'a> Takeover<'a> {
             journal_file_bytes,
             log_end: None,
             lost: BTreeMap::new(),
+            sizes: Vec::new(),
             to_copy: VecDeque::new(),
             copies_running: 0,
-            copied: Vec::new(),
+            copied: VecDeque::new(),
             claiming: Vec::new(),
             failure: None,
         };
@@ -188,8 +181,11 @@ impl<'a> Takeover<'a> {
             Event::Restored(Ok(log)) | Event::Sealed(Ok(log)) => {
                 effects.extend(self.plan(&log, view))
             }
-            Event::Adopted(groups, Ok(())) => self.to_copy.extend(groups),
-            Event::Copied(group, ends) => self.on_copied(group, ends),
+            Event::Adopted(groups, Ok(())) => self.queue_copies(groups, true),
+            Event::Copied(groups) => {
+                self.copies_running -= 1;
+                groups.into_iter().for_each(|(group, ends)| self.on_copied(group, ends));
+            }
             Event::Uploaded(Ok(())) => effects.push(self.claim(false)),
             // The commit may still take effect, so retry it instead of restarting the copies.
             Event::Claimed(Err(fault)) if fault.kind == FaultKind::Retry => {
@@ -207,14 +203,14 @@ impl<'a> Takeover<'a> {
                 self.failure = Some(fault);
             }
         }
-        while self.copies_running < COPIES_MAX
-            && let Some(group) = self.to_copy.pop_front()
-        {
+        while self.copies_running < COPIES_MAX && !self.to_copy.is_empty() {
             self.copies_running += 1;
-            effects.push(Effect::Copy(group));
+            let batch = take_batch(&mut self.to_copy, |(_, weight)| *weight);
+            effects.push(Effect::Copy(batch.into_iter().map(|(group, _)| group).collect()));
         }
         if self.claiming.is_empty() && !self.copied.is_empty() {
-            self.claiming = std::mem::take(&mut self.copied);
+            let weigh = |group: &Vec<CopiedTopic>| Weight { topics: group.len(), bytes: 0 };
+            self.claiming = take_batch(&mut self.copied, weigh).concat();
             effects.push(if view.has_remote_logs() { Effect::Upload } else { self.claim(false) });
         }
         effects
@@ -229,25 +225,28 @@ impl<'a> Takeover<'a> {
     }
 
     fn adopt_threshold(&self, view: &Catalog) -> Option<u64> {
-        (view.level() >= ADOPTION_LEVEL)
-            .then_some(self.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR)
+        (view.level() >= ADOPTION_LEVEL).then_some(adoption_threshold(self.journal_file_bytes))
     }
 
     fn should_seal(&self, log: &RestoredLog, view: &Catalog) -> bool {
         self.adopt_threshold(view).is_some_and(|threshold| {
-            log.unsealed_bytes >= threshold.max(log.journal_bytes / SEAL_THRESHOLD_DIVISOR)
+            let unsealed: u64 = log.sizes.iter().map(|size| size.unsealed).sum();
+            unsealed >= threshold.max(log.journal_bytes / SEAL_THRESHOLD_DIVISOR)
         })
     }
 
     /// Queues the groups to copy, and returns the adoption of the others.
     fn plan(&mut self, log: &RestoredLog, view: &Catalog) -> Option<Effect> {
-        let adoptable: u64 = log.adoptable_bytes.iter().sum();
+        self.sizes.clone_from(&log.sizes);
+        self.sizes.resize(self.assignment.groups.len(), LogSize::default());
+        let adoptable: u64 = log.sizes.iter().map(|size| size.adoptable).sum();
         let adopts = self.adopt_threshold(view).is_some_and(|threshold| adoptable >= threshold);
         if view.accepts_level(UPLOADED_END_LEVEL) {
             self.log_end = Some(log.end);
             self.lost.clone_from(&log.lost);
         }
         let damage = log.damage.clone().or_else(|| went_back(self.assignment.owner, log, view));
+        let mut to_copy = Vec::new();
         let mut to_adopt = Vec::new();
         for (index, group) in self.assignment.groups.iter().enumerate() {
             let accepts_loss = group.iter().all(|pending| pending.failover.accepts_loss);
@@ -255,28 +254,39 @@ impl<'a> Takeover<'a> {
                 damage.clone().or_else(|| describe_reassigned_topic(group, log.catalog.as_ref()?));
             if let Some(damage) = damage.filter(|_| !accepts_loss) {
                 self.failure = Some(Fault::precondition(damage));
-            } else if adopts && log.adoptable_bytes.get(index).is_some_and(|bytes| *bytes > 0) {
+            } else if adopts && self.sizes[index].adoptable > 0 {
                 to_adopt.push(index);
             } else {
-                self.to_copy.push_back(index);
+                to_copy.push(index);
             }
         }
+        self.queue_copies(to_copy, false);
         (!to_adopt.is_empty()).then_some(Effect::Adopt(to_adopt))
     }
 
-    fn on_copied(&mut self, group: usize, ends: Result<Vec<Offset>, Fault>) {
-        self.copies_running -= 1;
-        let topics = self.assignment.groups[group].iter();
-        match ends {
-            Ok(ends) => self.copied.extend(topics.zip(ends).map(|(pending, end)| CopiedTopic {
-                topic: pending.topic.id,
-                epoch: pending.topic.epoch,
-                attempt: pending.failover.attempt,
-                end,
-                lost: self.lost.get(&pending.topic.id).copied(),
-            })),
-            Err(fault) => self.failure = Some(fault),
+    fn queue_copies(&mut self, groups: Vec<usize>, are_adopted: bool) {
+        for group in groups {
+            let topics = self.assignment.groups[group].len();
+            let bytes = self.sizes[group].to_copy(are_adopted);
+            self.to_copy.push_back((group, Weight { topics, bytes }));
         }
+        self.to_copy.make_contiguous().sort_by_key(|(_, weight)| weight.bytes);
+    }
+
+    fn on_copied(&mut self, group: usize, ends: Result<Vec<Offset>, Fault>) {
+        let ends = match ends {
+            Ok(ends) => ends,
+            Err(fault) => return self.failure = Some(fault),
+        };
+        let topics = self.assignment.groups[group].iter().zip(ends);
+        let copied = topics.map(|(pending, end)| CopiedTopic {
+            topic: pending.topic.id,
+            epoch: pending.topic.epoch,
+            attempt: pending.failover.attempt,
+            end,
+            lost: self.lost.get(&pending.topic.id).copied(),
+        });
+        self.copied.push_back(copied.collect());
     }
 
     fn claim(&self, is_retry: bool) -> Effect {

@@ -1,4 +1,4 @@
-//! Adopts a failed broker's sealed segments into this broker's log without downloading them.
+//! Adopts another broker's sealed segments into this broker's log without downloading them.
 //!
 //! Segments are hard-linked in a shared directory or copied server-side in a bucket; those that the
 //! successor built locally from the end of the failed broker's journal are uploaded. No log
@@ -9,13 +9,16 @@
 //! it.
 
 use crate::monitored::RemoteStoreHealth;
-use crate::objects::segment_path;
+use crate::objects::{
+    ObjectKind, RemoteCheckpoint, decode_object, renumbered_segment_path, segment_path,
+};
 use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc, upload_segment};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
-use danube_store::SnapshotSegment;
 use danube_store::disk::OsDisk;
-use futures::{StreamExt, TryStreamExt};
+use danube_store::{AdoptedSegment, SnapshotSegment};
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use std::pin::pin;
@@ -28,12 +31,51 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot, watch}
 /// Locally built segments uploaded concurrently during adoption.
 const CONCURRENT_UPLOADS: usize = 8;
 
+/// Copies an object from another broker's remote log to this broker's.
+pub type ObjectCopier<'a> =
+    Box<dyn Fn(Path, Path) -> LocalBoxFuture<'a, object_store::Result<()>> + 'a>;
+
+/// Returns a copier from the prefix `former` of `root` to the prefix `own`.
+pub fn copier_within<'a>(root: RemoteStore, former: String, own: String) -> ObjectCopier<'a> {
+    Box::new(move |from, to| {
+        let root = Arc::clone(&root);
+        let from = Path::from(format!("{former}/{from}"));
+        let to = Path::from(format!("{own}/{to}"));
+        async move { root.copy(&from, &to).await }.boxed_local()
+    })
+}
+
+/// A remote checkpoint of a running broker, whose segments the target of a move may adopt.
+pub struct OfferedCheckpoint(RemoteCheckpoint);
+
+impl OfferedCheckpoint {
+    /// Reads the object `name`, as [`SegmentAdoption::publish`] has returned it, from `log`.
+    ///
+    /// # Errors
+    /// Fails if the object cannot be read or is not an intact checkpoint.
+    pub async fn read(log: &RemoteStore, name: &str) -> object_store::Result<OfferedCheckpoint> {
+        let bytes = log.get(&Path::from(name)).await?.bytes().await?;
+        let object = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
+        let checkpoint = object.and_then(|(_, body)| RemoteCheckpoint::decode(&body));
+        checkpoint.map(OfferedCheckpoint).ok_or_else(damaged_checkpoint)
+    }
+
+    /// Returns the checkpoint of the log.
+    pub fn encoded(&self) -> &[u8] {
+        &self.0.checkpoint
+    }
+}
+
+fn damaged_checkpoint() -> object_store::Error {
+    object_store::Error::Generic { store: "checkpoint", source: "it is damaged".into() }
+}
+
 /// Handle for requesting remote checkpoints from a running uploader.
 #[derive(Clone)]
 pub struct RemoteCheckpoints {
     store: RemoteStore,
-    /// Checkpoint requests. Each sender is notified when the checkpoint has been uploaded.
-    requests: mpsc::Sender<oneshot::Sender<()>>,
+    /// Checkpoint requests. Each sender gets the object name of the uploaded checkpoint.
+    requests: mpsc::Sender<oneshot::Sender<Path>>,
     gc_lock: Arc<GcLock>,
     /// How long garbage collection keeps an object that is no longer needed.
     pub(crate) gc_grace: Duration,
@@ -62,7 +104,7 @@ pub struct SegmentAdoption {
 impl RemoteCheckpoints {
     pub(crate) fn new(
         store: RemoteStore,
-        requests: mpsc::Sender<oneshot::Sender<()>>,
+        requests: mpsc::Sender<oneshot::Sender<Path>>,
     ) -> RemoteCheckpoints {
         RemoteCheckpoints {
             store,
@@ -121,36 +163,36 @@ impl RemoteCheckpoints {
 }
 
 impl SegmentAdoption {
-    /// Copies segments from the `former` owner's prefix of `root` to this broker's `own` prefix,
-    /// and writes a local stub for each. Each pair in `files` is a source and its destination.
+    /// Copies the segments `files` of an offered checkpoint, and writes a local stub for each.
+    ///
+    /// # Errors
+    /// Returns the first object store or disk error.
+    pub async fn copy_offered(
+        &self,
+        copy: &ObjectCopier<'_>,
+        offered: &OfferedCheckpoint,
+        files: &[AdoptedSegment],
+    ) -> Result<(), RestoreError> {
+        let copies = futures::stream::iter(files).map(|file| async move {
+            let from = offered.0.files.get(&file.source).ok_or_else(damaged_checkpoint)?;
+            let to = renumbered_segment_path(from, file.number).ok_or_else(damaged_checkpoint)?;
+            self.checkpoints.health.count_copy();
+            copy(Path::from(from.as_str()), to.clone()).await?;
+            write_stub(&self.checkpoints.store, to, file.path.clone(), &OsDisk).await
+        });
+        copies.buffer_unordered(CONCURRENT_STUBS).try_collect().await
+    }
+
+    /// Copies the segments of a restored log, and writes a local stub for each. Each pair in
+    /// `files` is a source and its destination.
     ///
     /// # Errors
     /// Returns the first object store or disk error.
     pub async fn copy_segments(
         &self,
-        root: &RemoteStore,
-        [former, own]: [&str; 2],
+        copy: &ObjectCopier<'_>,
         files: &[(SnapshotSegment, SnapshotSegment)],
     ) -> Result<(), RestoreError> {
-        let below = |prefix: &str, name: &Path| Path::from(format!("{prefix}/{name}"));
-        self.copy_segments_with(
-            async |from, to| root.copy(&below(former, from), &below(own, to)).await,
-            files,
-        )
-        .await
-    }
-
-    /// Like [`copy_segments`](Self::copy_segments), with a function that copies an object from the
-    /// former owner's log to this broker's.
-    ///
-    /// # Errors
-    /// Returns the first object store or disk error.
-    pub async fn copy_segments_with(
-        &self,
-        copy: impl AsyncFn(&Path, &Path) -> object_store::Result<()>,
-        files: &[(SnapshotSegment, SnapshotSegment)],
-    ) -> Result<(), RestoreError> {
-        let copy = &copy;
         let uploads = &Semaphore::new(CONCURRENT_UPLOADS);
         let copies = futures::stream::iter(files).map(|(source, target)| async move {
             if source.path.exists() {
@@ -158,7 +200,7 @@ impl SegmentAdoption {
                 upload_segment(&self.checkpoints.store, target).await?;
             } else {
                 self.checkpoints.health.count_copy();
-                copy(&segment_path(source), &segment_path(target)).await?;
+                copy(segment_path(source), segment_path(target)).await?;
             }
             write_stub(&self.checkpoints.store, segment_path(target), target.path.clone(), &OsDisk)
                 .await
@@ -167,17 +209,18 @@ impl SegmentAdoption {
     }
 
     /// Requests a remote checkpoint that includes the adopted segments and waits for its upload.
-    /// Returns `false` if the uploader has stopped.
-    pub async fn publish(self) -> bool {
+    /// Returns its object name, or `None` if the uploader has stopped.
+    pub async fn publish(&self) -> Option<String> {
         let (tx, rx) = oneshot::channel();
-        self.checkpoints.requests.send(tx).await.is_ok() && rx.await.is_ok()
+        self.checkpoints.requests.send(tx).await.ok()?;
+        rx.await.ok().map(String::from)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::{ObjectKind, RemoteCheckpoint, checkpoint_path, encode_object};
+    use crate::objects::{checkpoint_path, encode_object};
     use crate::remote_checkpoint::GC_GRACE_PERIOD;
     use std::fs;
     use std::time::SystemTime;

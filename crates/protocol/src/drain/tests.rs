@@ -49,19 +49,18 @@ fn request(view: &mut Catalog, moves: &[AssignTopic]) {
     }
 }
 
-/// Drains a broker whose moves each take `duration`. Returns how many topics moved in each step.
-fn steps(mut view: Catalog, pace: Pace, duration: Duration) -> Vec<usize> {
-    let mut queue = MoveQueue::new(&plan(&view, DRAINED, |_, _| true).unwrap(), pace);
+/// Drains a broker. Returns how many topics moved in each step.
+fn steps(mut view: Catalog, pace: Pace) -> Vec<usize> {
+    let mut queue = PacedMoves::new(&plan(&view, DRAINED, |_, _| true).unwrap(), pace);
     let mut steps = Vec::new();
-    let mut now = Duration::ZERO;
     loop {
-        let moves = queue.advance(&view, now);
+        let moves = queue.advance(&view);
         if queue.is_done() {
             assert_eq!(view.topics_owned(DRAINED), 0);
             return steps;
         }
         request(&mut view, &moves);
-        assert!(queue.advance(&view, now).is_empty() && !queue.is_done());
+        assert!(queue.advance(&view).is_empty() && !queue.is_done());
         let leaving = view.topics_leaving(DRAINED);
         let leaving: Vec<_> =
             leaving.map(|(_, topic)| assign(topic, topic.moving_to.unwrap())).collect();
@@ -69,18 +68,15 @@ fn steps(mut view: Catalog, pace: Pace, duration: Duration) -> Vec<usize> {
         for moved in leaving {
             apply(&mut view, 7, AssignTopic { is_free: true, ..moved });
         }
-        now += duration;
     }
 }
 
 #[test]
-fn the_pace_counts_topics_and_grows_only_with_quick_moves() {
+fn the_pace_counts_topics_and_keeps_units_whole() {
     let view = queues(120);
-    assert_eq!(steps(view.clone(), Pace::AllAtOnce, QUICK_MOVE), [120]);
-    assert_eq!(steps(view.clone(), Pace::Fixed(1), QUICK_MOVE), [3; 40]);
-    assert_eq!(steps(view.clone(), Pace::Fixed(8), QUICK_MOVE), [6; 20]);
-    assert_eq!(steps(view.clone(), Pace::Growing, QUICK_MOVE), [3, 93, 24]);
-    assert_eq!(steps(view, Pace::Growing, 2 * QUICK_MOVE), [3; 40]);
+    assert_eq!(steps(view.clone(), Pace::AllAtOnce), [120]);
+    assert_eq!(steps(view.clone(), Pace::Fixed(1)), [3; 40]);
+    assert_eq!(steps(view, Pace::Fixed(8)), [6; 20]);
 }
 
 #[test]

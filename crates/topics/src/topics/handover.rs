@@ -35,11 +35,12 @@ impl Topics {
         for (_, topic) in failed_over.filter_map(|id| view.topic_by_id(*id)) {
             self.deps.store.topic(topic.id, topic.epoch);
         }
-        let possibly_lost =
-            view.topics().filter(|(_, topic)| self.availability.may_have_lost(topic).is_some());
-        for id in
-            possibly_lost.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some())
-        {
+        let may_have_lost = |id: &TopicId| {
+            view.topic_by_id(*id)
+                .is_some_and(|(_, topic)| self.availability.may_have_lost(topic).is_some())
+        };
+        let loaded = self.table.ids().into_iter().filter(|id| self.if_loaded(*id).is_some());
+        for id in loaded.filter(may_have_lost) {
             let topics = Arc::clone(self);
             tokio::spawn(async move { topics.drain(id, DrainReason::Unload).await });
         }

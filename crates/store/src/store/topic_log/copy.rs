@@ -14,7 +14,6 @@ use crate::topic::export::{self, ExportedFrames, ImportedFrame};
 use crate::topic::read_batch::ReadLimit;
 use bytes::Bytes;
 use danube_core::{Offset, WalSyncMode};
-use parking_lot::Mutex;
 use std::sync::{Arc, mpsc};
 
 /// An error from importing a topic's data from another broker's log.
@@ -145,32 +144,29 @@ pub(super) fn import_decoded(
     shared: &SharedLog,
     parts: Vec<(&TopicLog, Option<Vec<ImportedFrame>>)>,
 ) -> Vec<Result<(), ImportError>> {
-    let count = parts.len();
-    let results = Arc::new(Mutex::new(vec![Ok(()); count]));
-    // Nothing is sent: the channel closes when the last write has completed.
-    let (pending, completed) = mpsc::sync_channel::<()>(0);
-    let mut writes = Vec::new();
+    // One slot per frame, so that the callbacks never block.
+    let slots = parts.iter().map(|(_, frames)| frames.as_ref().map_or(0, Vec::len)).sum();
+    let (tx, rx) = mpsc::sync_channel(slots);
+    let mut writes = Vec::with_capacity(slots);
+    // For each topic, the number of its writes that have not completed.
+    let mut pending = Vec::with_capacity(parts.len());
     for (index, (log, frames)) in parts.into_iter().enumerate() {
-        let reported = Arc::clone(&results);
-        let pending = pending.clone();
-        let report = move |outcome: Result<(), AppendError>| {
-            let _held = &pending;
-            if let Err(error) = outcome {
-                reported.lock()[index] = Err(error.into());
-            }
-        };
-        match log.import_writes(frames, report) {
-            Ok(more) => writes.extend(more),
-            Err(error) => results.lock()[index] = Err(error),
+        let tx = tx.clone();
+        let more = log.import_writes(frames, move |outcome| drop(tx.send((index, outcome))));
+        pending.push(more.as_ref().map(Vec::len).map_err(Clone::clone));
+        writes.extend(more.unwrap_or_default());
+    }
+    // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a gap. A
+    // closed log drops the writes.
+    drop(shared.commands.push_all_always(writes));
+    drop(tx);
+    for (index, outcome) in rx {
+        if let Ok(count) = pending[index] {
+            pending[index] = outcome.map(|()| count - 1).map_err(ImportError::from);
         }
     }
-    // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a gap.
-    if shared.commands.push_all_always(writes).is_err() {
-        return vec![Err(AppendError::Closed.into()); count];
-    }
-    drop(pending);
-    let _ = completed.recv();
-    std::mem::take(&mut *results.lock())
+    let completed = |count| if count == 0 { Ok(()) } else { Err(AppendError::Closed.into()) };
+    pending.into_iter().map(|count| count.and_then(completed)).collect()
 }
 
 /// Checks that the messages of `frames` can keep their offsets in a topic that ends at `end`.

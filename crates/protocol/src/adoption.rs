@@ -1,0 +1,17 @@
+//! Decides when a topic's new owner adopts sealed segments instead of copying their messages.
+
+/// Below this fraction of a journal file, copying the messages is faster.
+const JOURNAL_FILE_DIVISOR: u64 = 8;
+/// A move adopts segments only if at least this fraction of their content belongs to its topics.
+const SEGMENT_SHARE_DIVISOR: u64 = 8;
+
+/// Returns the size of messages from which adopting them, or sealing them for that, pays off.
+pub fn adoption_threshold(journal_file_bytes: u64) -> u64 {
+    (journal_file_bytes / JOURNAL_FILE_DIVISOR).max(1)
+}
+
+/// Returns whether a move adopts segments of `segment_bytes` for the `topic_bytes` in them. A few
+/// messages in each of many segments would otherwise bring a broker's whole log along.
+pub fn is_worth_adopting(topic_bytes: u64, segment_bytes: u64) -> bool {
+    topic_bytes > 0 && topic_bytes >= segment_bytes / SEGMENT_SHARE_DIVISOR
+}

@@ -1,0 +1,282 @@
+//! Tests of batches against a real catalog. The cluster simulation adds faults.
+
+use super::*;
+use crate::admission::UploadPhase;
+use crate::batch::LogSize;
+use danube_catalog::change::{
+    AssignTopic, Change, Command, ConfigureStorage, ConfigureTopic, CreateTopic, LEVEL,
+    RegisterBroker, UpdateQueue,
+};
+use danube_catalog::{
+    BrokerAddresses, Catalog, GROUP_MOVE_LEVEL, Storage, StorageMode, TopicOverrides,
+};
+use danube_core::intent::Persistence;
+use danube_core::{
+    Delivery, Fault, Incarnation, Intent, NodeId, Offset, Tick, TopicId, TopicName, WallMs,
+};
+
+const OWNER: NodeId = NodeId(7);
+const TARGET: NodeId = NodeId(8);
+
+/// An owner whose queues each have a dead-letter topic, and are all scheduled to move.
+struct Scene {
+    view: Catalog,
+    moves: MoveQueue,
+    queues: Vec<TopicId>,
+    now: Tick,
+}
+
+impl Scene {
+    fn new(queues: usize) -> Scene {
+        Scene::at_level(LEVEL, queues, Persistence::Tier)
+    }
+
+    fn at_level(level: u32, queues: usize, persistence: Persistence) -> Scene {
+        let moves = MoveQueue::new(OWNER, Incarnation(0), 64 << 20);
+        let mut scene = Scene { view: Catalog::default(), moves, queues: Vec::new(), now: Tick(0) };
+        scene.register(OWNER, level);
+        let storage = Storage {
+            mode: StorageMode::SharedFs,
+            backend: "filesystem".into(),
+            root: "/mnt".into(),
+            options: Default::default(),
+        };
+        scene.apply(ConfigureStorage { storage: Some(storage), force: false });
+        for number in 0..queues {
+            let name = TopicName::parse(&format!("/default/jobs{number}")).unwrap();
+            scene.apply(CreateTopic {
+                name: name.clone(),
+                partitions: None,
+                intent: Some(Intent::TaskQueue),
+                delivery: Delivery::Reliable,
+                schema_subject: None,
+                dead_letter_topic: None,
+                implicit: false,
+            });
+            scene.queues.push(scene.view.topic(&name).unwrap().id);
+            let set = TopicOverrides { persistence: Some(persistence), ..Default::default() };
+            scene.apply(ConfigureTopic { topic: name, set, clear: Vec::new() });
+        }
+        scene.register(TARGET, level);
+        for (_, topic) in scene.view.clone().topics() {
+            scene.assign(topic.id, TARGET);
+        }
+        scene
+    }
+
+    fn register(&mut self, node: NodeId, level: u32) {
+        let [broker, admin, http, raft] = Default::default();
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        let register = RegisterBroker { at, level, drained: false };
+        self.view.apply(&Command::new(register.into(), WallMs(1)).from_node(node)).unwrap();
+    }
+
+    fn apply(&mut self, change: impl Into<Change>) {
+        self.view.apply(&Command::new(change.into(), WallMs(1)).from_node(OWNER)).unwrap();
+    }
+
+    fn assign(&mut self, topic: TopicId, to: NodeId) {
+        let epoch = self.view.topic_by_id(topic).unwrap().1.epoch;
+        self.apply(AssignTopic { topic, epoch, to, is_free: false });
+        self.moves.schedule(topic);
+    }
+
+    fn attempts(&mut self) -> Vec<OutgoingMove> {
+        let jobs = self.moves.next_jobs(self.now, &self.view, |_| LogSize::default());
+        let attempt = |job| match job {
+            Job::Move(attempt) => attempt,
+            Job::Adopt(_) => panic!("empty topics have no segments"),
+        };
+        jobs.into_iter().map(attempt).collect()
+    }
+
+    /// Runs the attempts that are due, and returns the number of their catalog changes. An event
+    /// that `interfere` returns replaces the success of that effect.
+    fn run(&mut self, mut interfere: impl FnMut(&mut Scene, &Effect) -> Option<Event>) -> usize {
+        let mut changes = 0;
+        for mut attempt in self.attempts() {
+            let mut effect = attempt.start(true, UploadPhase::Local, &self.view);
+            while !matches!(effect, Effect::Finish) {
+                changes += usize::from(matches!(effect, Effect::Release { .. }));
+                let event = interfere(self, &effect).unwrap_or_else(|| self.execute(effect));
+                effect = attempt.on(event, |_| Offset(0)..Offset(0), &self.view);
+            }
+            self.moves.finish(Job::Move(attempt), self.now, |_| LogSize::default());
+        }
+        changes
+    }
+
+    fn execute(&mut self, effect: Effect) -> Event {
+        match effect {
+            Effect::Begin => Event::Begun(Vec::new()),
+            Effect::StopTopics { .. } => Event::TopicsStopped { slow: Vec::new() },
+            Effect::SendState => Event::StateSent(Vec::new()),
+            Effect::Release { release, .. } => {
+                self.apply(release);
+                Event::Released(Ok(()))
+            }
+            Effect::Cancel(change) => {
+                self.apply(*change);
+                Event::Cancelled
+            }
+            Effect::SendMessages { .. } | Effect::Finish => panic!("unexpected {effect:?}"),
+        }
+    }
+
+    fn remaining(&self) -> usize {
+        self.view.topics_owned_by(OWNER).count()
+    }
+}
+
+#[test]
+fn thousands_of_topics_share_a_release() {
+    let mut scene = Scene::new(1_100);
+    assert_eq!(scene.run(|_, _| None), 2);
+    assert_eq!(scene.remaining(), 0);
+    assert!(scene.attempts().is_empty());
+    assert_eq!(scene.moves.next_due(scene.now), None);
+}
+
+#[test]
+fn topics_move_one_by_one_until_the_upgrade_is_finalized() {
+    let mut scene = Scene::at_level(GROUP_MOVE_LEVEL - 1, 3, Persistence::Tier);
+    let changes = scene.run(|_, effect| {
+        assert!(!matches!(effect, Effect::Release { release: Release::Groups(_), .. }));
+        None
+    });
+    assert_eq!([changes, scene.remaining()], [6, 0]);
+}
+
+#[test]
+fn a_refused_member_keeps_its_group_back_until_the_backoff_ends() {
+    let mut scene = Scene::new(3);
+    let dead_letters = scene.view.move_unit(scene.queues[1])[1].1.id;
+    let refusal = Event::StateSent(vec![(dead_letters, Err(Fault::retry("no space")))]);
+    scene.run(|_, effect| matches!(effect, Effect::SendState).then(|| refusal.clone()));
+    assert_eq!(scene.remaining(), 2);
+    assert!(scene.attempts().is_empty());
+
+    scene.now = scene.moves.next_due(scene.now).unwrap();
+    assert_eq!(scene.now, Tick(0).after_ms(250));
+    assert_eq!([scene.run(|_, _| None), scene.remaining()], [1, 0]);
+}
+
+#[test]
+fn a_new_move_does_not_wait_for_the_backoff_of_an_earlier_one() {
+    let mut scene = Scene::new(1);
+    scene.run(|_, _| Some(Event::Failed(Fault::retry("no response"))));
+    scene.assign(scene.queues[0], OWNER);
+    scene.assign(scene.queues[0], TARGET);
+    assert_eq!([scene.run(|_, _| None), scene.remaining()], [1, 0]);
+}
+
+#[test]
+fn a_group_that_is_slow_to_stop_moves_by_itself() {
+    let mut scene = Scene::new(3);
+    let stopped = Event::TopicsStopped { slow: scene.queues[..2].to_vec() };
+    let slow = |_: &mut Scene, effect: &Effect| {
+        matches!(effect, Effect::StopTopics { waits_for_all: false }).then(|| stopped.clone())
+    };
+    assert_eq!([scene.run(slow), scene.remaining()], [1, 4]);
+    scene.now = scene.now.after_ms(250);
+    assert_eq!([scene.run(slow), scene.remaining()], [2, 0]);
+}
+
+#[test]
+fn a_companion_that_is_created_just_before_the_release_moves_with_its_queue() {
+    let mut scene = Scene::new(2);
+    scene.run(|scene, effect| {
+        if matches!(effect, Effect::Release { .. }) {
+            scene.apply(UpdateQueue::KeepHistory { topic: scene.queues[0] });
+        }
+        None
+    });
+    assert_eq!(scene.remaining(), 3);
+    assert_eq!([scene.run(|_, _| None), scene.remaining()], [1, 0]);
+}
+
+#[test]
+fn a_release_with_an_unknown_outcome_is_repeated() {
+    let mut scene = Scene::new(2);
+    let changes = scene.run(|_, effect| {
+        let timed_out = Event::Released(Err(Fault::retry("timed out")));
+        matches!(effect, Effect::Release { retried: None, .. }).then_some(timed_out)
+    });
+    assert_eq!([changes, scene.remaining()], [2, 0]);
+}
+
+#[test]
+fn a_move_to_a_broker_that_is_gone_is_cancelled() {
+    let mut scene = Scene::new(2);
+    for queue in scene.queues.clone() {
+        scene.assign(queue, NodeId(99));
+    }
+    assert_eq!([scene.run(|_, _| None), scene.remaining()], [0, 4]);
+    assert_eq!(scene.view.topics_leaving(OWNER).count(), 0);
+}
+
+#[test]
+fn without_uploads_a_wal_shipped_queue_waits_only_for_topics_that_do_not_move_with_it() {
+    let waiting = |level, persistence| {
+        let mut scene = Scene::at_level(level, 1, persistence);
+        scene.apply(UpdateQueue::KeepHistory { topic: scene.queues[0] });
+        let attempts = scene.attempts();
+        attempts.iter().filter(|one| one.needs_upload(UploadPhase::Ended, &scene.view)).count()
+    };
+    assert_eq!(waiting(GROUP_MOVE_LEVEL - 1, Persistence::WalShipped), 1);
+    assert_eq!(waiting(GROUP_MOVE_LEVEL - 1, Persistence::Tier), 0);
+    assert_eq!(waiting(LEVEL, Persistence::WalShipped), 0);
+}
+
+#[test]
+fn large_groups_share_one_adoption_and_are_copied_apart_if_it_fails() {
+    for (has_succeeded, moves) in [(true, 1), (false, 3)] {
+        let mut scene = Scene::new(3);
+        let large = |_: &MovingTopic| LogSize { adoptable: 1 << 30, ..LogSize::default() };
+        let mut jobs = scene.moves.next_jobs(scene.now, &scene.view, large);
+        let Some(Job::Adopt(adoption)) = jobs.pop() else { panic!("nothing is adopted") };
+        assert!(jobs.is_empty() && !adoption.seals && adoption.groups.len() == 3);
+        scene.moves.finish(Job::Adopt(Adoption { has_succeeded, ..adoption }), scene.now, large);
+        let begun = Event::Begun(scene.queues.iter().map(|id| (*id, Ok(Offset(9)))).collect());
+        let changes = scene.run(|_, effect| matches!(effect, Effect::Begin).then(|| begun.clone()));
+        assert_eq!([changes, scene.remaining()], [moves, 0]);
+    }
+}
+
+#[test]
+fn an_adoption_is_repeated_only_if_the_target_has_lost_it() {
+    let mut scene = Scene::new(1);
+    let large = |_: &MovingTopic| LogSize { adoptable: 1 << 30, ..LogSize::default() };
+    let mut begins = vec![Event::Begun(Vec::new()), Event::Failed(Fault::retry("no response"))];
+    let mut adopts = Vec::new();
+    for _ in 0..4 {
+        let mut job = scene.moves.next_jobs(scene.now, &scene.view, large).remove(0);
+        adopts.push(matches!(job, Job::Adopt(_)));
+        match &mut job {
+            Job::Adopt(adoption) => adoption.has_succeeded = true,
+            Job::Move(attempt) => {
+                attempt.on(begins.pop().unwrap(), |_| Offset(0)..Offset(9), &scene.view);
+            }
+        }
+        scene.moves.finish(job, scene.now, large);
+        scene.now = scene.now.after_ms(1_000);
+    }
+    assert_eq!(adopts, [true, false, false, true]);
+}
+
+#[test]
+fn busy_topics_are_stopped_once_the_parts_no_longer_shrink() {
+    let mut scene = Scene::new(1);
+    let mut attempt = scene.attempts().remove(0);
+    attempt.start(true, UploadPhase::Local, &scene.view);
+    let mut end = Offset(10);
+    let mut effect = attempt.on(Event::Begun(Vec::new()), |_| Offset(0)..end, &scene.view);
+    for bytes in [900_000, 500_000, 600_000] {
+        let Effect::SendMessages { from, .. } = effect else { panic!("stopped too early") };
+        let results = from.iter().map(|(topic, _)| (topic.id, Ok(end))).collect();
+        end = end.plus(10);
+        let sent = Event::MessagesSent { results, bytes };
+        effect = attempt.on(sent, |_| Offset(0)..end, &scene.view);
+    }
+    assert!(matches!(effect, Effect::StopTopics { .. }));
+}
