@@ -31,7 +31,7 @@ class Event(StrEnum):
     KILL = "kill"
     #: SIGTERM for one broker.
     STOP = "stop"
-    #: `brokers unload` with its default flags.
+    #: `brokers unload --all-at-once`.
     UNLOAD = "unload"
     #: All brokers start after a SIGINT. If only one did, its queues might fail over.
     RESTART = "restart"
@@ -132,7 +132,7 @@ class Cluster:
             broker.finish()
 
     async def unload(self, victim: Broker) -> None:
-        arguments = ["ctl", "brokers", "unload", "--broker-id", self.ids[victim.url]]
+        arguments = ["ctl", "brokers", "unload", "--all-at-once", "--broker-id", self.ids[victim.url]]
         command = await asyncio.create_subprocess_exec(
             PROGRAM, *arguments, env=victim.client_environment(), stdout=asyncio.subprocess.DEVNULL
         )

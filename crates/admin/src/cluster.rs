@@ -318,7 +318,7 @@ pub(super) async fn unload(
     };
     let move_timeout = Duration::from_secs(seconds.into());
     let pace = match request.max_parallel {
-        0 => Pace::Growing,
+        u32::MAX => Pace::AllAtOnce,
         topics => Pace::Fixed(topics as usize),
     };
     let DrainOutcome { moved, remaining } =

@@ -30,7 +30,7 @@ def move(cluster: Cluster, victims: list[Broker]) -> None:
     """Drains a broker, and then moves the same topics again. They go back while it has the fewest."""
 
     def drain(broker: Broker) -> bool:
-        cluster.admin.tool("unload_broker", broker_id=cluster.ids[broker], max_parallel=32)
+        cluster.admin.tool("unload_broker", broker_id=cluster.ids[broker], all_at_once=True)
         return not cluster.topics_of(broker)
 
     def unload(topic: str) -> bool:

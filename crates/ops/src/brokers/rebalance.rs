@@ -87,10 +87,4 @@ impl Output for Rebalanced {
         };
         format!("{}\n{what}\n", table.render())
     }
-
-    fn partial(&self) -> Option<String> {
-        let skipped = self.proposed_moves.len().saturating_sub(self.moves_executed as usize);
-        (!self.dry_run && skipped > 0)
-            .then(|| format!("{skipped} moves were not started; run the rebalance again"))
-    }
 }

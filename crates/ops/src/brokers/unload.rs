@@ -5,8 +5,6 @@ use crate::error::OpError;
 use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command};
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UnloadBrokerRequest;
 use schemars::JsonSchema;
@@ -25,8 +23,12 @@ pub struct Unload {
     /// Show what would move, without moving anything
     #[arg(long)]
     dry_run: bool,
-    #[command(flatten)]
-    max_parallel: MaxParallel,
+    /// Number of topics to move at the same time
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    max_parallel: u32,
+    /// Move all topics together, ignoring --max-parallel; much faster with many queues
+    #[arg(long)]
+    all_at_once: bool,
     /// Move only the topics in these namespaces
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     namespaces_include: Vec<String>,
@@ -41,38 +43,6 @@ pub struct Unload {
         value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u32))
     )]
     timeout_seconds: u32,
-}
-
-/// The value of `--max-parallel` if it was given. The default is only where a drain starts.
-#[derive(Debug)]
-struct MaxParallel(Option<u32>);
-
-const MAX_PARALLEL: &str = "max_parallel";
-
-impl clap::Args for MaxParallel {
-    fn augment_args(command: Command) -> Command {
-        let help = "Number of topics to move at the same time; if omitted, it grows from the \
-                    default while moves finish quickly";
-        let flag = Arg::new(MAX_PARALLEL).long("max-parallel").value_name("COUNT").help(help);
-        let flag = flag.action(ArgAction::Set).value_parser(clap::value_parser!(u32));
-        command.arg(flag.default_value("1"))
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        MaxParallel::augment_args(command)
-    }
-}
-
-impl clap::FromArgMatches for MaxParallel {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<MaxParallel, clap::Error> {
-        let is_given = matches.value_source(MAX_PARALLEL) != Some(ValueSource::DefaultValue);
-        Ok(MaxParallel(matches.get_one(MAX_PARALLEL).copied().filter(|_| is_given)))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = MaxParallel::from_arg_matches(matches)?;
-        Ok(())
-    }
 }
 
 /// The outcome of draining a broker.
@@ -102,7 +72,7 @@ impl Operation for Unload {
         let mut brokers = session.brokers().await?;
         let request = UnloadBrokerRequest {
             broker_id: broker_id.to_string(),
-            max_parallel: self.max_parallel.0.map_or(0, |count| count.max(1)),
+            max_parallel: if self.all_at_once { u32::MAX } else { self.max_parallel },
             namespaces_include: self.namespaces_include,
             namespaces_exclude: self.namespaces_exclude,
             dry_run: self.dry_run,
@@ -127,33 +97,23 @@ impl Operation for Unload {
 impl Output for Unloaded {
     fn text(&self) -> String {
         let Unloaded { broker_id, started, total, succeeded, pending, .. } = self;
-        if *started {
+        let moved = if *started {
             format!("moved {succeeded} of {total} topics off broker {broker_id}")
         } else {
             format!("{pending} of {total} topics on broker {broker_id} would move")
+        };
+        match self.failed_topics.as_slice() {
+            [] => moved,
+            // One example is enough to start investigating.
+            [first, ..] => {
+                format!("{moved}; {pending} remain, such as {first}; run the unload again")
+            }
         }
     }
 
     fn partial(&self) -> Option<String> {
-        // One example is enough to start investigating.
-        let first = self.failed_topics.first()?;
-        Some(format!("{} topics remain, such as {first}; run the unload again", self.pending))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::{Args, FromArgMatches};
-
-    #[test]
-    fn only_a_given_count_limits_the_moves() {
-        let parse = |line: &str| {
-            let command = Unload::augment_args(Command::new("unload"));
-            let matches = command.try_get_matches_from(line.split(' ')).unwrap();
-            Unload::from_arg_matches(&matches).unwrap().max_parallel.0
-        };
-        assert_eq!(parse("unload --broker-id 7"), None);
-        assert_eq!(parse("unload --broker-id 7 --max-parallel 1"), Some(1));
+        (self.started && self.pending > 0).then(|| {
+            format!("{} topics have not moved yet; --all-at-once is the fastest way", self.pending)
+        })
     }
 }

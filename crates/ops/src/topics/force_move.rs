@@ -34,9 +34,6 @@ pub struct ForceMoved {
     topics: u32,
     /// Number of the dead broker's topics that are still moving.
     pending: u64,
-    /// Whether all topics of the broker were to move. Otherwise `pending` also counts others.
-    #[serde(skip)]
-    is_whole_broker: bool,
 }
 
 impl Operation for ForceMove {
@@ -67,7 +64,6 @@ impl Operation for ForceMove {
             broker_id: response.broker_id,
             topics: response.topics,
             pending: response.pending,
-            is_whole_broker: self.broker_id.is_some(),
         })
     }
 }
@@ -82,10 +78,5 @@ impl Output for ForceMoved {
                 format!("{moved}; {pending} are still moving: danube ctl brokers moves")
             }
         }
-    }
-
-    fn partial(&self) -> Option<String> {
-        (self.is_whole_broker && self.pending > 0)
-            .then(|| format!("{} topics have no new owner yet", self.pending))
     }
 }
