@@ -44,3 +44,47 @@ fn allow(catalog: &CatalogClient, store: &Store) -> bool {
     }
     has_level
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::settings::BrokerDefaults;
+    use danube_core::delivery::{ProgressRecord, ProgressStep};
+    use danube_core::{Epoch, Incarnation, Offset, SubscriptionId, TopicId, WalSyncMode};
+    use danube_meta::{Meta, MetaOptions};
+    use danube_store::StoreOptions;
+
+    #[tokio::test]
+    async fn a_standalone_broker_raises_its_level_before_it_writes_a_progress_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.unwrap();
+        let defaults = BrokerDefaults {
+            limits: Default::default(),
+            max_unacked_messages: 1,
+            max_unacked_messages_native: 1,
+            message_len_max: 1,
+        };
+        let catalog = CatalogClient::new(meta, false, defaults);
+        let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
+        let store = Arc::new(Store::open(options, &mut |_| {}).unwrap());
+        let log = store.topic(TopicId(1), Epoch(1));
+        for offset in (0..=RAISING_BYTES >> 20).map(Offset) {
+            let reason = "x".repeat(1 << 20);
+            let step = ProgressStep::Failed { offset, attempt: 1, blocked: false, reason };
+            let record = ProgressRecord { subscription: SubscriptionId(1), step };
+            log.record(vec![record], WalSyncMode::OsCacheFlush, drop);
+        }
+        store.sync().unwrap();
+        assert!(!allow(&catalog, &store));
+        store.snapshotter().take().unwrap();
+        assert!(!log.has_large_progress());
+
+        let parts = (catalog.clone(), Arc::clone(&store));
+        allow_at_level(move || Some(parts.clone()));
+        let raised = catalog.until(|view| view.level() >= WORKFLOWS_LEVEL);
+        tokio::time::timeout(Duration::from_mins(1), raised).await.unwrap();
+        assert!(allow(&catalog, &store));
+        store.snapshotter().take().unwrap();
+        assert!(log.has_large_progress());
+    }
+}
