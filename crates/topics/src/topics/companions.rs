@@ -5,8 +5,8 @@
 
 use super::Topics;
 use crate::topic::TopicHandle;
+use danube_catalog::Companion;
 use danube_catalog::change::{AssignTopic, UpdateQueue};
-use danube_catalog::{Companion, GROUP_MOVE_LEVEL};
 use danube_core::{Fault, FaultKind, TopicId};
 use danube_store::TopicLog;
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl Topics {
             None if !self.keeps_serving(queue) => {
                 return Err(Fault::retry("the queue is leaving this broker; try again"));
             }
-            None if stays_here || view.accepts_level(GROUP_MOVE_LEVEL) => {
+            None if stays_here || view.moves_groups() => {
                 _ = self.deps.catalog.commit(UpdateQueue::keep(kind, queue)).await?
             }
             Some(companion)

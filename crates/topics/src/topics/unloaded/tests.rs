@@ -6,7 +6,7 @@ use crate::topics::tests::standalone;
 use crate::{IfMissing, reconcile};
 use danube_broker_access::shares::Holder;
 use danube_catalog::Companion;
-use danube_catalog::change::AssignTopic;
+use danube_catalog::change::{AssignTopic, AssignTopics};
 use danube_core::delivery::PullDemand;
 use danube_core::{FaultKind, NodeId, ProducerId, SubscriptionId, SubscriptionName};
 use danube_wire::proto::danube::StreamMessage;
@@ -78,6 +78,8 @@ async fn a_moving_queue_gets_a_companion_and_a_stopped_one_does_not_wait_for_one
     let catalog = &topics.deps.catalog;
     let epoch = catalog.view().topic_by_id(queue).unwrap().1.epoch;
     let assign = AssignTopic { topic: queue, epoch, to: NodeId(2), is_free: false };
+    // This raises the catalog of a standalone broker to the level at which groups move as one.
+    catalog.commit(AssignTopics { moves: Vec::new() }).await.unwrap();
     catalog.commit(assign).await.unwrap();
     topics.serve_companion(queue, Companion::History).await.unwrap();
 
