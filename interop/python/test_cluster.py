@@ -106,7 +106,8 @@ class Secured(test_secured.Secured):
     async def test_attack_a_stranger_has_no_word_in_the_catalog(self):
         with open(self.made("ca.pem"), "rb") as file:
             trusted = grpc.ssl_channel_credentials(file.read())
-        at = {"Ask": self.cluster.raft_addr, **dict.fromkeys(("Take", "Publish", "Load", "Inspect"), self.broker.url.split("://")[1])}
+        methods = ("Take", "TakeMany", "Adopt", "Publish", "Load", "Inspect")
+        at = {"Ask": self.cluster.raft_addr, **dict.fromkeys(methods, self.broker.url.split("://")[1])}
         for method, address in at.items():
             async with grpc.aio.secure_channel(address, trusted) as channel:
                 call = channel.unary_unary(f"/danube.peer.v1.Peer/{method}")

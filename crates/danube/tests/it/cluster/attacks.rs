@@ -18,12 +18,14 @@ use tonic::{Code, Request, Status};
 
 const RELAY: &str = "/danube.peer.v1.Peer/Relay";
 const REPLICATE_STREAM: &str = "/danube.peer.v1.Peer/ReplicateStream";
+const ADOPT: &str = "/danube.peer.v1.Peer/Adopt";
 const AWAY: &str = "/danube.peer.v1.Peer/Away";
 const CONSENSUS: &str = "/danube.peer.v1.Peer/Consensus";
 const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
 const LOAD: &str = "/danube.peer.v1.Peer/Load";
 const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
 const TAKE: &str = "/danube.peer.v1.Peer/Take";
+const TAKE_MANY: &str = "/danube.peer.v1.Peer/TakeMany";
 const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 
 const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
@@ -249,7 +251,7 @@ async fn attacks_13_15_and_25_forwarding_requires_a_broker_identity_and_the_clie
                     "not a broker",
                 );
             }
-            for path in [TAKE, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {
+            for path in [TAKE, TAKE_MANY, ADOPT, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {
                 refused(call(client.clone(), path).await, Code::Unauthenticated, "not a broker");
             }
         }

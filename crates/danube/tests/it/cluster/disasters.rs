@@ -1,11 +1,12 @@
 //! Faults that destroy data, in a replicated cluster under traffic: power loss, corrupt and
 //! truncated files, lost disks, and membership changes during a partition. Long runs add bad
-//! networks and slow disks. Nothing acknowledged may be lost.
+//! networks, slow disks and kills at each step of a move. Nothing acknowledged may be lost.
 //!
 //! Each round enables some fault points, and most begin a move or a backup just before they strike.
 //!
 //! `DANUBE_TEST_ROUNDS` sets the number of rounds. `DANUBE_TEST_SEED` repeats the faults.
 
+mod backlog;
 mod checks;
 mod handlers;
 mod operator;
@@ -19,6 +20,7 @@ use super::replication::{damage_file, files_below};
 use super::traffic::{Traffic, is_light};
 use crate::crash::Random;
 use crate::disk_full::SmallDisk;
+use backlog::{BACKLOG, Backlog};
 use handlers::{CHILDREN, EXPORTED, EXPORTED_PLAIN, PARENTS};
 use operator::Operations;
 use points::Coverage;
@@ -33,8 +35,11 @@ const TOPICS: [(&str, &str, &str); 3] = [
     ("/default/lab/mails", "task_queue", "tier"),
 ];
 /// The topics whose owners are struck, and which are moved.
-const TARGETS: [&str; 7] =
-    [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN];
+const TARGETS: [&str; 8] =
+    [TOPICS[0].0, TOPICS[1].0, TOPICS[2].0, PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN, BACKLOG];
+/// The fault points of a move that follow the adoption.
+const LATER_MOVE_POINTS: [&str; 4] =
+    ["move.after_copy", "move.before_upload", "move.before_commit", "move.after_commit"];
 /// A run of this many rounds must reach every fault point.
 const COVERING_ROUNDS: usize = 32;
 /// Rounds after which a new cluster is started, so that the history stays small.
@@ -56,9 +61,12 @@ enum Disaster {
     ConnectionsDropped,
     KilledOnSlowLinks,
     KilledOnSlowDisks,
+    KilledBeforeAdoption,
+    KilledAfterAdoption,
+    KilledLaterInMove,
 }
 
-const DISASTERS: [Disaster; 16] = [
+const DISASTERS: [Disaster; 19] = [
     Disaster::AllLosePower,
     Disaster::DataFilesDamaged { truncates: false },
     Disaster::DataFilesDamaged { truncates: true },
@@ -67,6 +75,9 @@ const DISASTERS: [Disaster; 16] = [
     Disaster::PowerLossWithPauses,
     Disaster::DiskLost,
     Disaster::ReplacedDuringPartition,
+    Disaster::KilledBeforeAdoption,
+    Disaster::KilledAfterAdoption,
+    Disaster::KilledLaterInMove,
     Disaster::LinkCut { is_one_way: false },
     Disaster::LinkCut { is_one_way: true },
     Disaster::CannotCall,
@@ -76,12 +87,13 @@ const DISASTERS: [Disaster; 16] = [
     Disaster::KilledOnSlowDisks,
     Disaster::DisksFilled,
 ];
-/// The rounds of a short run, which leaves bad networks and full disks to `links` and `space`.
+/// The rounds of a short run, which leaves the other disasters to `moves`, `links` and `space`.
 const SHORT_ROUNDS: usize = 8;
 
 struct Scene<'a> {
     traffic: Traffic,
     workload: Workload,
+    backlog: Backlog,
     cluster: Cluster,
     faults: Faults,
     power: Power,
@@ -111,6 +123,7 @@ fn no_disaster_loses_an_acknowledged_message() {
         let mut scene = Scene {
             traffic: Traffic::start(&cluster, &TOPICS),
             workload: Workload::start(&cluster),
+            backlog: Backlog::start(&cluster),
             cluster,
             faults,
             power,
@@ -135,6 +148,7 @@ fn no_disaster_loses_an_acknowledged_message() {
         });
         scene.traffic.check(&scene.cluster);
         scene.workload.check(&scene.cluster);
+        scene.backlog.check(&scene.cluster);
         coverage.add(&scene.cluster);
     }
     if count >= COVERING_ROUNDS {
@@ -194,7 +208,7 @@ impl Scene<'_> {
         // No move can finish while the disks are full, and that disaster waits for all of them.
         if !matches!(disaster, Disaster::DisksFilled) && self.pick(4) > 0 {
             // The parents' queue has the most companions.
-            let moved = [topic, PARENTS, TARGETS[self.pick(TARGETS.len())]][self.pick(3)];
+            let moved = [topic, PARENTS, BACKLOG, TARGETS[self.pick(TARGETS.len())]][self.pick(4)];
             operations.begin_move(&self.cluster, moved);
         }
         if self.pick(4) == 0 {
@@ -283,7 +297,32 @@ impl Scene<'_> {
             }
             Disaster::KilledOnSlowLinks => self.kill_under(Fault::Slow(125_000), victim),
             Disaster::KilledOnSlowDisks => self.kill_under(Fault::SlowSyncs(200), victim),
+            Disaster::KilledBeforeAdoption => self.kill_in_move(BACKLOG, "move.before_adoption"),
+            Disaster::KilledAfterAdoption => self.kill_in_move(BACKLOG, "move.after_adoption"),
+            Disaster::KilledLaterInMove => {
+                let topic = [BACKLOG, PARENTS][self.pick(2)];
+                let point = LATER_MOVE_POINTS[self.pick(LATER_MOVE_POINTS.len())];
+                self.kill_in_move(topic, point);
+            }
         }
+    }
+
+    /// Cuts a broker's power while a move waits at `point`. Its topics may fail over.
+    fn kill_in_move(&mut self, topic: &str, point: &str) {
+        self.backlog.grow(&self.cluster);
+        let held = self.cluster.hold_move(topic, point);
+        let victim = [held.at, self.cluster.owner(topic), self.pick(3)][self.pick(3)];
+        println!("  broker {victim} loses power while broker {} is at {point}", held.at);
+        self.cluster.nodes[victim].kill();
+        self.cluster.avoid(victim);
+        self.power.lose(&self.cluster, victim);
+        points::enable_some(&self.cluster, self.random);
+        if self.pick(2) == 0 {
+            self.cluster.until_declared_dead(victim);
+            self.cluster.until_moves_finish();
+        }
+        self.cluster.nodes[victim].restart();
+        held.release(&self.cluster);
     }
 
     /// Lets the brokers react to a fault, and ends it only once every queue has served.

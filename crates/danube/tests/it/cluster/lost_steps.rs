@@ -1,4 +1,5 @@
-//! A `wal` queue has left a broker, and its steps are then lost with that broker.
+//! A `wal` queue has left a broker, and its steps are then lost with that broker. Only a move at
+//! an earlier format level can separate them.
 
 use super::{Cluster, TIMEOUT, pause_between_polls};
 use crate::tasks::JOBS;
@@ -21,7 +22,8 @@ async fn parent(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_whose_steps_are_lost_fail_and_can_be_retried() {
-    let mut cluster = Cluster::start_without_replication();
+    let (mut cluster, _links) = Cluster::start_at_previous_level();
+    cluster.ok("cluster replication --disable --force");
     for queue in [JOBS, CHILDREN] {
         cluster.ok(&format!("topics create {queue} --intent task_queue --persistence wal"));
     }
@@ -49,9 +51,10 @@ async fn tasks_whose_steps_are_lost_fail_and_can_be_retried() {
 
     cluster.ctl(&format!("topics unload {JOBS}"));
     cluster.until("the queue has left", |cluster| cluster.owner(JOBS) != former);
+    cluster.ok("cluster finalize-upgrade --yes");
     cluster.nodes[former].kill();
     cluster.until_declared_dead(former);
-    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[former]));
+    cluster.force_move_from(cluster.ids[former]);
     for task in &tasks {
         match client.result(task, TIMEOUT).await {
             Err(Error::TaskFailed { error, .. }) if error.message().contains("were lost") => {}

@@ -234,9 +234,7 @@ impl Cluster {
     /// Starts the forced move of all topics of a broker, which may outlast the command.
     #[track_caller]
     fn force_move_from(&self, id: u64) {
-        let run = self.ctl(&format!("topics force-move --accept-loss --broker-id {id}"));
-        let is_pending = run.stdout.contains("still moving");
-        assert_eq!(run.code, if is_pending { 4 } else { 0 }, "{run:?}");
+        self.ok(&format!("topics force-move --accept-loss --broker-id {id}"));
     }
 
     #[track_caller]

@@ -1,12 +1,15 @@
 //! Rolling upgrade and rollback between the previous version and this one, under client traffic.
 
 mod refusals;
+mod reunion;
 
 use super::traffic::Traffic;
 use super::{Cluster, TIMEOUT};
 use crate::harness::{DANUBE, Node};
 use crate::wire::within;
+use std::os::unix::fs::symlink;
 use std::process::Command;
+use tempfile::TempDir;
 
 /// The topic that each replaced broker owns.
 const JOBS: &str = "/default/jobs";
@@ -95,7 +98,7 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     let install = |at: usize, binary: &str| {
         let link = links.path().join(at.to_string());
         let _ = std::fs::remove_file(&link);
-        std::os::unix::fs::symlink(binary, &link).expect("linked");
+        symlink(binary, &link).expect("linked");
         link.display().to_string()
     };
     let is_secured = has_shared_storage;
@@ -177,8 +180,25 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
 }
 
 impl Cluster {
+    /// Starts this version at the format level of the previous release. The brokers need the
+    /// returned directory to restart.
+    pub(super) fn start_at_previous_level() -> (Cluster, TempDir) {
+        let links = tempfile::tempdir().expect("a directory");
+        let link = links.path().join("danube").display().to_string();
+        symlink(previous_binary(), &link).expect("linked");
+        let mut cluster = Cluster::start_with_launcher(false, &|_, flags| {
+            Node::start_under(&["sh", "-c", r#"shift; exec "$0" "$@""#, &link], flags)
+        });
+        cluster.kill_all();
+        std::fs::remove_file(&link).expect("removed");
+        symlink(DANUBE, &link).expect("linked");
+        cluster.restart_all();
+        cluster.until_healthy();
+        (cluster, links)
+    }
+
     /// Moves [`JOBS`] to the broker `at`, by draining the only other broker that could get it.
-    fn move_jobs_to(&self, at: usize) {
+    pub(super) fn move_jobs_to(&self, at: usize) {
         self.until_moves_finish();
         let owner = self.owner(JOBS);
         if owner == at {

@@ -1,7 +1,7 @@
 //! The moves and backups that an operator begins just before a disaster.
 
 use crate::cluster::Cluster;
-use crate::harness::{Node, Run, danube, danube_ok};
+use crate::harness::{Node, Run, danube_ok};
 use std::thread::JoinHandle;
 
 /// Commands that are running. A disaster may make any of them fail.
@@ -49,9 +49,7 @@ pub(super) fn restore(cluster: &Cluster) -> Node {
 
 fn begin(cluster: &Cluster, line: &str) -> JoinHandle<Run> {
     println!("  meanwhile: {line}");
-    let endpoint = &cluster.nodes[cluster.ctl_target].addresses().admin;
-    let line = format!("ctl {line} --endpoint {endpoint}");
-    std::thread::spawn(move || danube(&Vec::from_iter(line.split_whitespace())))
+    cluster.begin_ctl(line)
 }
 
 fn backup_url(cluster: &Cluster) -> String {

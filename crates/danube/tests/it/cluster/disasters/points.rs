@@ -8,8 +8,9 @@ const UNKNOWN_OUTCOME: &str = "commit.unknown_outcome=20%return";
 const LATE_PROPOSAL: &str = "commit.before_late_proposal";
 
 /// Each point with its longest delay, in milliseconds.
-const POINTS: [(&str, u64); 14] = [
-    ("move.before_companion", 2_000),
+const POINTS: [(&str, u64); 15] = [
+    ("move.before_adoption", 1_500),
+    ("move.after_adoption", 1_500),
     ("move.after_copy", 1_000),
     ("move.before_upload", 500),
     ("move.before_commit", 1_500),
