@@ -150,10 +150,14 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         match &mut self.0 {
             Entries::Empty => Iter::Inline(None),
-            Entries::One(_, value) => Iter::Inline(Some(value)),
-            Entries::Tree(tree) => Iter::Tree(tree.values_mut()),
+            Entries::One(key, value) => Iter::Inline(Some((&*key, value))),
+            Entries::Tree(tree) => Iter::Tree(tree.iter_mut()),
         }
     }
 }

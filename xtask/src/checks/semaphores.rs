@@ -42,8 +42,6 @@ const LISTED: &[(&str, Scope)] = &[
     ("cluster/src/partitions/descendants.rs", TURNS),
     ("cluster/src/raft_transport.rs", Internal),
     ("cluster/src/transfer.rs", Internal),
-    ("cluster/src/transfer.rs", Internal),
-    ("cluster/src/transfer.rs", Internal),
     ("commands/src/stderr.rs", Internal),
     ("edge/src/link/producer.rs", Internal),
     ("edge/src/link/session.rs", Internal),

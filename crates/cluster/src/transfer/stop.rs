@@ -31,7 +31,7 @@ struct StoppedTopic<'a> {
 }
 
 impl<'a> StoppedTopics<'a> {
-    /// Lets the webhooks of the moving topics finish their requests, and a backup take its snapshots.
+    /// Lets the topics' webhooks finish their requests, and a backup take its snapshots.
     pub(super) async fn prepare(transfers: &'a Transfers, attempt: &OutgoingMove) -> Self {
         let mut ids = Vec::new();
         for group in attempt.moving() {

@@ -15,6 +15,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const EXAMINED_MAX: usize = 2 * OWNER_CHANGES_MAX;
 /// Maximum number of groups in one adoption, whose request lists their topics.
 const ADOPTED_GROUPS_MAX: usize = 100_000;
+/// The jobs of each kind that run at once for one target. More batches would each stay stopped for
+/// longer, and more large moves would hold more parts in memory.
+const BATCHES_MAX: usize = 3;
+const SINGLE_MOVES_MAX: usize = 256;
+const LARGE_MOVES_MAX: usize = 8;
 
 /// The kinds of jobs. Each has its own limit for each target, so that neither large topics nor a
 /// slow target hold up the others.
@@ -46,9 +51,9 @@ impl JobKind {
     fn limit(self) -> usize {
         match self {
             JobKind::Adoption => 1,
-            JobKind::Batch { .. } => 3,
-            JobKind::Single => 256,
-            JobKind::Large => 8,
+            JobKind::Batch { .. } => BATCHES_MAX,
+            JobKind::Single => SINGLE_MOVES_MAX,
+            JobKind::Large => LARGE_MOVES_MAX,
         }
     }
 }

@@ -57,6 +57,7 @@ pub use follow::FollowedBatch;
 pub use gauges::TopicGaugeSnapshot;
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
 pub(crate) use kept_memory::KeptMemory;
+pub use kept_memory::stored_state_bytes;
 pub use log_entries::{emit, record, refuse};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
 pub use message_rules::{Candidate, MessageRules};
