@@ -32,6 +32,8 @@ const REPLAN_DELAY: Duration = Duration::from_millis(200);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a draining broker waits for the catalog to record its new state.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain whose time is up waits for the latest catalog before it reports.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The drain reason recorded at shutdown, spelled as in the upstream Danube project.
 const SHUTDOWN_REASON: &str = "sigterm_drain";
 /// Seconds for which the local log must fail or stall before the broker gives up its topics.
@@ -110,8 +112,11 @@ pub async fn move_topics(
     pace: Pace,
     wait_limit: Duration,
 ) -> Vec<TopicName> {
-    if !wait_limit.is_zero() {
-        let _ = timeout(wait_limit, drive(catalog, PacedMoves::new(moves, pace))).await;
+    if !wait_limit.is_zero()
+        && timeout(wait_limit, drive(catalog, PacedMoves::new(moves, pace))).await.is_err()
+    {
+        // This broker may have been frozen while its topics failed over.
+        let _ = timeout(CATCH_UP_TIMEOUT, catalog.current_view()).await;
     }
     let view = catalog.view();
     moves.iter().filter_map(|planned| Some(unmoved(&view, planned)?.0.clone())).collect()

@@ -359,9 +359,7 @@ impl BlockReader {
     /// Returns the cache entry for a block, and starts fetching the block if it is not cached.
     fn get_or_fetch(&self, key: BlockKey, len: u64) -> io::Result<Arc<CachedBlock>> {
         let store = self.store.lock().clone();
-        let store = store.ok_or_else(|| {
-            io::Error::other("the segment is offloaded and the object store is not open")
-        })?;
+        let store = store.ok_or_else(|| io::Error::other(danube_store::doctor::Offloaded))?;
         let mut memory = self.memory_cache.lock();
         memory.order.retain(|other| *other != key);
         memory.order.push_back(key.clone());

@@ -562,6 +562,11 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
     restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
         .await
         .expect("restores");
+    let without_store: Arc<dyn danube_store::disk::Disk> =
+        Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+    let report = danube_store::doctor::examine(&without_store, restore_dir.path()).expect("read");
+    assert!(report.is_healthy(), "{:?}", report.problems);
+    assert!(report.problems.iter().any(|note| note.impact == "its messages were not checked"));
     let new = open_restored(restore_dir.path(), 9, &shared);
     for (topic, written) in all {
         assert!(texts(&new.topic(TopicId(topic), Epoch(2))).await == written, "topic {topic}");

@@ -7,6 +7,7 @@
 //! segments. The owner is about to delete its own.
 
 use super::Transfers;
+use super::frames::read_frames;
 use super::receive::attempt_of;
 use super::send::empty_part;
 use crate::background::blocking;
@@ -17,7 +18,9 @@ use danube_protocol::adoption::is_worth_adopting;
 use danube_protocol::outgoing::{Adoption, MovingGroup};
 use danube_protocol::takeover::not_uploading;
 use danube_store::{SealedTopics, TopicLog};
-use danube_tier::{ObjectCopier, OfferedCheckpoint, SegmentAdoption};
+use danube_tier::{
+    ObjectCopier, OfferedCheckpoint, RemoteBackend, RemoteCheckpoints, SegmentAdoption,
+};
 use danube_wire::peer::{SegmentOffer, SegmentsAdopted};
 use futures::FutureExt;
 use std::io;
@@ -26,14 +29,29 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-/// How long the owner waits for its remote checkpoint before it copies the messages instead.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(1);
-const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the owner waits for its remote checkpoint before it copies the messages instead. A
+/// stopping broker must have time left for that.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long either side waits for its upload to start, as after the last step of a rolling restart.
+const UPLOAD_START_TIMEOUT: Duration = Duration::from_secs(3);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// For the timeout, a copy within remote storage counts as this much faster than the slowest link.
 const COPY_SPEEDUP: u64 = 1_024;
+const VERIFIED_PART_BYTES: usize = 4 << 20;
 
 fn retry(error: impl std::fmt::Display) -> Fault {
     Fault::retry(error.to_string())
+}
+
+/// Reads all messages of `logs`, which verifies their checksums.
+async fn verify(logs: &[TopicLog]) -> Result<(), Fault> {
+    for log in logs {
+        let mut next = log.bounds().start;
+        while next < log.end() {
+            next = read_frames(log, next, VERIFIED_PART_BYTES).await?.next;
+        }
+    }
+    Ok(())
 }
 
 /// The owner's side.
@@ -51,9 +69,11 @@ impl Transfers {
     }
 
     async fn try_offer(&self, adoption: &Adoption) -> Result<bool, Fault> {
-        let checkpoints = self.storage.states().filter(|_| self.storage.is_log_current());
-        let checkpoints = checkpoints.ok_or_else(not_uploading)?;
+        let checkpoints = self.running_upload().await?;
         let prepared = async {
+            // An empty offer spares the checkpoint if the target would refuse.
+            let probe = SegmentOffer::default();
+            self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await }).await?;
             // This pauses the garbage collection, which would delete what compaction replaces.
             let kept = checkpoints.begin_adoption().await;
             if adoption.seals {
@@ -80,6 +100,17 @@ impl Transfers {
                 peer.adopt(offer).await
             });
         Ok(response.await?.is_adopted)
+    }
+
+    async fn running_upload(&self) -> Result<RemoteCheckpoints, Fault> {
+        let deadline = Instant::now() + UPLOAD_START_TIMEOUT;
+        loop {
+            match self.storage.states().filter(|_| self.storage.is_log_current()) {
+                Some(checkpoints) => return Ok(checkpoints),
+                None if Instant::now() >= deadline => return Err(not_uploading()),
+                None => sleep(HEALTH_CHECK_INTERVAL).await,
+            }
+        }
     }
 
     async fn seal_journal(&self) -> Result<(), Fault> {
@@ -114,6 +145,9 @@ impl Transfers {
         offer: SegmentOffer,
     ) -> Result<SegmentsAdopted, Fault> {
         self.storage.space().check_watermark()?;
+        if offer.topics.is_empty() {
+            return self.running_upload().await.map(|_| SegmentsAdopted::default());
+        }
         let begun = self.begin_moves(&offer.topics).await?;
         let mut attempts = Vec::new();
         let mut logs = Vec::new();
@@ -149,14 +183,21 @@ impl Transfers {
         let remote = source.open(owner, self.storage.replicas()).map_err(retry)?;
         let checkpoint = OfferedCheckpoint::read(&remote, &offer.checkpoint).await;
         let checkpoint = checkpoint.map_err(retry).map_err(redacted)?;
-        let adoption = self.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
+        let adoption = self.running_upload().await?.begin_adoption().await;
         fault_points::reach("move.before_adoption").await;
         let transfers = Arc::clone(self);
         let adopted = blocking(move || {
             let is_adopted = transfers.adopt_from(owner, &checkpoint, &logs, &adoption)?;
-            Ok(is_adopted.then_some(adoption))
+            Ok(is_adopted.then_some((adoption, logs)))
         });
-        let Some(adoption) = adopted.await?.map_err(redacted)? else { return Ok(false) };
+        let Some((adoption, logs)) = adopted.await?.map_err(redacted)? else { return Ok(false) };
+        // Replicas and buckets have checksums and redundancy of their own. A file may have neither.
+        if let Destination::Storage(shared) = &source
+            && storage::log_location(shared, owner).map_err(retry)?.backend()
+                == RemoteBackend::Filesystem
+        {
+            verify(&logs).await?;
+        }
         fault_points::reach("move.after_adoption").await;
         adoption.publish().await.map(|_| true).ok_or_else(not_uploading)
     }
@@ -175,6 +216,12 @@ impl Transfers {
         let bytes = sealed.topic_bytes();
         if !is_worth_adopting(bytes, sealed.segment_bytes()) {
             return Ok(false);
+        }
+        let view = self.catalog.view();
+        let replicas = view.replica_set(self.catalog.node()).zip(view.replica_set(owner));
+        // A broker that is in both groups only adds links.
+        if replicas.is_some_and(|(own, other)| !own.members.is_subset(&other.members)) {
+            self.storage.space().admit_publish(sealed.segment_bytes())?;
         }
         let copier = self.object_copier(owner)?;
         let adopted = self.store.adopt_sealed(sealed, logs, |files| {

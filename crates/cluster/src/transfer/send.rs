@@ -69,6 +69,11 @@ impl Sender<'_> {
         let mut results = Vec::new();
         let mut parts = Vec::new();
         for topic in topics {
+            // Its state may be incomplete, and the target could not tell.
+            if let Some(damage) = self.logs[&topic.id].damage() {
+                results.push((topic.id, Err(Fault::internal(damage.to_string()))));
+                continue;
+            }
             let first = LogPart { is_first: true, ..empty_part(&topic, self.attempt.attempt) };
             match self.transfers.topics.branch(topic.id).await {
                 Ok(()) => parts.push(first),

@@ -21,7 +21,7 @@ use crate::recover::{RecoveredLog, TornWrite, recover};
 use crate::segment::{Corruption, ExtentReader};
 use crate::topic::TopicState;
 use danube_core::TopicId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -102,6 +102,12 @@ impl DoctorReport {
     }
 }
 
+/// The cause of a failed read of a segment that is not on the local disk, while its remote storage
+/// is not open. An inspection skips such a segment, and a repair keeps it.
+#[derive(Debug, thiserror::Error)]
+#[error("the segment is offloaded and the object store is not open")]
+pub struct Offloaded;
+
 /// Inspects the log in `dir` without modifying it. The log must not be in use.
 ///
 /// # Errors
@@ -163,14 +169,21 @@ fn recovery_findings(
     mut report: DoctorReport,
 ) -> Result<Inspection, OpenError> {
     let mut intact = BTreeMap::new();
+    let mut offloaded = BTreeSet::new();
     for (id, state) in &mut recovered.topics {
         let in_chains = chains::end_damaged_chains(disk, dir, *id, state)?;
         let problems_before = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {
             let ancestry = TopicAncestry { topic: *id, lineage: state.lineage.clone() };
-            let (corruptions, intact) = salvage(disk, dir, ancestry, extent)?;
             let path = file_path(dir, extent.file);
+            let (corruptions, intact) = match salvage(disk, &path, ancestry, extent) {
+                Err(error) if error.get_ref().is_some_and(|cause| cause.is::<Offloaded>()) => {
+                    offloaded.insert(path.clone());
+                    (Vec::new(), vec![*extent])
+                }
+                found => found.map_err(|error| OpenError::io("read", &path, &error))?,
+            };
             report
                 .problems
                 .extend(corruptions.into_iter().map(|corruption| problem(&path, *id, corruption)));
@@ -194,6 +207,12 @@ fn recovery_findings(
             report.problems.push(damage(file, Some(position), what, impact, lost.collect()));
         }
         report.problems.extend(in_chains);
+    }
+    for path in offloaded {
+        let what = "the segment is only in the replicas or in shared storage".to_owned();
+        let impact = "its messages were not checked".to_owned();
+        let unchecked = damage(path, None, what, impact, Vec::new());
+        report.problems.push(LogProblem { is_damage: false, ..unchecked });
     }
     if let Some(Damage { file, position, what, .. }) =
         recovered.lost_progress.clone().or_else(|| recovered.unattributed_damage.clone())
@@ -255,24 +274,21 @@ fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
 /// Reads a whole extent and returns its corrupt ranges and its intact parts.
 fn salvage(
     disk: &dyn Disk,
-    dir: &Path,
+    path: &Path,
     ancestry: TopicAncestry,
     extent: &Extent,
-) -> Result<(Vec<Corruption>, Vec<Extent>), OpenError> {
-    let path = file_path(dir, extent.file);
-    let fail = |error: io::Error| OpenError::io("read", &path, &error);
-    let file = match disk.open(&path) {
+) -> io::Result<(Vec<Corruption>, Vec<Extent>)> {
+    let file = match disk.open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let lost = extent.base..extent.end;
             let corruption = Corruption { position: 0, what: "the file is missing", lost };
             return Ok((vec![corruption], Vec::new()));
         }
-        Err(error) => return Err(fail(error)),
+        Err(error) => return Err(error),
     };
-    let (mut reader, corruption) =
-        ExtentReader::open(file, ancestry, *extent, None).map_err(fail)?;
-    let (mut corruptions, intact) = reader.salvage().map_err(fail)?;
+    let (mut reader, corruption) = ExtentReader::open(file, ancestry, *extent, None)?;
+    let (mut corruptions, intact) = reader.salvage()?;
     if corruptions.is_empty() && corruption.is_none() {
         return Ok((corruptions, vec![*extent]));
     }

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::tasks::JOBS;
+use std::os::unix::fs::FileExt;
 
 impl Cluster {
     fn adoptions_at(&self, at: usize) -> usize {
@@ -26,6 +27,30 @@ async fn segments_adopted_in_a_shared_directory_outlive_both_brokers() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     move_there_and_back(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_copies_the_messages_if_the_shared_directory_has_damaged_them() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
+    let owner = cluster.owner(JOBS);
+    cluster.publish_large(0..15).await;
+    cluster.until_healthy();
+    let held = cluster.hold_move(JOBS, "move.before_adoption");
+
+    let segments = cluster.home.path().join(format!("shared/broker-{}/data", cluster.ids[owner]));
+    for entry in std::fs::read_dir(segments).expect("segments are uploaded") {
+        let path = entry.expect("listed").path();
+        // An upload in progress may have been renamed.
+        if let Ok(file) = std::fs::OpenOptions::new().write(true).open(path) {
+            file.write_all_at(b"rot", 20_000).expect("written");
+        }
+    }
+    held.release(&cluster);
+    cluster.until("the topic has moved", |cluster| cluster.owner(JOBS) != owner);
+    cluster.consume_large("workers", 0..15).await;
+    assert!(cluster.nodes[owner].stderr().contains("copying the messages"));
 }
 
 async fn move_there_and_back(mut cluster: Cluster) {
