@@ -263,7 +263,7 @@ fn rank(code: &str) -> Option<u8> {
     Some(match code {
         "damaged" => 0,
         "stalled" | "read_failing" => 1,
-        "dead_letter_failing" | "publish_failing" => 2,
+        "dead_letter_failing" | "publish_failing" | "companion_elsewhere" => 2,
         "key_blocked" | "blocked" | "webhook_paused" | "webhook_suspended" => 3,
         "held" | "failing" | "webhook_backing_off" => 4,
         "no_consumer" | "no_consumer_for_key" | "no_worker" => 5,
@@ -445,6 +445,13 @@ mod tests {
             Some(("key_blocked", "reason from the subscription".to_owned())),
             "the subscription's own reason takes precedence"
         );
+    }
+
+    #[test]
+    fn a_queue_that_is_separated_from_a_companion_needs_attention() {
+        let found = reason(&description("companion_elsewhere", &[]));
+        assert_eq!(found.map(|(code, _)| code), Some("companion_elsewhere"));
+        assert!(rank("companion_elsewhere") < rank("no_consumer"));
     }
 
     #[test]
