@@ -5,6 +5,7 @@
 use crate::index::Index;
 use crate::topic_table::TopicTable;
 use crate::{Catalog, Map, Template, Topic};
+use danube_core::ids::TopicId;
 use danube_core::name::TopicName;
 use danube_core::pattern::TopicPattern;
 use std::collections::BTreeSet;
@@ -104,6 +105,22 @@ impl Catalog {
         let own = name.base().dead_letter().ok().and_then(|own| self.topic(&own));
         let named = named_targets(topic).filter_map(|target| self.topic(target));
         named.chain(own).filter(|target| target.id != topic.id)
+    }
+
+    /// Returns the topics that a pattern may select differently than in `before`: those that have
+    /// changed, and their dead-letter topics. Returns `None` if that can be any topic.
+    pub fn reselected_since(&self, before: &Catalog) -> Option<BTreeSet<TopicId>> {
+        if !self.templates.ptr_eq(&before.templates) {
+            return None;
+        }
+        let mut ids = BTreeSet::new();
+        for id in self.topics.changed_since(&before.topics) {
+            ids.insert(id);
+            for (_, topic) in before.topic_by_id(id).into_iter().chain(self.topic_by_id(id)) {
+                ids.extend(named_targets(topic).filter_map(|target| self.topics.id_of(target)));
+            }
+        }
+        Some(ids)
     }
 
     /// Updates the index for the topics and templates that have changed since `before`.

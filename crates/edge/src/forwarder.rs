@@ -15,13 +15,14 @@ use crate::random::random;
 use crate::schemas::SchemaCache;
 use crate::sender::Sender;
 use crate::source::Source;
+use danube_broker_node::TopicChanges;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::EdgeGauges;
 use danube_core::{Delivery, Fault, FaultKind, Offset, TopicId, TopicName};
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -86,7 +87,12 @@ impl Forwarder {
                 backend: Arc::new(backend),
                 options,
             });
-            forwarder.find_sources().await;
+            let view = forwarder.backend.catalog.view();
+            let ids: Vec<_> =
+                view.topics_in(&forwarder.options.name).map(|(_, topic)| topic.id).collect();
+            for id in ids {
+                forwarder.update_source(id).await;
+            }
             forwarder.measure();
             forwarder.record_progress(false).await;
             Ok(forwarder)
@@ -187,53 +193,53 @@ impl Forwarder {
         self.sources.lock().values().cloned().collect()
     }
 
-    /// Starts tracking each new forwarded topic in the catalog, and stops tracking deleted topics.
-    /// Returns false if a topic is not ready yet, and the call must be repeated.
-    async fn find_sources(&self) -> bool {
+    /// Starts tracking a new forwarded topic, or stops tracking a deleted one. Returns false if the
+    /// topic is not ready yet, and the call must be repeated.
+    async fn update_source(&self, id: TopicId) -> bool {
         let view = self.backend.catalog.view();
-        let mut is_complete = true;
-        self.sources.lock().retain(|id, source| {
-            let exists = view.topic_by_id(*id).is_some();
-            if !exists {
+        let Some((name, topic)) = view.topic_by_id(id) else {
+            if let Some(source) = self.sources.lock().remove(&id) {
                 source.drop_below(source.log.end(), "their topic was deleted");
             }
-            exists
-        });
-        let topics: Vec<_> = view.topics_in(&self.options.name).collect();
-        for (name, topic) in topics {
-            let is_known = self.sources.lock().contains_key(&topic.id);
-            if is_known || topic.delivery != Delivery::Reliable || !self.admission.forwards(name) {
-                continue;
-            }
-            // A topic that was branched (copied) from another must receive the original's messages
-            // before anything else is written to its log.
-            if self.backend.topics.branch(topic.id).await.is_err() {
-                is_complete = false;
-                continue;
-            }
-            self.sources.lock().insert(topic.id, Arc::new(Source::new(&self.backend, name, topic)));
+            return true;
+        };
+        let is_known = self.sources.lock().contains_key(&id);
+        if is_known || topic.delivery != Delivery::Reliable || !self.admission.forwards(name) {
+            return true;
         }
-        is_complete
+        // A topic that was branched (copied) from another must receive the original's messages
+        // before anything else is written to its log.
+        if self.backend.topics.branch(id).await.is_err() {
+            return false;
+        }
+        self.sources.lock().insert(id, Arc::new(Source::new(&self.backend, name, topic)));
+        true
     }
 
     async fn run_senders(&self) {
-        let catalog = &self.backend.catalog;
-        // Creating a topic does not notify the catalog's revision channel, so also watch the
-        // channel for new topics.
-        let mut revisions = catalog.watch();
-        let mut created = catalog.meta().watch_topics();
+        let mut changes = TopicChanges::new(self.backend.catalog.clone());
         let mut senders = BTreeMap::new();
+        // The first change lists all topics, but not those that were deleted since the start.
+        let mut pending: BTreeSet<TopicId> = self.sources.lock().keys().copied().collect();
         loop {
-            let is_complete = self.find_sources().await;
-            senders.retain(|id, _| self.sources.lock().contains_key(id));
-            for source in self.sources() {
-                senders.entry(source.log.id()).or_insert_with(|| self.spawn_sender(source));
-            }
             tokio::select! {
-                Ok(()) = revisions.changed() => {}
-                Ok(()) = created.changed() => {}
-                () = sleep(TICK), if !is_complete => {}
-                else => return,
+                biased;
+                change = changes.next_change() => match change {
+                    Some(affected) => pending.extend(affected.ids),
+                    None => return,
+                },
+                () = sleep(TICK), if !pending.is_empty() => {}
+            }
+            for id in std::mem::take(&mut pending) {
+                if !self.update_source(id).await {
+                    pending.insert(id);
+                }
+                let source = self.sources.lock().get(&id).cloned();
+                if let Some(source) = source {
+                    senders.entry(id).or_insert_with(|| self.spawn_sender(source));
+                } else {
+                    senders.remove(&id);
+                }
             }
         }
     }

@@ -22,6 +22,7 @@ use futures::FutureExt;
 use futures::future::{join_all, select_all};
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -142,9 +143,11 @@ impl ManyPull<'_> {
             if !response.has_found() && Instant::now() < deadline {
                 let _permit = deps.admit_waiting(&self.caller.holder(), 1)?;
                 let auth = self.caller.clone().into_stream_authorization();
-                let partitions = self.partitions(&deps.catalog.view())?;
+                let view = deps.catalog.view();
+                let partitions = self.partitions(&view)?;
                 let ready = {
-                    let wait = pin!(deps.wait(&auth, deadline, self.until_ready(&partitions)));
+                    let wait =
+                        pin!(deps.wait(&auth, deadline, self.until_ready(view, &partitions)));
                     unless_interrupted(in_progress, wait).await
                 };
                 let Some(ready) = ready else { return Ok(response) };
@@ -293,15 +296,26 @@ impl ManyPull<'_> {
         window
     }
 
-    /// Waits until partitions are ready and returns them, or returns none once `partitions` is
-    /// outdated. Fails if an owner has no room for the wait.
-    async fn until_ready(&self, partitions: &ByOwner) -> Result<FindReadyResponse, Fault> {
+    /// Waits until partitions are ready and returns them, or returns none once `partitions`, which
+    /// are those of `view`, are outdated. Fails if an owner has no room for the wait.
+    async fn until_ready(
+        &self,
+        mut view: Arc<Catalog>,
+        partitions: &ByOwner,
+    ) -> Result<FindReadyResponse, Fault> {
         let catalog = &self.this.deps.catalog;
         let outdated = async {
             // The revisions leave out the creation of a topic.
             let mut revisions = catalog.watch();
             let mut created = catalog.meta().watch_topics();
-            while self.partitions(&catalog.view()).is_ok_and(|now| now == *partitions) {
+            loop {
+                let before = std::mem::replace(&mut view, catalog.view());
+                if self.selection.may_differ(&before, &view, |name| self.may_pull(name))
+                    && !self.partitions(&view).is_ok_and(|now| now == *partitions)
+                {
+                    break;
+                }
+                drop(before);
                 tokio::select! {
                     Ok(()) = revisions.changed() => {}
                     Ok(()) = created.changed() => {}

@@ -3,6 +3,9 @@
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Delivery, Fault, TopicName, TopicPattern};
 
+/// Up to this many topics are cheaper to list again than the changes of a failover are to follow.
+const RELISTED_MAX: usize = 256;
+
 type Entries<'a> = Box<dyn Iterator<Item = (&'a TopicName, &'a Topic)> + 'a>;
 
 pub(super) struct Selection {
@@ -57,10 +60,37 @@ impl Selection {
         let head =
             self.after(view, after).take_while(move |(name, _)| wraps || Some(*name) <= last);
         let tail = self.after(view, None).take_while(move |(name, _)| wraps && Some(*name) <= last);
-        head.chain(tail).filter(move |(name, topic)| {
-            (topic.delivery == Delivery::Reliable || !self.is_pattern())
-                && self.contains(view, name)
-        })
+        head.chain(tail).filter(move |(name, topic)| self.can_pull(view, name, topic))
+    }
+
+    /// Returns false only if both catalogs have the same selected topics that `is_allowed` accepts,
+    /// with the same owners, permissions and dead brokers. Its cost grows with the changes.
+    pub(super) fn may_differ(
+        &self,
+        before: &Catalog,
+        now: &Catalog,
+        is_allowed: impl Fn(&TopicName) -> bool,
+    ) -> bool {
+        if now.is_unchanged_since(before) {
+            return false;
+        }
+        let mut brokers = before.brokers().chain(now.brokers());
+        if before.security_changes() != now.security_changes()
+            || brokers.any(|(id, _)| before.is_declared_dead(id) != now.is_declared_dead(id))
+            || self.after(now, None).nth(RELISTED_MAX).is_none()
+        {
+            return true;
+        }
+        let owner = |view: &Catalog, id| {
+            let (name, topic) = view.topic_by_id(id)?;
+            (self.can_pull(view, name, topic) && is_allowed(name)).then_some(topic.owner)
+        };
+        now.reselected_since(before)
+            .is_none_or(|ids| ids.into_iter().any(|id| owner(before, id) != owner(now, id)))
+    }
+
+    fn can_pull(&self, view: &Catalog, name: &TopicName, topic: &Topic) -> bool {
+        (topic.delivery == Delivery::Reliable || !self.is_pattern()) && self.contains(view, name)
     }
 
     fn after<'a>(&'a self, view: &'a Catalog, after: Option<&'a TopicName>) -> Entries<'a> {
@@ -75,5 +105,52 @@ impl Selection {
             Source::Partitioned(base) => name.base() == *base,
             Source::Pattern(pattern) => view.pattern_selects(pattern, name),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::change::{Change, Command, CreateTopic, DeleteTopic};
+    use danube_core::WallMs;
+
+    fn name(text: &str) -> TopicName {
+        TopicName::parse(text).expect("well formed")
+    }
+
+    fn create(topic: &str) -> Change {
+        let create = CreateTopic {
+            name: name(topic),
+            partitions: None,
+            intent: None,
+            delivery: Delivery::Reliable,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: false,
+        };
+        create.into()
+    }
+
+    fn changed(catalog: &Catalog, change: Change) -> Catalog {
+        let mut catalog = catalog.clone();
+        catalog.apply(&Command::new(change, WallMs(1))).expect("applied");
+        catalog
+    }
+
+    #[test]
+    fn a_large_selection_is_listed_again_only_if_a_change_concerns_it() {
+        let mut before = Catalog::default();
+        for index in 0..2 * RELISTED_MAX {
+            before = changed(&before, create(&format!("/default/jobs/q{index}")));
+        }
+        let selection = Selection::parse("/default/jobs/*").expect("well formed");
+        let denied = name("/default/jobs/denied");
+        let differs = |change| {
+            selection.may_differ(&before, &changed(&before, change), |name| *name != denied)
+        };
+        assert!(!differs(create("/default/other")));
+        assert!(!differs(create("/default/jobs/denied")));
+        assert!(differs(create("/default/jobs/new")));
+        assert!(differs(DeleteTopic { name: name("/default/jobs/q7") }.into()));
     }
 }
