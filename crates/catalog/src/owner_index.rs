@@ -5,7 +5,7 @@
 
 use crate::id_map::IdSet;
 use crate::topic_table::NamedTopic;
-use crate::{Catalog, Map, Topic, is_audit_topic};
+use crate::{BrokerState, Catalog, Map, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 
@@ -131,6 +131,12 @@ impl Catalog {
         self.listed_where(
             move |list| matches!(list, List::FailingOver { owner, .. } if owner == node),
         )
+    }
+
+    /// Returns whether topics are moving or failing over, or a drain is between two batches.
+    pub fn is_changing_owners(&self) -> bool {
+        self.lists().any(|list| matches!(list, List::Leaving(_) | List::FailingOver { .. }))
+            || self.brokers().any(|(_, broker)| broker.state == BrokerState::Draining)
     }
 
     /// Returns the companions and dead-letter topics that are not on the broker of their queue.

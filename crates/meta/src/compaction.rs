@@ -24,6 +24,9 @@ pub(crate) struct LogGrowth {
     pub bytes: usize,
     /// Size of the last snapshot before compression, or `None` while one is being built.
     pub snapshot_len: Option<usize>,
+    /// Whether topics are moving or failing over. A snapshot would slow that down, so it waits
+    /// until the log is as large as the last snapshot.
+    pub is_changing_owners: bool,
 }
 
 impl LogGrowth {
@@ -38,8 +41,9 @@ impl LogGrowth {
     }
 
     pub(crate) fn is_snapshot_due(&self, entries_min: u64) -> bool {
+        let ratio = if self.is_changing_owners { 1 } else { SNAPSHOT_TO_LOG_RATIO };
         (self.entries >= entries_min.max(1) || self.bytes >= LOG_BYTES_MIN)
-            && self.snapshot_len.is_some_and(|len| self.bytes >= len / SNAPSHOT_TO_LOG_RATIO)
+            && self.snapshot_len.is_some_and(|len| self.bytes >= len / ratio)
     }
 }
 

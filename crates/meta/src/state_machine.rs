@@ -185,7 +185,10 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
                 }
             }
         }
-        self.growth.send_modify(|growth| growth.add(count, bytes));
+        self.growth.send_modify(|growth| {
+            growth.add(count, bytes);
+            growth.is_changing_owners = self.state.catalog.is_changing_owners();
+        });
         if changed {
             needs_notification = needs_notification
                 || self.state.catalog.has_regrouped_since(&self.published.view());

@@ -37,9 +37,20 @@ fn a_snapshot_waits_for_enough_log_and_for_the_previous_snapshot() {
         (9_000, 2 << 20, Some(8 << 20), true),
         (9_000, 2 << 20, None, false),
     ] {
-        let growth = LogGrowth { entries, bytes, snapshot_len };
+        let growth = LogGrowth { entries, bytes, snapshot_len, is_changing_owners: false };
         assert_eq!(growth.is_snapshot_due(1_000), is_due, "{growth:?}");
     }
+}
+
+#[test]
+fn changes_of_owner_postpone_a_snapshot_until_the_log_is_as_large() {
+    let mut growth = LogGrowth::after_snapshot(8 << 20);
+    growth.add(9_000, (8 << 20) - 1);
+    assert!(growth.is_snapshot_due(1_000));
+    growth.is_changing_owners = true;
+    assert!(!growth.is_snapshot_due(1_000));
+    growth.add(1, 1);
+    assert!(growth.is_snapshot_due(1_000));
 }
 
 #[test]
