@@ -70,6 +70,7 @@ pub use format::batch::{RecordBatch, RecordBatchBuilder};
 pub use format::frame::FRAME_PAYLOAD_MAX;
 pub use format::header::FORMAT_VERSION as JOURNAL_VERSION;
 pub use format::header::{file_number, is_progress_file};
+pub use format::step::progress_record_len;
 pub use migrate::{MigrationProgress, migrate};
 pub use options::clock::{Clock, NoClock};
 pub use options::flush_times::{FLUSH_BOUNDS_US, FlushTimes};

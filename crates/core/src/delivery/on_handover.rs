@@ -23,6 +23,20 @@ impl DeliveryEngine {
         self.end_deferrals(first, end, how, out);
     }
 
+    /// Returns the steps that a purge up to `to` would journal for single tasks, with their tasks.
+    pub fn left_by_purge(&self, to: Offset) -> impl Iterator<Item = (Offset, TaskStep)> {
+        let first = self.progress.cursor();
+        let how = ParentEnd::Unacked(DiscardReason::Purged.into());
+        let handovers = self.progress.tasks().logs.missing_handovers(first, to, how).into_iter();
+        let deferrals = self
+            .deferrals()
+            .armed_in(first, to)
+            .map(move |(id, deferral)| (id.task, TaskStep::deferring(id, deferral.after(how))));
+        handovers
+            .map(|(task, handover)| (task, TaskStep::HandingOver(task, Some(handover))))
+            .chain(deferrals)
+    }
+
     pub(super) fn begin_handovers(
         &mut self,
         first: Offset,

@@ -23,6 +23,11 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     out
 }
 
+/// Returns the bytes that a record with this step takes in a journal frame.
+pub fn progress_record_len(step: ProgressStep) -> usize {
+    encode(&[ProgressRecord { subscription: SubscriptionId(0), step }]).len()
+}
+
 /// Encodes a record without its subscription.
 pub(crate) fn encode_step(step: &ProgressStep, out: &mut Vec<u8>) {
     match step {

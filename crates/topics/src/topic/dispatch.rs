@@ -136,9 +136,9 @@ pub(super) trait Dispatch: Send {
         reply: Reply<()>,
     ) -> Option<Offset>;
 
-    /// Removes all messages below `to`, for every subscription. `reply` is sent once the purge is
-    /// journaled.
-    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>);
+    /// Removes the oldest messages below `to`, for every subscription. `reply` gets the offset that
+    /// was reached, once that is journaled.
+    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<Offset>);
 
     /// Applies the task cancellation tombstones that have not been applied yet.
     fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones);

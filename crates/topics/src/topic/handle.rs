@@ -520,7 +520,12 @@ impl TopicHandle {
 
     /// Removes all messages below `to`. Returns once the purge is journaled.
     pub async fn purge(&self, to: Offset) -> Result<(), Fault> {
-        self.call(|reply| TopicMessage::Purge { to, reply }).await
+        loop {
+            let reached = self.call(|reply| TopicMessage::Purge { to, reply }).await?;
+            if reached >= to {
+                return Ok(());
+            }
+        }
     }
 
     /// Moves a subscription's cursor. Returns the previous cursor once the move is journaled.

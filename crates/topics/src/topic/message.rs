@@ -189,10 +189,11 @@ pub enum TopicMessage {
         before: oneshot::Sender<Offset>,
         reply: Reply<()>,
     },
-    /// Removes all messages below `to`. `reply` is sent once the purge is journaled.
+    /// Removes the messages below `to`, or as many of the oldest as one journal frame can end.
+    /// `reply` gets the offset that was reached, once that is journaled.
     Purge {
         to: Offset,
-        reply: Reply<()>,
+        reply: Reply<Offset>,
     },
     /// A task queue request.
     Tasks(Box<TaskCall>),

@@ -364,6 +364,8 @@ pub(crate) type SettleCallback = Box<dyn FnOnce(Result<Few<SettlementOutcome>, F
 pub(super) enum JournalWaiter {
     /// The reply to a request that moved a cursor, or that only waits for the journal.
     CursorMoved(Reply<()>),
+    /// The reply to a purge, and the offset that it has reached.
+    Purged(Reply<Offset>, Offset),
     /// The callback and outcomes of a settlement request.
     Settled(SettleCallback, Few<SettlementOutcome>),
     /// Deliveries whose leases were granted to a worker.
@@ -379,6 +381,7 @@ impl JournalWaiter {
         match self {
             JournalWaiter::Pulled(reply, batch) => drop(reply.send(result.map(|()| Some(*batch)))),
             JournalWaiter::CursorMoved(reply) => drop(reply.send(result)),
+            JournalWaiter::Purged(reply, to) => drop(reply.send(result.map(|()| to))),
             JournalWaiter::Settled(done, outcomes) => done(result.map(|()| outcomes)),
             // Release even if the write failed, so that workers can drain a queue when the disk is
             // full.

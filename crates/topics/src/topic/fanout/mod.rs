@@ -257,7 +257,7 @@ impl Dispatch for FanoutTopic {
         None
     }
 
-    fn purge(&mut self, _: Tick, _: Offset, reply: Reply<()>) {
+    fn purge(&mut self, _: Tick, _: Offset, reply: Reply<Offset>) {
         let _ = reply.send(Err(Fault::precondition(format!(
             "topic `{}` is NonReliable: it stores no messages, so there is nothing to purge",
             self.topic.name

@@ -210,8 +210,10 @@ impl Dispatch for ReliableTopic {
         old
     }
 
-    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>) {
-        if to > self.log.bounds().start {
+    fn purge(&mut self, now: Tick, mut to: Offset, reply: Reply<Offset>) {
+        let start = self.log.bounds().start;
+        if to > start {
+            to = self.purge_part_end(start, to);
             self.sync_outcome_records(now);
             let previous = self.purged_to();
             self.with_each(now, |sub, turn| sub.purge(turn, previous, to));
@@ -219,7 +221,7 @@ impl Dispatch for ReliableTopic {
             let step = ProgressStep::Moved { cursor: to };
             self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
         }
-        self.progress.waiting.push(JournalWaiter::CursorMoved(reply));
+        self.progress.waiting.push(JournalWaiter::Purged(reply, to));
     }
 
     fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {

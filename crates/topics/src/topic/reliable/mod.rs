@@ -12,6 +12,7 @@ mod history;
 mod logs;
 mod outbox;
 mod progress;
+mod purge;
 mod questions;
 mod saved_limit;
 mod stall_detector;

@@ -79,6 +79,24 @@ fn each_end_of_a_parent_releases_the_tasks_that_name_it() {
 }
 
 #[test]
+fn the_records_of_a_purge_are_known_in_advance() {
+    let mut queue = Queue::new();
+    let lease = queue.lease();
+    ENDS.into_iter().for_each(|on| queue.defer(lease, on, on));
+    assert_eq!(queue.engine.left_by_purge(TASK).count(), 0);
+
+    let to = TASK.next();
+    let mut expected = queue.engine.progress().clone();
+    for (task, step) in queue.engine.left_by_purge(to) {
+        assert_eq!(task, TASK);
+        expected.apply(&step.into());
+    }
+    queue.send(EngineEvent::Purged { to });
+    assert_eq!(*queue.engine.deferrals(), expected.tasks().logs.deferrals);
+    assert_eq!(queue.engine.left_by_purge(to).count(), 0);
+}
+
+#[test]
 fn every_end_is_done_failed_or_cancelled() {
     let single =
         [EndReason::Cancelled, EndReason::Duplicate, EndReason::DeadLettered, EndReason::Dropped];
