@@ -103,35 +103,40 @@ impl SuffixRecovery {
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
         // The record does not advance while a suffix depends on it.
         let confirmed_end = self.confirmed_end().await?;
-        self.report_lost_logs(progress, confirmed_end).await?;
+        let lost_logs = self.lost_logs(progress, confirmed_end);
         let mut topics: Vec<_> = progress.iter_mut().collect();
         let mut result = Ok(());
+        for (log_end, affected) in lost_logs {
+            // On a full disk the report fails, and recovering the other topics frees space.
+            if let Err(fault) = self.report_lost_writes(log_end).await {
+                topics.retain(|(id, _)| !affected.contains(*id));
+                result = Err(fault);
+            }
+        }
         for batch in topics.chunks_mut(TOPICS_PER_CHANGE) {
             result = result.and(self.recover_batch(batch, confirmed_end).await);
         }
         result
     }
 
-    /// Reports each restored log that lacked confirmed writes, once for all its `topics`.
-    async fn report_lost_logs(
+    /// Returns the end of each restored log that lacked confirmed writes, and which of `topics` it
+    /// affects.
+    fn lost_logs(
         &self,
         topics: &BTreeMap<TopicId, Offset>,
         confirmed_end: u64,
-    ) -> Result<(), Fault> {
+    ) -> BTreeMap<u64, BTreeSet<TopicId>> {
         let view = self.catalog.view();
-        let mut log_ends = BTreeSet::new();
+        let mut logs: BTreeMap<u64, BTreeSet<TopicId>> = BTreeMap::new();
         for (id, suffix) in unreplicated_suffixes(&view, self.catalog.node()) {
             if let Disposition::RepublishLost { log_end, .. } = decide(suffix, confirmed_end)
                 && topics.contains_key(&id)
                 && view.topic_by_id(id).is_some()
             {
-                log_ends.insert(log_end);
+                logs.entry(log_end).or_default().insert(id);
             }
         }
-        for log_end in log_ends {
-            self.report_lost_writes(log_end).await?;
-        }
-        Ok(())
+        logs
     }
 
     async fn recover_batch(
