@@ -202,6 +202,9 @@ pub async fn restore(
         if let Some(damage) = restored.damage {
             tracing::warn!(damage, "restored the log only up to the damage");
         }
+        if Catalog::split_at_gap(&restored.catalog_snapshot).is_some() {
+            tracing::warn!("{}", Catalog::GAP_WARNING);
+        }
         // The log is that of a cluster's only broker.
         if let Some(claim) = root.claim().await?.filter(|_| mode != RestoreMode::Copy) {
             root.take_over(Some(claim), STANDALONE_NAME, true).await?;

@@ -6,6 +6,7 @@
 //! never a partial catalog.
 
 mod delta;
+mod gap;
 mod outline;
 
 use super::applied::Applied;
@@ -233,7 +234,8 @@ impl Catalog {
         }
     }
 
-    /// Decodes a snapshot written by [`Catalog::encode`], and the deltas that follow it.
+    /// Decodes a snapshot written by [`Catalog::encode`], and the deltas that follow it. If
+    /// some may have been lost, [`Catalog::split_at_gap`] tells whether changes are missing.
     ///
     /// # Errors
     /// [`Unsupported`](crate::FaultKind::Unsupported), naming the required format level, if a later

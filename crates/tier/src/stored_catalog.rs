@@ -86,12 +86,10 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
             Some(LogObject::CatalogSnapshot(newer)) => {
                 (snapshot, last, lost) = (newer.into(), Some(number), None)
             }
-            // A delta does not make up for a lost object, which may have been another delta.
+            // A delta repeats earlier ones. Its reader finds out whether a gap remains.
             Some(LogObject::CatalogDelta(delta)) => {
                 snapshot.extend_from_slice(&delta);
-                if lost.is_none() {
-                    last = Some(number);
-                }
+                (last, lost) = (Some(number), None);
             }
             Some(LogObject::WalChunk(_)) => {}
         }

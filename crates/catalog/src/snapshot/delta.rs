@@ -3,15 +3,16 @@
 //! The states of one log generation are numbered. A numbered snapshot, followed by the bytes of any
 //! deltas, is itself a snapshot that [`Catalog::decode`] reads.
 //!
-//! Invariant: the result is a state that the catalog really had. Deltas that the snapshot includes
-//! are skipped, and so are all after a missing one.
+//! Invariant: unless the numbers have a gap, the result is a state that the catalog really had.
+//! Deltas hold whole entries, so a gap affects only the entries that did not change again.
 
-use super::{PACKED_TOPICS, Snapshot, compress, unpack};
+use super::{PACKED_TOPICS, Snapshot, compress, gap, unpack};
 use crate::applied::{DeclaredObjects, TrailEntry};
 use crate::deleted_queues::DeletedQueues;
 use crate::security::Security;
 use crate::topic_table::TopicTable;
 use crate::{Catalog, Map, Namespace, Subject, Topic, UnreplicatedSuffix};
+use danube_core::fault::Fault;
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::schema::SubjectName;
@@ -138,13 +139,17 @@ impl Delta {
         }
     }
 
-    fn apply(self, before: Snapshot) -> Result<Snapshot, String> {
+    fn apply(self, before: Snapshot, follows_gap: bool) -> Result<Snapshot, String> {
         let mut after = self.rest;
         after.topics = before.topics;
         for name in self.topics.removed.iter().chain(self.topics.set.iter().map(|(name, _)| name)) {
             after.topics.remove(name);
         }
         for (name, topic) in self.topics.set {
+            if follows_gap && let Some((former_name, _)) = after.topics.by_id(topic.id) {
+                let former_name = former_name.clone();
+                after.topics.remove(&former_name);
+            }
             if after.topics.by_id(topic.id).is_some() || after.topics.get(&name).is_some() {
                 return Err(format!("the name or the id of topic `{name}` is listed twice"));
             }
@@ -172,41 +177,88 @@ pub(super) fn apply_records<'a>(
     mut snapshot: Snapshot,
     records: impl Iterator<Item = &'a [u8]>,
 ) -> Result<Snapshot, String> {
-    let mut expected = None;
+    // A snapshot without a number precedes all numbered states.
+    let mut current = 0;
+    let mut has_gap = false;
     for record in records {
         let Record { number, packed } =
             serde_json::from_slice(record).map_err(|e| e.to_string())?;
         if let Some(packed) = packed {
-            if expected != Some(number) {
+            if number <= current {
                 continue;
             }
+            has_gap |= number - current > 1;
             let delta: Delta =
                 serde_json::from_slice(&unpack(&packed)?).map_err(|e| e.to_string())?;
-            snapshot = delta.apply(snapshot)?;
+            snapshot = delta.apply(snapshot, has_gap)?;
         }
-        expected = number.checked_add(1);
+        current = number;
+    }
+    if has_gap {
+        gap::repair(&mut snapshot);
     }
     Ok(snapshot)
 }
 
 impl Catalog {
+    /// What a catalog may lack if its deltas have a gap, for the operator.
+    pub const GAP_WARNING: &str = "several catalog deltas in a row are lost. Topics, \
+        subscriptions, schemas, limits and permissions that changed only in those may be missing \
+        or outdated, and deleted ones may be back";
+
+    /// Splits a stored catalog before the first delta whose predecessor is lost, if there is one.
+    /// The second part can be appended to the result of [`Catalog::encode`].
+    pub fn split_at_gap(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let mut records = bytes.split(|byte| *byte == SEPARATOR);
+        let mut position = records.next()?.len();
+        let mut current = 0;
+        for record in records {
+            // Decoding reports a corrupt record.
+            let Record { number, packed } = serde_json::from_slice(record).ok()?;
+            if packed.is_some() && number.saturating_sub(current) > 1 {
+                return Some(bytes.split_at(position));
+            }
+            current = number.max(current);
+            position += 1 + record.len();
+        }
+        None
+    }
+
+    /// Applies the deltas after the gap in `stored` to this catalog, which may come from another
+    /// log and have the lost changes. Does nothing if this catalog is the later one. `is_newest`
+    /// decides that if the contents do not.
+    ///
+    /// # Errors
+    /// As [`Catalog::decode`].
+    pub fn with_deltas_after_gap(self, stored: &[u8], is_newest: bool) -> Result<Catalog, Fault> {
+        let Some((_, deltas)) = Catalog::split_at_gap(stored) else { return Ok(self) };
+        let partial = Catalog::decode(stored)?;
+        let has_later_ids =
+            self.next_topic > partial.next_topic || self.next_schema > partial.next_schema;
+        let is_later = partial.is_ahead_of(&self) || (is_newest && !self.is_ahead_of(&partial));
+        if has_later_ids || !is_later {
+            return Ok(self);
+        }
+        Catalog::decode(&[self.encode().as_slice(), deltas].concat())
+    }
+
     /// Returns whether every broker can read deltas, and the catalog is large enough to need them.
     pub fn uses_deltas(&self) -> bool {
         self.level >= DELTA_LEVEL && self.topic_count() >= PACKED_TOPICS
     }
 
-    /// Like [`Catalog::encode_with_len`]. If the catalog [uses deltas](Self::uses_deltas), the
-    /// snapshot records that it is state `number`.
+    /// Like [`Catalog::encode_with_len`]. If every broker can read deltas, the snapshot records
+    /// that it is state `number`.
     pub fn encode_numbered(&self, number: u64) -> (Vec<u8>, usize) {
         let (mut bytes, len) = self.encode_with_len();
-        if self.uses_deltas() {
+        if self.level >= DELTA_LEVEL {
             bytes = Record { number, packed: None }.append_to(bytes);
         }
         (bytes, len)
     }
 
-    /// Encodes the delta from `before`, which must use deltas, to this catalog, which is the next
-    /// state and has `number`. Also returns the delta's size before compression.
+    /// Encodes the delta from `before` to this catalog, which is the next state and has `number`.
+    /// Also returns the delta's size before compression.
     pub fn encode_delta(&self, before: &Catalog, number: u64) -> (Vec<u8>, usize) {
         let (packed, len) =
             compress(&Delta::between(before, self)).expect("plain data is written to memory");

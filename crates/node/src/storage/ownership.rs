@@ -79,13 +79,32 @@ pub fn latest_catalog(
     mut logs: Vec<(String, StoredCatalog)>,
 ) -> Result<(Option<Catalog>, Option<LogDamage>), Fault> {
     retain_newest_cluster(&mut logs, |(_, stored)| stored.recoveries);
-    let damage =
+    let mut damage =
         logs.iter().find_map(|(location, stored)| Some((location.clone(), stored.damage.clone()?)));
-    let mut snapshots: Vec<_> =
-        logs.into_iter().filter_map(|(_, stored)| stored.snapshot).collect();
-    snapshots.sort_by_key(|(uploaded_at, _)| *uploaded_at);
-    let catalogs = snapshots.iter().map(|(_, snapshot)| Catalog::decode(snapshot));
-    Ok((Catalog::latest(catalogs.collect::<Result<Vec<_>, _>>()?), damage))
+    let mut intact = Vec::new();
+    let mut with_gaps = Vec::new();
+    for (location, stored) in &logs {
+        let Some((uploaded_at, snapshot)) = &stored.snapshot else { continue };
+        if let Some((before_gap, _)) = Catalog::split_at_gap(snapshot) {
+            tracing::warn!(%location, "{}", Catalog::GAP_WARNING);
+            damage.get_or_insert_with(|| (location.clone(), Catalog::GAP_WARNING.to_owned()));
+            intact.push((None, before_gap));
+            with_gaps.push((*uploaded_at, snapshot));
+        } else {
+            intact.push((Some(*uploaded_at), &snapshot[..]));
+        }
+    }
+    intact.sort_by_key(|(uploaded_at, _)| *uploaded_at);
+    with_gaps.sort_by_key(|(uploaded_at, _)| *uploaded_at);
+    let catalogs = intact.iter().map(|(_, snapshot)| Catalog::decode(snapshot));
+    let Some(mut latest) = Catalog::latest(catalogs.collect::<Result<Vec<_>, _>>()?) else {
+        return Ok((None, damage));
+    };
+    for (uploaded_at, snapshot) in with_gaps {
+        let is_newest = intact.iter().all(|(other, _)| *other < Some(uploaded_at));
+        latest = latest.with_deltas_after_gap(snapshot, is_newest)?;
+    }
+    Ok((Some(latest), damage))
 }
 
 impl StorageRoot {

@@ -5,7 +5,7 @@ use super::*;
 use crate::{BrokerAddresses, Topic};
 use danube_core::NodeId;
 
-/// Numbers a snapshot that is too small to get a number by itself.
+/// Numbers a snapshot as the first state.
 const FIRST_STATE: &[u8] = b"\x1e{\"number\":1}";
 const GOLDEN: &str = "../../../../../docs/formats/golden/catalog-delta.txt";
 
@@ -15,6 +15,42 @@ pub(super) fn check_delta(before: &Catalog, after: &Catalog) {
     let after = Catalog { level: LEVEL, ..after.clone() };
     let stored = [&before.encode(), FIRST_STATE, &after.encode_delta(&before, 2).0].concat();
     assert_eq!(Catalog::decode(&stored), Ok(after));
+}
+
+/// Returns what a reader gets from `first` if the deltas from there to `before` are lost.
+fn read_across_gap(first: &Catalog, before: &Catalog, after: &Catalog) -> Catalog {
+    let after = Catalog { level: LEVEL, ..after.clone() };
+    let stored = [&first.encode(), FIRST_STATE, &after.encode_delta(before, 3).0].concat();
+    Catalog::decode(&stored).unwrap()
+}
+
+#[test]
+fn a_topic_that_changes_after_a_gap_returns_with_its_namespace() {
+    let [mut empty, created, subscribed, _] = states();
+    let name = topic("/default/t");
+    empty.namespaces.remove_mut(&name.namespace());
+    let read = read_across_gap(&empty, &created, &subscribed);
+    assert_eq!(read.topic(&name), subscribed.topic(&name));
+    assert!(read.namespace(&name.namespace()).is_some());
+}
+
+#[test]
+fn a_topic_that_was_deleted_in_a_gap_gives_way_to_its_successor() {
+    let [_, created, ..] = states();
+    let name = topic("/default/t");
+    let deleted = then(&created, 7, DeleteTopic { name: name.clone() });
+    let create = CreateTopic {
+        name: name.clone(),
+        partitions: Some(2),
+        intent: None,
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let read = read_across_gap(&created, &deleted, &then(&deleted, 7, create));
+    assert!(read.topic(&name).is_none());
+    assert_eq!(read.partitions(&name).len(), 2);
 }
 
 fn then(catalog: &Catalog, node: u64, change: impl Into<Change>) -> Catalog {

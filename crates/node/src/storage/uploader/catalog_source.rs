@@ -9,12 +9,16 @@ use danube_meta::Meta;
 use danube_protocol::session::affects_topics_of;
 use danube_tier::{CatalogRequest, CatalogSnapshotFn, CatalogUpdate};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between updates in a cluster, for changes that do not affect this broker's
 /// topics.
 const CLUSTER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// How many earlier updates a delta repeats. That many in a row can be lost without effect.
+const REPEATED_UPDATES: usize = 2;
 
 /// Returns the callback for replicas, which stores an outline, and only with checkpoints. No
 /// cluster is restored from replicas, so a publish need not wait for the catalog to reach them.
@@ -54,7 +58,7 @@ fn updates_of(
             chain.advance(Arc::clone(&view), now);
         }
         if request != CatalogRequest::Snapshot {
-            return chain.unsent.take();
+            return chain.take_update();
         }
         if let Some(CatalogUpdate::Snapshot(_)) = chain.unsent {
             return chain.unsent.clone();
@@ -78,6 +82,10 @@ struct UpdateChain {
     delta_budget: usize,
     /// What leads from the last update that was handed out to the latest state.
     unsent: Option<CatalogUpdate>,
+    /// The changes in `unsent` as deltas, even if it is a snapshot.
+    unsent_deltas: Vec<u8>,
+    /// The same for the last [`REPEATED_UPDATES`] updates, oldest first.
+    sent_deltas: VecDeque<Vec<u8>>,
 }
 
 impl UpdateChain {
@@ -98,19 +106,40 @@ impl UpdateChain {
         }
     }
 
+    fn take_update(&mut self) -> Option<CatalogUpdate> {
+        let mut update = self.unsent.take()?;
+        if let CatalogUpdate::Delta(bytes) = &mut update {
+            let mut repeated = self.sent_deltas.make_contiguous().concat();
+            self.delta_budget = self.delta_budget.saturating_sub(repeated.len());
+            repeated.append(bytes);
+            *bytes = repeated;
+        }
+        if self.sent_deltas.len() == REPEATED_UPDATES {
+            self.sent_deltas.pop_front();
+        }
+        self.sent_deltas.push_back(take(&mut self.unsent_deltas));
+        Some(update)
+    }
+
     fn advance(&mut self, view: Arc<Catalog>, now: Instant) {
         self.number += 1;
         let stored = view.without_storage();
-        let base = self.last.replace((view, now)).map(|(last, _)| last).filter(|last| {
-            last.uses_deltas() && last.level() == stored.level() && self.delta_budget > 0
-        });
-        let Some(base) = base else {
+        let last = self.last.replace((view, now)).map(|(last, _)| last);
+        let base = last.filter(|last| stored.uses_deltas() && last.level() == stored.level());
+        let delta = base.map(|base| stored.encode_delta(&base, self.number));
+        if self.delta_budget == 0 && matches!(self.unsent, Some(CatalogUpdate::Snapshot(_))) {
+            // Bounds the memory while only checkpoints are requested.
+            self.unsent_deltas.clear();
+        }
+        if let Some((delta, _)) = &delta {
+            self.unsent_deltas.extend(delta);
+        }
+        let Some((delta, len)) = delta.filter(|_| self.delta_budget > 0) else {
             let (snapshot, len) = stored.encode_numbered(self.number);
             self.delta_budget = len;
             self.unsent = Some(CatalogUpdate::Snapshot(snapshot));
             return;
         };
-        let (delta, len) = stored.encode_delta(&base, self.number);
         self.delta_budget = self.delta_budget.saturating_sub(len);
         match &mut self.unsent {
             Some(CatalogUpdate::Snapshot(bytes) | CatalogUpdate::Delta(bytes)) => {

@@ -51,7 +51,7 @@ impl Source {
 
     fn next_delta(&self) -> Vec<u8> {
         let CatalogUpdate::Delta(delta) = self.next() else { panic!("a snapshot") };
-        assert!(delta.len() < 3_000, "{} bytes", delta.len());
+        assert!(delta.len() < 3_000 * (1 + REPEATED_UPDATES), "{} bytes", delta.len());
         delta
     }
 }
@@ -60,7 +60,6 @@ impl Source {
 fn a_checkpoint_between_two_deltas_hides_no_change() {
     let source = Source::new(LEVEL, 1_000);
     let first = source.next().into_bytes();
-    let at_first = source.catalog.lock().clone();
     source.create(2_000);
     let earlier = source.next_delta();
     source.create(2_001);
@@ -77,17 +76,51 @@ fn a_checkpoint_between_two_deltas_hides_no_change() {
     assert!(read(&[&checkpoint, &earlier, &later]) == at_end);
     assert!(read(&[&checkpoint, &later]) == at_end);
     assert!(read(&[&checkpoint, &earlier]) == at_checkpoint);
-    assert!(read(&[&first, &later]) == at_first, "nothing applies after a lost delta");
+    assert!(read(&[&first, &later]) == at_end, "a delta repeats the one before it");
+}
+
+#[test]
+fn a_gap_loses_only_the_changes_that_nothing_repeats() {
+    let source = Source::new(LEVEL, 1_000);
+    let first = source.next().into_bytes();
+    let mut states = Vec::new();
+    let mut deltas = Vec::new();
+    for number in 2_000..2_004 {
+        source.create(number);
+        states.push(source.catalog.lock().clone());
+        deltas.push(source.next_delta());
+    }
+    let two_lost = [&first[..], &deltas[2][..]].concat();
+    assert!(Catalog::split_at_gap(&two_lost).is_none());
+    assert!(Catalog::decode(&two_lost).unwrap() == states[2]);
+
+    let three_lost = [&first[..], &deltas[3][..]].concat();
+    assert!(Catalog::split_at_gap(&three_lost) == Some((&first[..], &deltas[3][..])));
+    let partial = Catalog::decode(&three_lost).unwrap();
+    assert!(partial.topic(&name(2_000)).is_none());
+    assert!((2_001..2_004).all(|number| partial.topic(&name(number)).is_some()));
+
+    for other_log in &states {
+        assert!(other_log.clone().with_deltas_after_gap(&three_lost, true).unwrap() == states[3]);
+    }
+    source.create(3_000);
+    let later = source.catalog.lock().clone();
+    assert!(later.clone().with_deltas_after_gap(&three_lost, true).unwrap() == later);
 }
 
 #[test]
 fn a_snapshot_follows_once_the_deltas_are_as_large() {
     let source = Source::new(LEVEL, 1_000);
-    source.next();
+    let first = source.next().into_bytes();
     (1_000..2_100).for_each(|number| source.create(number));
     assert!(matches!(source.next(), CatalogUpdate::Delta(_)));
     source.create(3_000);
     assert!(matches!(source.next(), CatalogUpdate::Snapshot(_)));
+
+    source.create(3_001);
+    let CatalogUpdate::Delta(last) = source.next() else { panic!("a snapshot") };
+    let read = Catalog::decode(&[first, last].concat()).unwrap();
+    assert!(read == *source.catalog.lock(), "a delta makes up for a lost snapshot");
 }
 
 #[test]
@@ -95,8 +128,15 @@ fn small_catalogs_and_those_of_earlier_levels_are_stored_whole() {
     for source in [Source::new(LEVEL, 10), Source::new(20, 1_000)] {
         source.next();
         source.create(2_000);
-        let whole = CatalogUpdate::Snapshot(source.catalog.lock().encode());
+        let whole = CatalogUpdate::Snapshot(source.catalog.lock().encode_numbered(2).0);
         assert!((source.updates)(CatalogRequest::Snapshot).unwrap() == whole);
         assert!(source.next() == whole, "the checkpoint may never be uploaded");
     }
+}
+
+#[test]
+fn snapshots_of_earlier_levels_have_no_number() {
+    let source = Source::new(20, 1_000);
+    let stored = source.next().into_bytes();
+    assert!(stored == source.catalog.lock().encode());
 }
