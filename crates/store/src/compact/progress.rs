@@ -202,9 +202,10 @@ fn begin_writes(topic: &Arc<Topic>, rules: &ChainRules, number: u64) -> Vec<Chai
             tracked.chain = None;
             continue;
         }
-        let chain = tracked.chain.get_or_insert_with(|| {
-            Box::new(ProgressChain { status: ChainStatus::AwaitsBase, ..ProgressChain::default() })
-        });
+        if action == ChainAction::Restart {
+            tracked.chain = None;
+        }
+        let chain = tracked.chain.get_or_insert_with(ProgressChain::awaiting_base);
         chain.close_block(*id);
         chain.target = Some(number);
         writes.push(ChainWrite {

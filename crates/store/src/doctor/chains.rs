@@ -2,7 +2,6 @@
 
 use super::{LogProblem, damage};
 use crate::disk::Disk;
-use crate::error::OpenError;
 use crate::format::chain::{ChainFlaw, ChainPart};
 use crate::format::header::file_path;
 use crate::topic::TopicState;
@@ -16,12 +15,12 @@ pub(super) fn end_damaged_chains(
     dir: &Path,
     topic: TopicId,
     state: &mut TopicState,
-) -> Result<Vec<LogProblem>, OpenError> {
+) -> Vec<LogProblem> {
     let mut problems = Vec::new();
     for (id, tracked) in state.progress.iter_mut() {
         let Some(chain) = &tracked.chain else { continue };
         let flaw = match chain.flaw {
-            None => check_second_copies(disk, dir, &chain.parts)?,
+            None => check_second_copies(disk, dir, &chain.parts),
             found => found,
         };
         let Some(ChainFlaw { part, is_lost }) = flaw else { continue };
@@ -38,21 +37,15 @@ pub(super) fn end_damaged_chains(
         let path = file_path(dir, part.file);
         problems.push(damage(path, Some(part.position), what, impact, Vec::new()));
     }
-    Ok(problems)
+    problems
 }
 
-/// Checks the copies that recovery has not needed.
-fn check_second_copies(
-    disk: &dyn Disk,
-    dir: &Path,
-    parts: &[ChainPart],
-) -> Result<Option<ChainFlaw>, OpenError> {
-    for part in parts {
-        let path = file_path(dir, part.file);
-        let copy = disk.open(&path).and_then(|file| part.read_copy(&*file, 1));
-        if copy.map_err(|error| OpenError::io("read", &path, &error))?.is_none() {
-            return Ok(Some(ChainFlaw { part: *part, is_lost: false }));
-        }
-    }
-    Ok(None)
+/// Checks the copies that recovery has not needed. A read error counts as damage, even if it may
+/// be transient, because a repair from the first copy loses nothing.
+fn check_second_copies(disk: &dyn Disk, dir: &Path, parts: &[ChainPart]) -> Option<ChainFlaw> {
+    let damaged = parts.iter().find(|part| {
+        let copy = disk.open(&file_path(dir, part.file)).and_then(|file| part.read_copy(&*file, 1));
+        !matches!(copy, Ok(Some(_)))
+    });
+    damaged.map(|part| ChainFlaw { part: *part, is_lost: false })
 }

@@ -171,7 +171,7 @@ fn recovery_findings(
     let mut intact = BTreeMap::new();
     let mut offloaded = BTreeSet::new();
     for (id, state) in &mut recovered.topics {
-        let in_chains = chains::end_damaged_chains(disk, dir, *id, state)?;
+        let in_chains = chains::end_damaged_chains(disk, dir, *id, state);
         let problems_before = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {

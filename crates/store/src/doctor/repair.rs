@@ -137,7 +137,12 @@ impl Repairer<'_> {
         let mut damaged: Vec<PathBuf> = Vec::new();
         for problem in report.problems {
             if !damaged.contains(&problem.path) && self.exists(&problem.path)? {
-                self.copy_to_quarantine(&problem.path)?;
+                let copied = self.copy_to_quarantine(&problem.path);
+                // A bad sector must not prevent a repair from the other copy of a part. The file
+                // itself is moved to quarantine below, unless it is still in use.
+                if !crate::file_number(&problem.path).is_some_and(crate::is_progress_file) {
+                    copied?;
+                }
                 damaged.push(problem.path.clone());
             }
             let path = problem.path.display();

@@ -9,7 +9,7 @@ use crate::format::input::ByteReader;
 use danube_core::SubscriptionId;
 use danube_core::delivery::{Progress, ProgressStep};
 
-/// A chain is given up once its unwritten records are this many times larger than a new base. That
+/// A chain starts over once its unwritten records are this many times larger than a new base. That
 /// bounds their memory while no checkpoint is written.
 const UNWRITTEN_FACTOR: usize = 4;
 
@@ -38,7 +38,7 @@ pub(crate) struct ChainPart {
 pub(crate) enum ChainStatus {
     /// The chain is complete, and the progress has only a cursor.
     Unloaded,
-    /// The chain collects the records that follow a base which is still being written.
+    /// The chain collects the records that follow a base which is not written yet.
     AwaitsBase,
     /// Both are complete.
     #[default]
@@ -73,6 +73,11 @@ pub(crate) struct ProgressChain {
 }
 
 impl ProgressChain {
+    /// Returns an empty chain, whose base the next progress file will have.
+    pub(crate) fn awaiting_base() -> Box<ProgressChain> {
+        Box::new(ProgressChain { status: ChainStatus::AwaitsBase, ..ProgressChain::default() })
+    }
+
     /// Returns the uncompressed size of the records that are in no file.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         self.blocks.iter().map(|block| block.record_bytes).sum::<usize>() + self.open.len()
@@ -130,7 +135,7 @@ impl RecordedProgress {
             chain.close_block(id);
             let base_bytes = self.progress.stored_bytes() + chain.underestimate;
             if is_loaded && chain.unwritten_bytes() > UNWRITTEN_FACTOR * base_bytes {
-                self.chain = None;
+                self.chain = Some(ProgressChain::awaiting_base());
             }
         }
     }

@@ -20,6 +20,8 @@ pub(super) struct Condition {
     pub changes_left: Option<u64>,
     /// A file whose reads fail.
     pub fail_read: Option<PathBuf>,
+    /// Limits `fail_read` to the reads that include this byte.
+    pub bad_byte: Option<u64>,
     /// A hook that runs once, just before the given file is opened.
     pub before_open: Option<(PathBuf, Hook)>,
     /// Blocks syncs while set.
@@ -168,7 +170,8 @@ impl DiskFile for FailingFile {
         while condition.stall_read.as_ref() == Some(&self.path) {
             changed.wait(&mut condition);
         }
-        let fails = condition.fail_read.as_ref() == Some(&self.path);
+        let fails = condition.fail_read.as_ref() == Some(&self.path)
+            && condition.bad_byte.is_none_or(|byte| (at..at + buffer.len() as u64).contains(&byte));
         drop(condition);
         if fails {
             return Err(io::Error::from_raw_os_error(5));

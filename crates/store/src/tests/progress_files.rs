@@ -1,5 +1,6 @@
 //! Large progress in files of its own: its cost, its transfer, and damage to it.
 
+use super::failing_disk::FailingDisk;
 use super::{options, put, record, topic, wait};
 use crate::disk::{Disk, OsDisk};
 use crate::format::block::{ProgressBlock, base_blocks, decode_all};
@@ -162,7 +163,10 @@ fn overwritten_and_finished_state_frees_its_files() {
     let store = assert_survives_restart(&dir, store);
     record(&topic(&store, 7), WORKERS.0, finished(1..TASKS)).unwrap();
     checkpoint(&store);
-    assert!(files(&dir).is_empty());
+    let small = files(&dir);
+    assert!(small.len() == 1 && file_bytes(&dir) < 6_000);
+    checkpoint(&store);
+    assert_eq!(files(&dir), small);
     assert_survives_restart(&dir, store);
 }
 
@@ -330,6 +334,49 @@ fn a_repair_without_checkpoints_finds_the_chain() {
     assert!(progress(&store) == expected);
     let listed = store.snapshotter().take().unwrap();
     assert!(files(&dir).iter().all(|path| listed.files.iter().any(|file| file.path == *path)));
+}
+
+#[test]
+fn a_repair_without_checkpoints_finds_progress_that_has_become_small() {
+    // The long status makes the chain start over before the checkpoint.
+    for status in ["running".to_owned(), "x".repeat(1_000)] {
+        let (dir, store) = filled();
+        put(&topic(&store, 7), "its segment lists the chain");
+        checkpoint(&store);
+        record(&topic(&store, 7), WORKERS.0, finished(5..TASKS)).unwrap();
+        for _ in 0..20 {
+            save(&topic(&store, 7), 0..4, &status);
+        }
+        checkpoint(&store);
+        let expected = progress(&store);
+        drop(store);
+        for copy in ["checkpoint.1", "checkpoint.2"] {
+            flip(&dir.path().join(copy), 20);
+        }
+        repair(&dir);
+        assert!(progress(&open(dir.path())) == expected);
+    }
+}
+
+#[test]
+fn a_read_error_uses_the_other_copy_and_never_becomes_a_loss() {
+    let (dir, store) = filled();
+    let expected = progress(&store);
+    drop(store);
+    let failing = FailingDisk::default();
+    failing.set(|condition| condition.fail_read = files(&dir).pop());
+    let disk: Arc<dyn Disk> = Arc::new(failing.clone());
+    assert!(doctor::repair(&disk, dir.path()).is_err(), "neither copy is readable");
+
+    for byte in [IN_FIRST_COPY as u64, file_bytes(&dir) - 1_000] {
+        failing.set(|condition| condition.bad_byte = Some(byte));
+        let problems = doctor::examine(&disk, dir.path()).unwrap().problems;
+        assert!(problems.len() == 1 && problems[0].impact.contains("lost nothing"), "{problems:?}");
+    }
+    assert!(doctor::repair(&disk, dir.path()).unwrap().after.is_healthy());
+    let store = open(dir.path());
+    assert!(progress(&store) == expected);
+    assert_eq!(topic(&store, 7).damage(), None);
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub(super) enum ChainAction {
     Extend,
     /// Write the whole progress as the base of a new chain.
     Rebase,
+    /// Like `Rebase`, for a small progress. The old chain frees its files even if the write fails.
+    Restart,
 }
 
 /// The settings and the disk state on which the decisions depend.
@@ -40,10 +42,12 @@ impl ChainRules {
     ) -> Option<ChainAction> {
         let estimate = tracked.progress.stored_bytes();
         let Some(chain) = tracked.complete_chain() else {
-            if self.may_begin_chains && tracked.needs_chain(id, self.inline_bytes_max) {
+            let awaits_base = tracked.chain.is_some();
+            let needs_base = awaits_base || tracked.needs_chain(id, self.inline_bytes_max);
+            if self.may_begin_chains && needs_base {
                 return Some(ChainAction::Rebase);
             }
-            return tracked.chain.is_some().then_some(ChainAction::Inline);
+            return awaits_base.then_some(ChainAction::Inline);
         };
         let mut base = estimate + chain.underestimate;
         if id == SubscriptionId::NAMES && !self.is_short_of_space {
@@ -52,13 +56,19 @@ impl ChainRules {
         }
         let allowed = if self.is_short_of_space { 4 * base } else { base + base / 2 };
         let unwritten = chain.unwritten_bytes();
-        if estimate < self.inline_bytes_max / 2 {
+        let is_due = unwritten > self.inline_bytes_max / TAIL_DIVISOR
+            || chain.parts.iter().any(|part| self.merged.contains(&part.file));
+        let is_small = estimate < self.inline_bytes_max / 2;
+        if is_small && chain.parts.is_empty() {
             Some(ChainAction::Inline)
+        } else if is_small {
+            // Segments may list these parts, so a repair without a checkpoint needs either their
+            // file or a newer directory. Only a chain keeps one.
+            let has_shrunk = chain.written_bytes > self.inline_bytes_max;
+            (is_due || has_shrunk || chain.flaw.is_some()).then_some(ChainAction::Restart)
         } else if chain.flaw.is_some() || chain.written_bytes + unwritten > allowed {
             Some(ChainAction::Rebase)
         } else {
-            let is_due = unwritten > self.inline_bytes_max / TAIL_DIVISOR
-                || chain.parts.iter().any(|part| self.merged.contains(&part.file));
             is_due.then_some(ChainAction::Extend)
         }
     }
