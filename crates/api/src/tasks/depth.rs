@@ -52,6 +52,9 @@ pub(super) async fn call(
                 .is_ok_and(|log| is_queue(view.topic_role(name), topic, &log));
         if is_counted {
             own.push(name);
+            if deps.topics.log_of(name, topic).is_ok_and(|log| log.damage().is_some()) {
+                unavailable_partitions += 1;
+            }
         } else {
             unknown_partitions -= 1;
         }
@@ -103,7 +106,8 @@ fn matching<'a>(
 /// Adds up the brokers' responses. The first one decides how many partitions there are.
 pub(super) fn merge(_: &GetDepthRequest, responses: Vec<GetDepthResponse>) -> GetDepthResponse {
     let partitions = responses.first().map_or(0, |first| first.partitions);
-    let unavailable = responses.first().map_or(0, |first| first.unavailable_partitions);
+    // Only its owner counts a damaged partition, but a sum would repeat those of dead brokers.
+    let unavailable = responses.iter().map(|one| one.unavailable_partitions).max().unwrap_or(0);
     let mut depth = Depth::default();
     let mut unknown_partitions = partitions;
     for response in responses {
@@ -115,4 +119,17 @@ pub(super) fn merge(_: &GetDepthRequest, responses: Vec<GetDepthResponse>) -> Ge
     let unavailable_partitions = unavailable.min(unknown_partitions);
     let depth = Some(depth.into());
     GetDepthResponse { depth, partitions, unknown_partitions, unavailable_partitions }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_partition_of_another_broker_is_unavailable() {
+        let first = GetDepthResponse { partitions: 2, unknown_partitions: 1, ..Default::default() };
+        let owner = GetDepthResponse { unknown_partitions: 2, unavailable_partitions: 1, ..first };
+        let merged = merge(&GetDepthRequest::default(), vec![first, owner]);
+        assert_eq!((merged.unknown_partitions, merged.unavailable_partitions), (1, 1));
+    }
 }

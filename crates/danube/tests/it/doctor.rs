@@ -3,7 +3,7 @@
 use crate::harness::{Node, danube, get};
 use crate::wire::{Control, Wire, message};
 use serde_json::Value;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::task::block_in_place;
 
 const TOPIC: &str = "/default/patient";
@@ -31,6 +31,14 @@ fn doctor(node: &Node, flags: &[&str]) -> (i32, Value, String) {
     (run.code, serde_json::from_str(&run.stdout).unwrap_or_default(), run.stderr)
 }
 
+fn damage_message(path: &Path) {
+    let mut bytes = std::fs::read(path).expect("read");
+    let mark = b"patient message 4";
+    let at = bytes.windows(mark.len()).position(|window| window == mark).expect("in the journal");
+    bytes[at] ^= 1;
+    std::fs::write(path, bytes).expect("written");
+}
+
 fn journal(node: &Node) -> PathBuf {
     let entries = std::fs::read_dir(node.data_dir().join("wal")).expect("listed");
     let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -48,11 +56,7 @@ async fn doctor_reports_and_repairs_damage_in_the_middle_of_the_journal() {
     assert!(report["catalog"].is_string(), "{report:#}");
 
     let path = journal(&node);
-    let mut bytes = std::fs::read(&path).expect("read");
-    let mark = b"patient message 4";
-    let at = bytes.windows(mark.len()).position(|window| window == mark).expect("in the journal");
-    bytes[at] ^= 1;
-    std::fs::write(&path, bytes).expect("written");
+    damage_message(&path);
     let (code, report, errors) = doctor(&node, &[]);
     assert_eq!(code, 1, "{report:#}");
     let problem = &report["problems"][0];
@@ -88,6 +92,16 @@ async fn doctor_reports_and_repairs_damage_in_the_middle_of_the_journal() {
     for name in ["danube_subscription_gap_total", "danube_subscription_gap_messages_total"] {
         assert!(metrics.contains(&format!("{name}{sample}\n")), "{metrics}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_queue_has_no_depth() {
+    let mut node = killed_broker().await;
+    damage_message(&journal(&node));
+    block_in_place(|| node.restart());
+    let url = format!("{}/v1/topics{TOPIC}:depth", node.addresses().http);
+    let response = block_in_place(|| get(&url));
+    assert!(response.contains("cannot be counted"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

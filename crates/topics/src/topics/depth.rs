@@ -17,7 +17,7 @@ use danube_core::{
     Delivery, Epoch, FailurePolicy, Fault, NamespaceName, Offset, SubscriptionId, SubscriptionName,
     SubscriptionType, Tick, TopicId, TopicName, WallMs,
 };
-use danube_store::{ReadBatch, ReadLimit, TopicLog};
+use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -195,6 +195,10 @@ impl Query<'_> {
             return Ok(Vec::new());
         }
         let log = topics.log_of(name, topic)?;
+        if let Some(damage) = log.damage() {
+            // The progress may be incomplete, and none of the messages can be delivered.
+            return Err(ReadError::Damaged(damage).into());
+        }
         let end = log.end();
         let mut depths = Vec::new();
         for reader in readers(view, name, topic, &log, only) {

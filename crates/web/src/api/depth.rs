@@ -30,7 +30,7 @@ pub(super) struct Depth {
     demand: u64,
     /// Whether a part of the backlog has not been examined yet, and counts as ready.
     is_estimate: bool,
-    /// Partitions that are left out because their broker is down and they do not fail over.
+    /// Partitions left out because they are damaged, or are down and do not fail over.
     unavailable_partitions: u64,
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     if !is_usable(&response) {
         return Err(Fault::retry(format!(
             "{} of the {} partitions of `{}` cannot be counted, because their broker does not \
-             respond or has an earlier version; try again",
+             respond or has an earlier version, or their log is damaged; try again",
             response.unknown_partitions, response.partitions, call.name
         )));
     }

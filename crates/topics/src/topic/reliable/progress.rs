@@ -15,7 +15,7 @@ use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Fault, Offset, SubscriptionId, Tick, WalSyncMode};
-use danube_store::{Restatement, TopicLog, WriterWakeup};
+use danube_store::{AppendError, Restatement, TopicLog, WriterWakeup};
 use danube_wire::peer::Copies;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -70,7 +70,7 @@ impl ProgressJournal {
         }
         // The rewrite will include these steps.
         for waiting in waiting {
-            waiting.complete(Err(journal_behind_fault(topic)));
+            waiting.complete(check_undamaged(topic, log).and(Err(journal_behind_fault(topic))));
         }
         let due = matches!(self.journaled, ProgressJournalState::RestateAt(tick) if tick <= now);
         // A rewrite that is already in progress lacks these steps, so schedule another.
@@ -110,8 +110,9 @@ impl ProgressJournal {
         matches!(self.journaled, ProgressJournalState::InSync)
     }
 
-    /// Fails while a rewrite is pending, which further progress would put off.
-    pub(super) fn check_in_sync(&self, topic: &TopicIdentity) -> Result<(), Fault> {
+    /// Fails if the log is damaged, or a rewrite is pending, which further progress would put off.
+    pub(super) fn check_in_sync(&self, topic: &TopicIdentity, log: &TopicLog) -> Result<(), Fault> {
+        check_undamaged(topic, log)?;
         match self.journaled {
             ProgressJournalState::InSync => Ok(()),
             _ => Err(journal_behind_fault(topic)),
@@ -277,6 +278,10 @@ fn record(
             drop(wakeup);
         });
     }
+}
+
+fn check_undamaged(topic: &TopicIdentity, log: &TopicLog) -> Result<(), Fault> {
+    log.damage().map_or(Ok(()), |damage| Err(append_fault(topic, &AppendError::Damaged(damage))))
 }
 
 fn journal_behind_fault(topic: &TopicIdentity) -> Fault {

@@ -101,7 +101,7 @@ impl ReliableTopic {
         self.on_drained(now);
         match call {
             TaskCall::Pull { subscription, call } if self.has_subscription(&subscription) => {
-                if let Err(fault) = self.progress.check_in_sync(&self.topic) {
+                if let Err(fault) = self.progress.check_in_sync(&self.topic, &self.log) {
                     return drop(call.reply.send(Err(fault)));
                 }
                 if let Err(fault) = self.deps.check_token(call.token.as_ref()) {
