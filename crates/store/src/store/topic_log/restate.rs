@@ -10,7 +10,7 @@ use crate::format::step;
 use danube_core::delivery::records::{Suspicion, TaskStep};
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::{Offset, SubscriptionId};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
 
 /// The size of one write. It leaves room in its frame for the results of tasks.
@@ -45,7 +45,8 @@ impl TopicLog {
         };
         // A subscription's records stay together unless they exceed a write on their own.
         let whole = records[..fitting].iter().rposition(|record| record.subscription != cut);
-        records.truncate(whole.map_or(fitting, |last| last + 1));
+        records
+            .truncate(whole.map_or_else(|| cut_between_tasks(&records, fitting), |last| last + 1));
         Restatement { records, is_last: false }
     }
 
@@ -64,6 +65,44 @@ impl TopicLog {
             None => step::take_beyond(records_of(subscription, wanted.steps()), RESTATED_BYTES),
         }
     }
+}
+
+/// Returns the task whose end `step` is, or can be an effect of.
+fn ended_task(step: &ProgressStep) -> Option<Offset> {
+    match step {
+        ProgressStep::Finished { first, .. } => Some(*first),
+        ProgressStep::Task(step) => match &**step {
+            TaskStep::HandingOver(task, _) => Some(*task),
+            TaskStep::Deferring(id, _) => Some(id.task),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Moves a cut before `records[at]` back, so that it does not separate an end from its effects.
+fn cut_between_tasks(records: &[ProgressRecord], at: usize) -> usize {
+    let Some(task) = ended_task(&records[at].step) else { return at };
+    let other = records[..at].iter().rposition(|record| ended_task(&record.step) != Some(task));
+    other.map_or(at, |last| last + 1)
+}
+
+/// Puts the end of each task right behind its handover and its deferrals. After a crash between
+/// two writes, a deferred task could otherwise run while its parent is unfinished.
+fn with_ends(
+    mut steps: Vec<ProgressStep>,
+    stored: &Progress,
+    wanted: &Progress,
+) -> Vec<ProgressStep> {
+    let ending = |step: &ProgressStep| {
+        ended_task(step).filter(|task| wanted.is_finished(*task) && !stored.is_finished(*task))
+    };
+    let tasks: BTreeSet<Offset> = steps.iter().filter_map(ending).collect();
+    steps
+        .extend(tasks.into_iter().map(|first| ProgressStep::Finished { first, end: first.next() }));
+    // The sort is stable, and leaves all other steps in front.
+    steps.sort_by_cached_key(ending);
+    steps
 }
 
 fn records_of(
@@ -156,7 +195,7 @@ fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     for (offset, _) in old.logs.cancellations().filter(|(offset, _)| !pending.contains(offset)) {
         steps.push(TaskStep::Cancelling(offset, None).into());
     }
-    steps
+    with_ends(steps, stored, wanted)
 }
 
 fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
@@ -174,4 +213,36 @@ fn changed_handovers(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> 
     all.filter(|(task, old)| new.handover(*task) != Some(*old))
         .map(|(task, _)| TaskStep::HandingOver(task, new.handover(task)).into())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::delivery::task_log::{Handover, HandoverKind, LogHead};
+
+    #[test]
+    fn no_cut_leaves_the_handover_of_an_unfinished_task() {
+        let handover = Handover {
+            oldest: Offset(0),
+            head: LogHead { last: Offset(0), len: 1 },
+            kind: HandoverKind::Unacked,
+            next: None,
+        };
+        let mut wanted = Progress::default();
+        for task in [1, 2, 5].map(Offset) {
+            wanted.apply(&TaskStep::HandingOver(task, Some(handover)).into());
+        }
+        wanted.apply(&ProgressStep::Finished { first: Offset(0), end: Offset(9) });
+        let steps = difference(Progress::default(), &wanted).unwrap();
+        let records: Vec<_> = records_of(SubscriptionId(1), steps).collect();
+        // One write has room for far more than the records of one task.
+        for at in 2..records.len() {
+            let mut stored = Progress::default();
+            for record in &records[..cut_between_tasks(&records, at)] {
+                stored.apply(&record.step);
+            }
+            assert!(stored.tasks().logs.has_handovers());
+            assert!(stored.tasks().logs.handovers().all(|(task, _)| stored.is_finished(task)));
+        }
+    }
 }
