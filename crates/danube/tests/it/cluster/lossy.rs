@@ -12,7 +12,8 @@ const LEN: usize = 50_000;
 #[test]
 fn a_topic_move_resumes_after_a_connection_reset() {
     let (cluster, faults) = Faults::start(true);
-    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    // The target would adopt a replicated backlog instead of receiving it.
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence wal"));
     cluster.ok(&format!("topics create-subscription {JOBS} -s workers"));
     let runtime = Runtime::new().expect("threads");
     let owner = cluster.owner(JOBS);
