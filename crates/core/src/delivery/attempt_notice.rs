@@ -29,7 +29,7 @@ impl DeliveryEngine {
 
     /// Returns the wall-clock time that the engine assumes at `now`.
     pub fn wall_time(&self, now: Tick) -> WallMs {
-        self.wall(now)
+        self.clock.wall_at(now)
     }
 
     #[inline]

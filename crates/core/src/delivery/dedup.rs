@@ -9,13 +9,45 @@
 //! Evaluating a message again, after a restart or a refetch, gives the same result.
 
 use super::records::{DedupEntry, TaskStep};
-use super::{DeliveryEngine, EngineEffect};
+use super::{DeliveryEngine, EngineEffect, Progress};
 use crate::ids::{Offset, WallMs};
+use crate::lazy_box::LazyBox;
 use crate::task::{Keep, KeyHash, TaskOptions};
+use std::collections::BTreeSet;
 
 /// Maximum number of deduplication keys per subscription. Beyond it, the keys whose windows end
 /// first are evicted.
 pub const DEDUP_KEYS_MAX: usize = 100_000;
+
+/// The deduplication keys, ordered by the earliest time at which they can expire.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DedupExpiries(LazyBox<BTreeSet<(WallMs, KeyHash)>>);
+
+impl DedupExpiries {
+    pub fn of(progress: &Progress) -> DedupExpiries {
+        let keys = progress.tasks().keys.iter();
+        DedupExpiries(keys.map(|(key, entry)| (entry.until, *key)).collect::<BTreeSet<_>>().into())
+    }
+
+    #[cfg(test)]
+    pub fn is_allocated(&self) -> bool {
+        self.0.is_allocated()
+    }
+
+    fn insert(&mut self, key: KeyHash, until: WallMs) {
+        self.0.insert((until, key));
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.len() >= DEDUP_KEYS_MAX
+    }
+
+    /// Removes the key that expires first, if its time has come or there are too many keys.
+    fn pop_due(&mut self, now: WallMs) -> Option<KeyHash> {
+        self.0.first().filter(|(at, _)| self.is_full() || *at <= now)?;
+        self.0.pop_first().map(|(_, key)| key)
+    }
+}
 
 impl DeliveryEngine {
     /// Checks a task that was just read from the log against earlier tasks with its deduplication
@@ -40,7 +72,7 @@ impl DeliveryEngine {
                 self.record(TaskStep::Dedup(key, Some(entry)).into(), out);
                 if existing.is_none() {
                     self.expire_dedup_keys(self.published(task), out);
-                    self.dedup_expiries.insert((entry.until, key));
+                    self.dedup_expiries.insert(key, entry.until);
                 }
                 entry.after
             }
@@ -96,7 +128,9 @@ impl DeliveryEngine {
     /// Returns a task's publish time, capped at the broker's clock so that a producer with a fast
     /// clock cannot expire other producers' deduplication windows.
     fn published(&self, task: &TaskOptions) -> WallMs {
-        Some(task.published).filter(|at| at.0 > 0).map_or(self.clock.1, |at| at.min(self.clock.1))
+        Some(task.published)
+            .filter(|at| at.0 > 0)
+            .map_or(self.clock.wall(), |at| at.min(self.clock.wall()))
     }
 
     fn has_started(&self, offset: Offset) -> bool {
@@ -109,15 +143,10 @@ impl DeliveryEngine {
     /// longer needed. It is called for each new key, so cleanup outpaces insertion.
     fn expire_dedup_keys(&mut self, now: WallMs, out: &mut Vec<EngineEffect>) {
         for _ in 0..2 {
-            let is_full = self.dedup_expiries.len() >= DEDUP_KEYS_MAX;
-            let Some(&(at, key)) =
-                self.dedup_expiries.first().filter(|(at, _)| is_full || *at <= now)
-            else {
-                return;
-            };
-            self.dedup_expiries.remove(&(at, key));
+            let is_full = self.dedup_expiries.is_full();
+            let Some(key) = self.dedup_expiries.pop_due(now) else { return };
             match self.needed_until(key, now).filter(|_| !is_full) {
-                Some(until) => drop(self.dedup_expiries.insert((until, key))),
+                Some(until) => self.dedup_expiries.insert(key, until),
                 None => self.record(TaskStep::Dedup(key, None).into(), out),
             }
         }

@@ -10,10 +10,11 @@
 //! Invariant: a message is never delivered early. Its delivery time is compared only with
 //! wall-clock readings that the broker has reported, never with an extrapolated time.
 
+use super::clock::EngineClock;
 use super::dispatcher::Dispatcher;
 use super::hold::Rechecks;
 use super::records::take_range;
-use super::{DeliveryEngine, EngineEffect};
+use super::{DeliveryEngine, EngineEffect, Progress};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::lazy_box::SharedDefault;
 use crate::policy::SubscriptionType;
@@ -36,7 +37,7 @@ pub(super) struct DeferredMessages {
     by_time: BinaryHeap<Reverse<(WallMs, Offset)>>,
     /// Scheduled messages whose delivery time passed while the topic was not loaded. They are
     /// released at a limited rate, to avoid a burst.
-    pub overdue: VecDeque<Offset>,
+    overdue: VecDeque<Offset>,
     overdue_limit: RateLimit,
     pub rechecks: Rechecks,
     /// Maps the offset of a running task to the offset of the task with the same deduplication key
@@ -111,15 +112,48 @@ impl DeferredMessages {
         overdue.or(recheck).or(self.by_time.peek().map(|first| first.0))
     }
 
+    /// Removes the delivery timers of messages that were cancelled, replaced or purged. It always
+    /// cleans the front of the heap, and rebuilds the whole heap once most of its entries are
+    /// stale.
+    fn drop_finished(&mut self, progress: &Progress, tail: Offset) {
+        let by_time = &mut self.by_time;
+        while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
+            by_time.pop();
+        }
+        // Stale entries alone must not stop the reading of the log.
+        let len = by_time.len();
+        let live_min = if len < DEFERRED_MAX { len / 2 } else { len - len / 16 };
+        if live_min as u64 > progress.backlog(tail) {
+            let mut kept = std::mem::take(by_time).into_vec();
+            kept.retain(|Reverse((_, offset))| !progress.is_finished(*offset));
+            // Keep only the earliest entry per offset: a message recalled too early is deferred
+            // again.
+            kept.sort_unstable_by_key(|Reverse((at, offset))| (*offset, *at));
+            kept.dedup_by_key(|Reverse((_, offset))| *offset);
+            *by_time = kept.into();
+        }
+    }
+
+    /// Returns whether an overdue message may be delivered now, without overtaking another or
+    /// exceeding `per_second`.
+    fn admit_overdue(&mut self, now: Tick, per_second: u32) -> bool {
+        self.overdue_limit.set(per_second);
+        let is_admitted = self.overdue.is_empty() && self.overdue_limit.wait_ms(now) == 0;
+        if is_admitted {
+            self.overdue_limit.take(1);
+        }
+        is_admitted
+    }
+
     /// Removes and returns the offset of a deferred message whose delivery time has come. If there
     /// is none, returns `Err` with the time at which to check again, if any.
     fn pop(
         &mut self,
         now: Tick,
-        read_at: Tick,
-        wall: WallMs,
+        clock: &EngineClock,
         takes_overdue: bool,
     ) -> Result<Offset, Option<Tick>> {
+        let wall = clock.wall();
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
             self.by_time.pop();
@@ -131,7 +165,8 @@ impl DeferredMessages {
             return Ok(offset);
         }
         let paced = self.overdue.front().filter(|_| takes_overdue).map(|_| now.after_ms(wait_ms));
-        let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(CLOCK_CHECK_MS)));
+        let due =
+            first.map(|(at, _)| clock.read_at().after_ms((at.0 - wall.0).min(CLOCK_CHECK_MS)));
         Err(paced.into_iter().chain(due).min())
     }
 }
@@ -145,8 +180,8 @@ impl DeliveryEngine {
         if deferred.len() == 0 {
             return;
         }
-        self.drop_finished();
-        self.deferred.overdue_limit.set(self.config.queue.overdue_per_second);
+        deferred.drop_finished(&self.progress, self.tail);
+        deferred.overdue_limit.set(self.config.queue.overdue_per_second);
         // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
         // them.
         let is_full =
@@ -157,12 +192,11 @@ impl DeliveryEngine {
             && (self.new_message_capacity() > 0 || self.next_deferred_has_state())
             && self.deferred.recalled.len() < RECALLED_MAX
         {
-            let (read_at, wall) = self.clock;
             // What becomes ready without a consumer reaches the first one at once.
             let burst = self.tracked_len() + self.deferred.recalled.len();
             let takes_overdue =
                 self.members.any_open() || burst < self.config.queue.overdue_per_second as usize;
-            match self.deferred.pop(now, read_at, wall, takes_overdue) {
+            match self.deferred.pop(now, &self.clock, takes_overdue) {
                 Ok(offset) if self.queue_recheck(offset) => {}
                 Ok(offset) => _ = self.start_recall(offset),
                 Err(timer) => {
@@ -181,7 +215,8 @@ impl DeliveryEngine {
     /// Returns whether the next message to be recalled has state already, as a parked task has.
     fn next_deferred_has_state(&self) -> bool {
         self.deferred.by_time.peek().is_some_and(|Reverse((at, offset))| {
-            (*at <= self.clock.1 || self.deferred.overdue.is_empty()) && self.has_state(*offset)
+            (*at <= self.clock.wall() || self.deferred.overdue.is_empty())
+                && self.has_state(*offset)
         })
     }
 
@@ -200,32 +235,10 @@ impl DeliveryEngine {
             && self.slots.find(offset).is_none()
     }
 
-    /// Removes the delivery timers of messages that were cancelled, replaced or purged. It always
-    /// cleans the front of the heap, and rebuilds the whole heap once most of its entries are
-    /// stale.
-    fn drop_finished(&mut self) {
-        let by_time = &mut self.deferred.by_time;
-        let progress = &self.progress;
-        while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
-            by_time.pop();
-        }
-        // Stale entries alone must not stop the reading of the log.
-        let len = by_time.len();
-        let live_min = if len < DEFERRED_MAX { len / 2 } else { len - len / 16 };
-        if live_min as u64 > progress.backlog(self.tail) {
-            let mut kept = std::mem::take(by_time).into_vec();
-            kept.retain(|Reverse((_, offset))| !progress.is_finished(*offset));
-            // Keep only the earliest entry per offset: a message recalled too early is deferred
-            // again.
-            kept.sort_unstable_by_key(|Reverse((at, offset))| (*offset, *at));
-            kept.dedup_by_key(|Reverse((_, offset))| *offset);
-            *by_time = kept.into();
-        }
-    }
-
     /// Returns whether a message with the delivery time `at` was due before the engine started.
     fn is_overdue(&self, at: WallMs, offset: Offset) -> bool {
-        offset < self.first_tail && at < self.wall(self.started_at.unwrap_or_default())
+        offset < self.first_tail
+            && at < self.clock.wall_at(self.clock.started_at().unwrap_or_default())
     }
 
     /// Lets an overdue message keep its place in an ordered subscription, if the rate limit for
@@ -234,13 +247,7 @@ impl DeliveryEngine {
         if self.config.kind == SubscriptionType::Shared || !self.is_overdue(at, offset) {
             return false;
         }
-        let DeferredMessages { overdue, overdue_limit, .. } = &mut *self.deferred;
-        overdue_limit.set(self.config.queue.overdue_per_second);
-        let is_admitted = overdue.is_empty() && overdue_limit.wait_ms(now) == 0;
-        if is_admitted {
-            overdue_limit.take(1);
-        }
-        is_admitted
+        self.deferred.admit_overdue(now, self.config.queue.overdue_per_second)
     }
 
     /// Postpones a message that was just read if its delivery time `at` is in the future. A message
@@ -253,7 +260,7 @@ impl DeliveryEngine {
         is_recalled: bool,
     ) -> bool {
         let is_overdue = !is_recalled && self.is_overdue(at, offset);
-        match (self.clock.1 < at, is_overdue) {
+        match (self.clock.wall() < at, is_overdue) {
             (true, _) => self.deferred.defer_until(at, offset),
             (false, true) => self.deferred.overdue.push_back(offset),
             (false, false) => return false,

@@ -134,7 +134,7 @@ impl DeliveryEngine {
     /// Counts the backlog by state. `survey` should cover it below `end`. A later message was
     /// published during the count, and is left out unless it has been read.
     pub fn depth(&self, now: Tick, survey: &mut Survey, end: Offset) -> DepthCount {
-        let waiting = WaitingTasks::count(&self.progress, survey, self.wall(now));
+        let waiting = WaitingTasks::count(&self.progress, survey, self.clock.wall_at(now));
         let others = self.touched_besides(&waiting);
         let mut touched = waiting.counted;
         touched.extend(&others);
@@ -142,7 +142,7 @@ impl DeliveryEngine {
         let mut tally = Tally {
             engine: self,
             now,
-            wall: self.wall(now),
+            wall: self.clock.wall_at(now),
             touched: &touched,
             count: DepthCount { depth: waiting.depth, first_ready: None },
             omitted: 0,
@@ -215,7 +215,7 @@ impl DeliveryEngine {
         task: Option<&SurveyedTask>,
         is_touched: bool,
     ) -> State {
-        let wall = self.wall(now);
+        let wall = self.clock.wall_at(now);
         let slot = self.slots.find(offset).map(|id| self.slots.get(id));
         let slot_state = slot.map(|slot| slot.state());
         if slot_state.is_some_and(SlotState::is_out) && !self.awaits_credit(offset) {
@@ -239,12 +239,12 @@ impl DeliveryEngine {
             return State::Parked(self.task_log(offset).and_then(|log| log.awaited(park)));
         }
         let delay_ms = self.progress.attempts(offset).map_or(0, |attempts| attempts.delay_ms);
-        let restored_at = self.wall(self.restored_retry_at(now, offset, delay_ms));
+        let restored_at = self.clock.wall_at(self.restored_retry_at(now, offset, delay_ms));
         let retry_at = match slot_state {
             Some(SlotState::Blocked { .. } | SlotState::DeadLettering { .. }) => {
                 return State::Blocked;
             }
-            Some(SlotState::Delayed { until }) => Some(self.wall(until)),
+            Some(SlotState::Delayed { until }) => Some(self.clock.wall_at(until)),
             None if self.is_stuck(offset) => return State::Blocked,
             None if delay_ms > 0 => Some(restored_at),
             _ => None,

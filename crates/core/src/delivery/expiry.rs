@@ -62,8 +62,9 @@ impl DeliveryEngine {
         at: WallMs,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
-        let is_expired =
-            at <= self.clock.1 && self.slots.find(offset).is_none() && self.is_unstarted(offset);
+        let is_expired = at <= self.clock.wall()
+            && self.slots.find(offset).is_none()
+            && self.is_unstarted(offset);
         let expiries = self.expiries.get_or_insert_default();
         if is_expired {
             self.finish_unacked(offset, NOT_STARTED, out);
@@ -78,7 +79,7 @@ impl DeliveryEngine {
     /// dispatching.
     pub(super) fn discard_expired(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let Some(mut expiries) = self.expiries.take() else { return };
-        let wall = self.wall(now);
+        let wall = self.clock.wall_at(now);
         for _ in 0..EXPIRIES_PER_STEP {
             let Some(offset) = expiries.pop_due(wall) else { break };
             let state = self.slots.find(offset).map(|id| self.slots.get(id).state());
@@ -111,7 +112,7 @@ impl DeliveryEngine {
     /// it has expired.
     pub(super) fn unread_at(&self, offset: Offset) -> Option<WallMs> {
         let is_unread = self.reader.next() <= offset && !self.progress.is_finished(offset);
-        (is_unread && self.is_unstarted(offset)).then_some(self.clock.1)
+        (is_unread && self.is_unstarted(offset)).then_some(self.clock.wall())
     }
 
     /// Returns whether an unfinished task has never started, and is not on its way to a consumer.

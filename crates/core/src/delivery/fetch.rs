@@ -348,7 +348,7 @@ impl DeliveryEngine {
             return;
         }
         self.tail = self.tail.max(end);
-        let is_new = self.gaps.insert(end, first).is_none();
+        let is_new = self.finished.add_gap(first, end);
         if is_new && first < self.maybe_delivered_end {
             self.maybe_delivered_end =
                 self.maybe_delivered_end.plus(end.0 - first.0).min(self.tail);

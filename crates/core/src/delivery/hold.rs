@@ -77,7 +77,7 @@ impl DeliveryEngine {
 
     /// Returns the hold that a task has once its worker holds it for `reason`.
     pub(super) fn next_hold(&self, now: Tick, task: Offset, reason: &Arc<str>) -> Arc<Hold> {
-        let since = self.hold(task).map_or(self.wall(now), |hold| hold.since);
+        let since = self.hold(task).map_or(self.clock.wall_at(now), |hold| hold.since);
         Arc::new(Hold { since, reason: Arc::clone(reason) })
     }
 
@@ -102,7 +102,7 @@ impl DeliveryEngine {
     /// Lets a held task wait for its turn, if its recheck is due. Returns whether it does.
     pub(super) fn queue_recheck(&mut self, task: Offset) -> bool {
         let until = self.hold(task).and_then(|_| self.progress.tasks().parked(task)?.until);
-        let Some(until) = until.filter(|until| *until <= self.clock.1) else { return false };
+        let Some(until) = until.filter(|until| *until <= self.clock.wall()) else { return false };
         self.deferred.rechecks.due.insert((until, task));
         true
     }

@@ -67,7 +67,7 @@ impl DeliveryEngine {
     ) {
         let Some(at) = task.deliver_at.filter(|_| task.expires_at.is_none()) else { return };
         if self.config.are_many_waits(self.deferred.len())
-            && at.0.saturating_sub(self.clock.1.0) >= JOURNALED_DELAY_MS_MIN
+            && at.0.saturating_sub(self.clock.wall().0) >= JOURNALED_DELAY_MS_MIN
             && !self.is_state_limited()
             && self.progress.attempts(offset).is_none()
             && self.progress.delivery_time(offset).is_none()
@@ -88,7 +88,8 @@ impl DeliveryEngine {
         {
             return;
         }
-        for KnownWait { task, until } in self.progress.known_waits(self.reader.next(), self.clock.1)
+        for KnownWait { task, until } in
+            self.progress.known_waits(self.reader.next(), self.clock.wall())
         {
             if self.first_tail <= task || self.deferred.len() >= DEFERRED_MAX {
                 return;

@@ -14,17 +14,50 @@ use super::history::Ending;
 use super::on_extend::saturating_ms;
 use super::slot::{PULLED, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
+use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, Tick};
+use crate::lazy_box::LazyBox;
 use std::sync::Arc;
+
+/// What the engine must remember of pulls to judge their late receipts.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LateReceipts {
+    /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
+    leases_max: u32,
+    /// For each pending message whose pulled delivery has ended, the delivery that may still ack
+    /// it.
+    ended_pulls: LazyBox<ChunkMap<Offset, Option<AttemptId>>>,
+}
+
+impl LateReceipts {
+    pub fn allow_leases(&mut self, leases_max: u32) {
+        self.leases_max = self.leases_max.max(leases_max);
+    }
+
+    pub fn finish(&mut self, first: Offset, end: Offset) {
+        if let Some(ended_pulls) = self.ended_pulls.allocated_mut() {
+            ended_pulls.remove_range(first, end, drop);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn ended_pulls(&self) -> &LazyBox<ChunkMap<Offset, Option<AttemptId>>> {
+        &self.ended_pulls
+    }
+
+    pub fn forget_deliveries(&mut self) {
+        self.ended_pulls = LazyBox::default();
+    }
+}
 
 impl DeliveryEngine {
     /// Call this before a delivery ends without an ack.
     pub(super) fn remember_ended_pull(&mut self, id: SlotId, counts_as_attempt: bool) {
         let slot = self.slots.get(id);
         let is_pulled = matches!(slot.state(), SlotState::InFlight { stream: PULLED, .. });
-        if is_pulled || self.ended_pulls.contains_key(&slot.offset) {
+        if is_pulled || self.late_receipts.ended_pulls.contains_key(&slot.offset) {
             let attempt = self.holder(id).filter(|_| is_pulled && counts_as_attempt);
-            self.ended_pulls.insert(slot.offset, attempt);
+            self.late_receipts.ended_pulls.insert(slot.offset, attempt);
         }
     }
 
@@ -81,7 +114,7 @@ impl DeliveryEngine {
         self.slots.get_mut(id).held_ms = saturating_ms(for_ms);
         self.dispatcher.mark_sent(&self.slots, id);
         self.transition(id, SlotState::InFlight { stream: PULLED, until });
-        self.record_lease(id, attempt, self.wall(now), self.wall(until), out);
+        self.record_lease(id, attempt, self.clock.wall_at(now), self.clock.wall_at(until), out);
         EventOutcome::Extended { for_ms }
     }
 
@@ -91,7 +124,7 @@ impl DeliveryEngine {
         let is_allowed = attempt.consumer == ConsumerId::PULL
             && self.is_latest_ended(offset, attempt)
             && !self.is_exhausted(offset, attempt.number)
-            && self.may_lease_more(self.asked_leases_max)
+            && self.may_lease_more(self.late_receipts.leases_max)
             && self.has_window();
         if !is_allowed {
             return None;
@@ -133,14 +166,13 @@ impl DeliveryEngine {
             Some(id) => self.slots.get(id).attempts,
             None => self.progress.attempts(offset).map_or(0, |attempts| attempts.count),
         };
-        let since_seek = |epoch: u32| epoch.wrapping_sub(self.seek_lease_epoch);
         // Only a message that is older than this engine can have a receipt of an earlier one. A
         // later offset may have been used before, by a log that was put back to a snapshot.
         let may_predate_start = offset < self.first_tail;
         attempt.consumer == ConsumerId::PULL
             && (1..=latest).contains(&attempt.number)
             && self.parked(offset).is_none()
-            && (may_predate_start || since_seek(attempt.epoch) <= since_seek(self.lease_epoch))
+            && (may_predate_start || self.lease_epochs.is_since_seek(attempt.epoch))
     }
 
     /// Returns whether `attempt` is the message's latest delivery, and has ended.
@@ -152,7 +184,7 @@ impl DeliveryEngine {
         self.progress.attempts(offset).is_some_and(|attempts| attempts.count == attempt.number)
             && self.slots.find(offset).is_none_or(is_waiting)
             && self.parked(offset).is_none()
-            && match self.ended_pulls.get(&offset) {
+            && match self.late_receipts.ended_pulls.get(&offset) {
                 Some(ended) => *ended == Some(attempt),
                 None => offset < self.first_tail,
             }

@@ -7,6 +7,7 @@
 //! Invariant: a journaled lease exists exactly while its message is dispatched to that holder.
 
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
+use super::lease_epochs::LeaseEpochs;
 use super::on_extend::saturating_ms;
 use super::records::{Lease, TaskStep};
 use super::slot::{DISCONNECTED, PULLED, SlotId, SlotState, StreamId};
@@ -29,10 +30,7 @@ impl DeliveryEngine {
     /// Marks the messages that were leased before a restart as in flight again, so that they are
     /// not redelivered while their consumers reconnect. Called on the engine's first step.
     pub(super) fn restore_leases(&mut self, now: Tick) {
-        // Scramble the start time, so that an engine started slightly later does not reuse lease
-        // epochs.
-        self.lease_epoch = (self.clock.1.0 as u32).wrapping_mul(0x9e37_79b1);
-        self.seek_lease_epoch = self.lease_epoch;
+        self.lease_epochs = LeaseEpochs::starting_at(self.clock.wall());
         for (offset, lease) in self.progress.tasks().leases.clone() {
             if let Some(root) = &lease.root {
                 self.lineages.set_root(offset, root);
@@ -46,7 +44,8 @@ impl DeliveryEngine {
                 _ => (DISCONNECTED, RECONNECT_GRACE_MS_MAX),
             };
             self.transition(id, SlotState::InFlight { stream, until: now.after_ms(left_ms) });
-            let held_ms = self.wall(now).0.saturating_sub(lease.since.0).saturating_add(left_ms);
+            let held_ms =
+                self.clock.wall_at(now).0.saturating_sub(lease.since.0).saturating_add(left_ms);
             let slot = self.slots.get_mut(id);
             slot.has_body = false;
             slot.held_ms = saturating_ms(held_ms);
@@ -80,8 +79,8 @@ impl DeliveryEngine {
     /// until its consumer extends it.
     pub(super) fn grant_lease(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
-        let holder = AttemptId { epoch: self.lease_epoch, ..holder };
-        self.record_lease(id, holder, self.wall(now), WallMs(0), out);
+        let holder = AttemptId { epoch: self.lease_epochs.current(), ..holder };
+        self.record_lease(id, holder, self.clock.wall_at(now), WallMs(0), out);
         if let Some(token) = self.streams.of(holder.consumer).and_then(|stream| stream.token) {
             self.on_held(self.slots.get(id).offset, token, out);
         }
@@ -90,7 +89,7 @@ impl DeliveryEngine {
     /// Persists that the lease of an in-flight message was extended until `end`.
     fn record_extension(&mut self, id: SlotId, end: Tick, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
-        let until = self.wall(end);
+        let until = self.clock.wall_at(end);
         let since = WallMs(until.0.saturating_sub(self.slots.get(id).held_ms.into()));
         self.record_lease(id, holder, since, until, out);
     }
@@ -204,8 +203,10 @@ impl DeliveryEngine {
                 continue;
             };
             stream.unrenewed_leases.insert(offset);
-            let left_ms =
-                expires_at.0.saturating_sub(self.wall(now).0).min(self.config.queue.lease_ms_max);
+            let left_ms = expires_at
+                .0
+                .saturating_sub(self.clock.wall_at(now).0)
+                .min(self.config.queue.lease_ms_max);
             self.update_lease(id, number, |until| until.max(now.after_ms(left_ms)));
         }
     }
@@ -292,7 +293,7 @@ impl DeliveryEngine {
         let EventOutcome::Extended { for_ms } = outcome else { return outcome };
         self.record_extension(id, now.after_ms(for_ms), out);
         if checkpoint.is_some() || status.is_some() {
-            let reported = self.wall(now);
+            let reported = self.clock.wall_at(now);
             self.update_saved_state(offset, out, |saved| {
                 saved.reported = reported;
                 saved.checkpoint = checkpoint.unwrap_or_else(|| saved.checkpoint.clone());

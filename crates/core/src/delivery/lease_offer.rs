@@ -134,7 +134,7 @@ impl DeliveryEngine {
             offset,
             consumer,
             token,
-            epoch: self.lease_epoch,
+            epoch: self.lease_epochs.current(),
             pulled_ms: None,
             last_ticket: self.tickets,
             is_fair: self.is_fair(),
@@ -179,7 +179,7 @@ impl DeliveryEngine {
             }
             _ => self.offer_to_stream(offset, consumer),
         };
-        let age_ms = self.wall(now).0.saturating_sub(taken.since.0);
+        let age_ms = self.clock.wall_at(now).0.saturating_sub(taken.since.0);
         // Workers renew a lease after a third of its length, and must be in time.
         let has_time_left = pulled_ms.is_none_or(|ms| age_ms <= ms / 2);
         if needed != Some(taken.offer) || self.slots.get(id).attempts > 0 || !has_time_left {

@@ -14,12 +14,12 @@
 //!   log. The in-memory state of each is its *slot*.
 //!
 //! Modules:
-//! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
+//! - Message states and timeouts: [`slot`], [`timers`], [`clock`], [`poison`].
 //! - Reading the log: [`fetch`], [`bodies`], [`state_limit`], [`unattended`], [`known_waits`].
 //! - Event handlers: the `on_*` modules.
-//! - Journaled state: [`progress`], [`records`], [`notes`].
+//! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
-//!   [`lease_token`], [`lease_offer`], [`lineages`].
+//!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`].
 //! - Durable steps and output: [`task_log`].
 //! - Tasks that kill their workers: [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
@@ -31,6 +31,7 @@
 
 mod attempt_notice;
 mod bodies;
+mod clock;
 mod dedup;
 mod deferred;
 mod depth;
@@ -42,6 +43,7 @@ mod expiry;
 mod failing;
 mod fair;
 mod fetch;
+mod finished_ranges;
 pub mod glob;
 pub mod history;
 mod hold;
@@ -49,6 +51,7 @@ mod index;
 mod known_waits;
 mod late_receipt;
 mod lease;
+mod lease_epochs;
 mod lease_offer;
 mod lease_receipt;
 mod lease_token;
@@ -120,23 +123,27 @@ pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
-use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::lazy_box::LazyBox;
 use crate::policy::{FailurePolicy, SubscriptionType};
 use crate::rate::RateLimit;
-use crate::task::{DiscardReason, KeyHash, QueuePolicy};
+use crate::task::{DiscardReason, QueuePolicy};
 use bodies::BodyCache;
+use clock::EngineClock;
+use dedup::DedupExpiries;
 use deferred::DeferredMessages;
 use dispatcher::{DispatchDecision, Dispatcher};
 use expiry::Expiries;
 use fetch::ReadAhead;
+use finished_ranges::FinishedRanges;
+use late_receipt::LateReceipts;
+use lease_epochs::LeaseEpochs;
 use lineages::Lineages;
 use on_nack::RetryDelay;
 use poison::DeadLetterFailure;
 use records::TaskStep;
 use slot::{SlotId, SlotState, Slots, StreamId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use stream::{ConsumerStreams, SendEntry};
 use timers::SlotTimers;
@@ -241,22 +248,15 @@ pub struct DeliveryEngine {
     reader: ReadAhead,
     bodies: BodyCache,
     failed_copies: LazyBox<BTreeMap<Offset, DeadLetterFailure>>,
-    /// Ranges of offsets that are missing from the log, mapping each exclusive end to its start.
-    gaps: LazyBox<BTreeMap<Offset, Offset>>,
+    finished: FinishedRanges,
     /// The number of seeks so far. Acks and nacks of deliveries made before the last seek are
     /// rejected.
     epoch: u32,
-    /// Time of the engine's first step. Redelivery delays restored from the journal count from
-    /// here.
-    started_at: Option<Tick>,
     /// Messages below this offset may have been delivered before the broker last restarted, so acks
     /// for them are accepted. Reset to 0 by a seek.
     maybe_delivered_end: Offset,
     /// The last unique number (ticket) given to an entry in a consumer's send queue.
     tickets: u64,
-    /// Consecutive offsets that were acked or otherwise settled in the current engine step. They
-    /// are collected so that one journal record covers them all.
-    unrecorded_range: Option<(Offset, Offset)>,
     /// Streams of prefetching clients that were left with no message in flight during the current
     /// engine step. The ack timeout of each one's next buffered message must start.
     idle_streams: Vec<StreamId>,
@@ -266,8 +266,7 @@ pub struct DeliveryEngine {
     rate: RateLimit,
     /// When dispatch may continue, if the rate limit is holding back a message.
     paused_until: Option<Tick>,
-    /// The latest pair of monotonic and wall-clock times reported by the driver.
-    clock: (Tick, WallMs),
+    clock: EngineClock,
     /// The offset after the last message in the log when the engine started. Reset to 0 by a seek.
     first_tail: Offset,
     /// Fair scheduling delivers nothing until the log has been read up to this offset, so that it
@@ -275,11 +274,7 @@ pub struct DeliveryEngine {
     catch_up_end: Offset,
     /// Messages below this offset may have been acknowledged before a seek went back over them.
     rewound_end: Offset,
-    /// The epoch of the next lease to be granted, which distinguishes it from earlier leases with
-    /// the same attempt number.
-    lease_epoch: u32,
-    /// The value of `lease_epoch` just after the start or the last seek.
-    seek_lease_epoch: u32,
+    lease_epochs: LeaseEpochs,
     /// The lease that a publish has journaled for a message that has not been dispatched.
     written_offer: Option<Box<TakenOffer>>,
     /// Whether deliveries to prefetching clients are journaled as leases; see
@@ -292,17 +287,12 @@ pub struct DeliveryEngine {
     unattended: UnattendedReads,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
-    /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
-    asked_leases_max: u32,
-    /// For each pending message whose pulled delivery has ended, the delivery that may still ack
-    /// it.
-    ended_pulls: LazyBox<ChunkMap<Offset, Option<AttemptId>>>,
+    late_receipts: LateReceipts,
     deferred: LazyBox<DeferredMessages>,
     /// Set once the topic has had a task with an expiry time.
     expiries: Option<Box<Expiries>>,
     lineages: LazyBox<Lineages>,
-    /// Deduplication keys, ordered by the earliest time at which they can expire.
-    dedup_expiries: LazyBox<BTreeSet<(WallMs, KeyHash)>>,
+    dedup_expiries: DedupExpiries,
 }
 
 // Every loaded subscription pays for this size. Rarely used state belongs in a `LazyBox`.
@@ -316,13 +306,7 @@ impl DeliveryEngine {
             dispatcher: Dispatcher::new(config.kind),
             reader: ReadAhead::at(progress.cursor()),
             maybe_delivered_end: maybe_delivered_end(&progress, config.lookahead_max).min(tail),
-            dedup_expiries: progress
-                .tasks()
-                .keys
-                .iter()
-                .map(|(key, keyed)| (keyed.until, *key))
-                .collect::<BTreeSet<_>>()
-                .into(),
+            dedup_expiries: DedupExpiries::of(&progress),
             config,
             progress,
             tail,
@@ -332,29 +316,25 @@ impl DeliveryEngine {
             timers: SlotTimers::default(),
             bodies: BodyCache::default(),
             failed_copies: LazyBox::default(),
-            gaps: LazyBox::default(),
+            finished: FinishedRanges::default(),
             epoch: 0,
-            started_at: None,
             tickets: 0,
-            unrecorded_range: None,
             idle_streams: Vec::new(),
             has_released_exhausted: false,
             rate: RateLimit::new(0),
             paused_until: None,
-            clock: Default::default(),
+            clock: EngineClock::default(),
             first_tail: tail,
             catch_up_end: Offset(0),
             rewound_end: Offset(0),
-            lease_epoch: 0,
-            seek_lease_epoch: 0,
+            lease_epochs: LeaseEpochs::default(),
             written_offer: None,
             uses_leases: false,
             death_is_recent_until: Tick(0),
             reports_attempts: false,
             unattended: UnattendedReads::default(),
             pull: PullDemand::default(),
-            asked_leases_max: 0,
-            ended_pulls: LazyBox::default(),
+            late_receipts: LateReceipts::default(),
             deferred: LazyBox::default(),
             expiries: None,
             lineages: LazyBox::default(),
@@ -364,13 +344,7 @@ impl DeliveryEngine {
     /// Sets the engine's wall-clock time, since it has no clock of its own. Call it before the
     /// first event and before each [`EngineEvent::Deadline`].
     pub fn set_clock(&mut self, now: Tick, wall: WallMs) {
-        self.clock = (now, wall);
-    }
-
-    /// Converts a monotonic time to wall-clock time, based on the latest clock reading.
-    fn wall(&self, at: Tick) -> WallMs {
-        let (read_at, wall) = self.clock;
-        WallMs(wall.0.saturating_add(at.0).saturating_sub(read_at.0))
+        self.clock.set(now, wall);
     }
 
     /// Handles one event and appends the resulting effects to `out`. `now` must never decrease.
@@ -394,8 +368,7 @@ impl DeliveryEngine {
         mut on_outcome: impl FnMut(EventOutcome),
         out: &mut Vec<EngineEffect>,
     ) {
-        if self.started_at.is_none() {
-            self.started_at = Some(now);
+        if self.clock.start(now) {
             self.restore_leases(now);
         }
         for event in events {
@@ -408,10 +381,10 @@ impl DeliveryEngine {
             self.start_next_prefetched(now, number, out);
         }
         // Journal the finished offsets before the deliveries that they make possible.
-        self.record_finished_range(out);
+        self.finished.record(out);
         self.pass_known_waits();
         self.dispatch(now, out);
-        self.record_finished_range(out);
+        self.finished.record(out);
         self.evict_newest(out);
         self.recall(now);
         self.read_bodies(now, out);
@@ -738,8 +711,8 @@ impl DeliveryEngine {
         if before != SlotState::Ready && next == SlotState::Ready {
             let was_delayed = matches!(before, SlotState::Delayed { .. });
             let since = match before {
-                SlotState::Delayed { until } => self.wall(until).min(self.clock.1),
-                _ => self.clock.1,
+                SlotState::Delayed { until } => self.clock.wall_at(until).min(self.clock.wall()),
+                _ => self.clock.wall(),
             };
             self.slots.get_mut(id).set_ready_since(since);
             self.dispatcher.requeue(&mut self.slots, id, was_delayed);
@@ -810,30 +783,14 @@ impl DeliveryEngine {
         if let Some(lineages) = self.lineages.allocated_mut() {
             lineages.finish(first, end);
         }
-        if let Some(ended_pulls) = self.ended_pulls.allocated_mut() {
-            ended_pulls.remove_range(first, end, drop);
-        }
+        self.late_receipts.finish(first, end);
         if let Some(deferred) = self.deferred.allocated_mut() {
             deferred.finish(first, end);
         }
         if let Some(expiries) = &mut self.expiries {
             expiries.finish(first, end);
         }
-        // A gap in the log is journaled together with the message that follows it.
-        let first = self.gaps.get(&first).copied().unwrap_or(first);
-        match &mut self.unrecorded_range {
-            Some((_, run_end)) if *run_end == first => *run_end = end,
-            _ => {
-                self.record_finished_range(out);
-                self.unrecorded_range = Some((first, end));
-            }
-        }
-    }
-
-    fn record_finished_range(&mut self, out: &mut Vec<EngineEffect>) {
-        if let Some((first, end)) = self.unrecorded_range.take() {
-            out.push(EngineEffect::Record(ProgressStep::Finished { first, end }));
-        }
+        self.finished.add(first, end, out);
     }
 
     /// Applies a change to the subscription's durable state and writes it to the journal. To mark

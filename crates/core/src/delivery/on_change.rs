@@ -4,7 +4,7 @@
 //! message that is not in flight is in the state that the new policy requires.
 
 use super::slot::{Slot, SlotId, SlotState};
-use super::{DeliveryEngine, EngineEffect, ProgressStep};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 use crate::policy::FailurePolicy;
@@ -19,18 +19,17 @@ impl DeliveryEngine {
             self.untrack(id, out);
         }
         self.epoch = self.epoch.wrapping_add(1);
-        self.lease_epoch = self.lease_epoch.wrapping_add(1);
-        self.seek_lease_epoch = self.lease_epoch;
+        self.lease_epochs.advance_for_seek();
         self.maybe_delivered_end = Offset(0);
         self.catch_up_end = self.tail;
         (self.deferred, self.lineages, self.dedup_expiries, self.first_tail) = Default::default();
-        self.ended_pulls = Default::default();
+        self.late_receipts.forget_deliveries();
         self.expiries = self.expiries.as_ref().map(|_| Box::default());
         self.bodies.reset();
         self.reader.seek(to);
         self.record_seek(to, out);
-        for (end, first) in self.gaps.iter() {
-            self.progress.apply(&ProgressStep::Finished { first: *first, end: *end });
+        for step in self.finished.gap_steps() {
+            self.progress.apply(&step);
         }
     }
 

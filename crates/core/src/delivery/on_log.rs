@@ -224,7 +224,7 @@ impl DeliveryEngine {
         if self.progress.tasks().notes.has(task) {
             let kind = NoteKind::Answered;
             let note =
-                TaskNote { kind, at: self.clock.1, principal, detail, ..TaskNote::default() };
+                TaskNote { kind, at: self.clock.wall(), principal, detail, ..TaskNote::default() };
             let mut all = self.notes(task);
             notes::append(&mut all, note);
             self.on_noted(task, &all, 0, out);

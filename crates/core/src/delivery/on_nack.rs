@@ -62,7 +62,10 @@ impl DeliveryEngine {
             && self.config.outcome_records != OutcomeRecords::None
             && self.progress.attempts(offset).is_some_and(|attempts| attempts.delay_ms > 0)
         {
-            self.record(TaskStep::RetriesAt(offset, self.wall(now.after_ms(delay_ms))).into(), out);
+            self.record(
+                TaskStep::RetriesAt(offset, self.clock.wall_at(now.after_ms(delay_ms))).into(),
+                out,
+            );
         }
         EventOutcome::Applied
     }

@@ -292,7 +292,9 @@ impl DeliveryEngine {
         let is_leased = self.lease(offset).is_some();
         // Change the epoch, because the next delivery has the same attempt number and may go to the
         // same worker.
-        self.lease_epoch = self.lease_epoch.wrapping_add(is_leased.into());
+        if is_leased {
+            self.lease_epochs.advance();
+        }
         if is_leased
             || self.progress.attempts(offset).is_some_and(|recorded| recorded.count != attempt)
         {

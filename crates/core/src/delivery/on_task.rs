@@ -93,8 +93,8 @@ impl DeliveryEngine {
         let wait = park.wait.filter(|_| attempt.is_some());
         let is_hold = park.is_hold && wait.is_some();
         let hold = is_hold.then(|| self.next_hold(now, offset, &park.reason));
-        let interval_ms = hold.as_ref().map(|hold| hold.interval_ms(self.wall(now)));
-        let until = interval_ms.or(park.timeout_ms).map(|ms| self.wall(now.after_ms(ms)));
+        let interval_ms = hold.as_ref().map(|hold| hold.interval_ms(self.clock.wall_at(now)));
+        let until = interval_ms.or(park.timeout_ms).map(|ms| self.clock.wall_at(now.after_ms(ms)));
         let is_yes_or_no = self.asks_yes_or_no(offset, attempt, &park);
         let default = if is_yes_or_no {
             answer::encode(answer::parse_default(&park.default).unwrap_or(false)).into()
@@ -103,7 +103,7 @@ impl DeliveryEngine {
         };
         let is_over = self.set_wait(offset, wait, out);
         let reason = if is_hold { Arc::default() } else { park.reason };
-        let parked = ParkState { since: self.wall(now), until, reason };
+        let parked = ParkState { since: self.clock.wall_at(now), until, reason };
         self.update_saved_state(offset, out, |saved| {
             saved.parked = (!is_over).then_some(parked);
             // The signal that a holding worker has not seen may be the acceptance of its change.
@@ -120,7 +120,7 @@ impl DeliveryEngine {
         }
         if is_over {
             self.deferred.release(offset);
-            self.note_ready(offset, self.clock.1);
+            self.note_ready(offset, self.clock.wall());
         } else if let Some(until) = until {
             self.deferred.defer_until(until, offset);
         }
@@ -177,14 +177,14 @@ impl DeliveryEngine {
             saved.answer = answer.or(saved.answer.take());
         });
         self.deferred.release(offset);
-        self.note_ready(offset, self.clock.1);
+        self.note_ready(offset, self.clock.wall());
     }
 
     /// Returns since when, until when and why a task is parked (suspended), or `None` if it is not
     /// parked or its park timeout has expired.
     pub(super) fn parked(&self, offset: Offset) -> Option<&ParkState> {
         let parked = self.progress.tasks().parked(offset);
-        parked.filter(|parked| parked.until.is_none_or(|until| self.clock.1 < until))
+        parked.filter(|parked| parked.until.is_none_or(|until| self.clock.wall() < until))
     }
 
     /// Applies `change` to a task's saved state (checkpoint, status, park state) and journals the

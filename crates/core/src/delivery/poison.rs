@@ -74,12 +74,12 @@ impl DeliveryEngine {
         self.set_suspicion(offset, Suspicion::default(), out);
         self.reset_retry_base(offset, out);
         // Attempt numbers repeat, so a late reply to an earlier lease must not match a new one.
-        self.lease_epoch = self.lease_epoch.wrapping_add(1);
+        self.lease_epochs.advance();
         if let Some(id) = self.slots.find(offset) {
             self.slots.get_mut(id).attempts = 0;
             self.transition(id, SlotState::Ready);
         } else {
-            self.note_ready(offset, self.clock.1);
+            self.note_ready(offset, self.clock.wall());
         }
         EventOutcome::Applied
     }
@@ -114,7 +114,7 @@ impl DeliveryEngine {
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         if self.has_unconfirmed_spawns(self.slots.get(id).offset) {
             // The last confirmation ends the wait. Until then, a new policy may apply.
-            let retry = Some(self.clock.0.after_ms(DEAD_LETTER_RETRY_MS_MAX));
+            let retry = Some(self.clock.read_at().after_ms(DEAD_LETTER_RETRY_MS_MAX));
             return self.transition(id, SlotState::DeadLettering { retry });
         }
         self.transition(id, SlotState::DeadLettering { retry: None });

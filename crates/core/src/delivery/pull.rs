@@ -67,7 +67,7 @@ impl DeliveryEngine {
         if self.streams.number(ConsumerId::PULL).is_none() {
             self.on_opened(now, ConsumerId::PULL, 0, out);
         }
-        self.asked_leases_max = self.asked_leases_max.max(demand.leases_max);
+        self.late_receipts.allow_leases(demand.leases_max);
         let leases = self.progress.tasks().leases.len().min(demand.leases_max as usize) as u32;
         if leases > PULLED_LEASES_MAX {
             // Leased messages count against the look-ahead, and must not use it up.
@@ -160,8 +160,9 @@ impl DeliveryEngine {
         self.rate.take(1);
         self.transition(id, SlotState::InFlight { stream: PULLED, until });
         if offered_age_ms.is_none() {
-            let holder = AttemptId { number: attempt, consumer, epoch: self.lease_epoch };
-            self.record_lease(id, holder, self.wall(now), self.wall(until), out);
+            let holder =
+                AttemptId { number: attempt, consumer, epoch: self.lease_epochs.current() };
+            self.record_lease(id, holder, self.clock.wall_at(now), self.clock.wall_at(until), out);
         }
         if self.pull.isolates_suspects {
             self.isolate_if_suspect(now, offset, attempt, out);
@@ -185,6 +186,6 @@ impl DeliveryEngine {
     /// Returns the rest of a pulled lease after a restart. A clock that was set back cannot make
     /// that longer than the whole lease.
     pub(super) fn pulled_lease_left_ms(&self, now: Tick, lease: &Lease) -> u64 {
-        lease.until.0.saturating_sub(self.wall(now).max(lease.since).0)
+        lease.until.0.saturating_sub(self.clock.wall_at(now).max(lease.since).0)
     }
 }

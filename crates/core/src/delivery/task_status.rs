@@ -106,9 +106,9 @@ impl DeliveryEngine {
     /// Returns when the delay of a retry ends for a task that is read from the log. Unless its end
     /// is journaled, the delay starts again with the engine.
     pub(super) fn restored_retry_at(&self, now: Tick, offset: Offset, delay_ms: u64) -> Tick {
-        let started_at = self.started_at.unwrap_or(now);
+        let started_at = self.clock.started_at().unwrap_or(now);
         let left_ms = match self.progress.tasks().due_times.get(&offset) {
-            Some(at) if delay_ms > 0 => at.0.saturating_sub(self.wall(started_at).0),
+            Some(at) if delay_ms > 0 => at.0.saturating_sub(self.clock.wall_at(started_at).0),
             _ => delay_ms,
         };
         started_at.after_ms(left_ms)
@@ -131,7 +131,7 @@ impl DeliveryEngine {
             let delay_ms = self.progress.attempts(offset).map_or(0, |attempts| attempts.delay_ms);
             let retry_at = self.restored_retry_at(now, offset, delay_ms);
             if now < retry_at {
-                return TaskPhase::Retrying(self.wall(retry_at));
+                return TaskPhase::Retrying(self.clock.wall_at(retry_at));
             }
             let predecessor =
                 self.deferred.followers.iter().find(|(_, follower)| **follower == offset);
@@ -142,7 +142,7 @@ impl DeliveryEngine {
             return TaskPhase::Waiting;
         }
         let slot = self.slots.get(id);
-        let until = slot.state().timer().map(|until| self.wall(until.max(now)));
+        let until = slot.state().timer().map(|until| self.clock.wall_at(until.max(now)));
         if let Some(holder) = self.holder(id) {
             let lease =
                 until.map(|until| (WallMs(until.0.saturating_sub(slot.held_ms.into())), until));

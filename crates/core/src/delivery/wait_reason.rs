@@ -480,7 +480,7 @@ impl DeliveryEngine {
             Some(_) if self.deferred.len() >= DEFERRED_MAX => WaitReason::DeferredFull,
             Some((_, offset)) if tasks.parked(offset).is_some() => self.park_reason(offset),
             Some((at, offset)) => {
-                WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
+                WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.clock.wall_at(now).0) }
             }
             None => self.park_reason(tasks.saved.parks().next()?.0),
         })

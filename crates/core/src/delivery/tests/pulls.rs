@@ -240,7 +240,10 @@ fn accepted_receipts(
         let outcome = engine.step(Tick(now), late(offset, receipt), &mut Vec::new());
         match outcome {
             EventOutcome::Applied => {
-                assert!(engine.progress().is_finished(offset) && engine.ended_pulls.is_empty());
+                assert!(
+                    engine.progress().is_finished(offset)
+                        && engine.late_receipts.ended_pulls().is_empty()
+                );
             }
             EventOutcome::Extended { for_ms } => {
                 let mut queue = Queue(engine);

@@ -68,9 +68,9 @@ fn plain_deliveries_allocate_no_optional_state() {
     assert!(std::ptr::eq(engine.progress.tasks(), records::TaskRecords::shared_default()));
     assert!(engine.deferred.allocated_mut().is_none());
     assert!(engine.lineages.allocated_mut().is_none());
-    assert!(engine.ended_pulls.allocated_mut().is_none());
+    assert!(!engine.late_receipts.ended_pulls().is_allocated());
     assert!(engine.failed_copies.allocated_mut().is_none());
-    assert!(engine.dedup_expiries.allocated_mut().is_none());
+    assert!(!engine.dedup_expiries.is_allocated());
 }
 
 #[test]
