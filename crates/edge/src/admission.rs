@@ -1,9 +1,11 @@
 //! Admission control: decides which topics are forwarded, and whether they accept more messages.
 
+use crate::activity::ChangedTopics;
 use crate::options::{EdgeOptions, WhenFull};
 use danube_broker_topics::topic::PublishLimit;
 use danube_catalog::{is_audit_topic, is_companion_topic};
 use danube_core::{Fault, NamespaceName, TopicName};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::Notify;
@@ -22,10 +24,11 @@ pub(crate) struct Admission {
     /// measurement, so that messages which have already been forwarded do not cause a publish to be
     /// refused.
     pub(crate) half_full: Notify,
+    changed: Arc<ChangedTopics>,
 }
 
 impl Admission {
-    pub(crate) fn new(options: &EdgeOptions) -> Admission {
+    pub(crate) fn new(options: &EdgeOptions, changed: Arc<ChangedTopics>) -> Admission {
         Admission {
             namespace: options.name.clone(),
             bytes_max: options.max_bytes,
@@ -33,6 +36,7 @@ impl Admission {
             bytes: AtomicU64::new(0),
             is_open: AtomicBool::new(false),
             half_full: Notify::new(),
+            changed,
         }
     }
 
@@ -73,6 +77,7 @@ impl PublishLimit for Admission {
     fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault> {
         if self.forwards(topic) {
             self.check()?;
+            self.changed.report(topic);
             let before = self.bytes.fetch_add(bytes, Relaxed);
             if (before..before + bytes).contains(&(self.bytes_max / 2)) {
                 self.half_full.notify_one();
@@ -89,12 +94,14 @@ mod tests {
     #[test]
     fn only_forwarded_topics_are_refused_before_the_start_and_when_full() {
         let options = EdgeOptions::new(NamespaceName::parse("e").unwrap(), String::new());
-        let admission = Admission::new(&EdgeOptions { max_bytes: 100, ..options });
+        let admission = Admission::new(&EdgeOptions { max_bytes: 100, ..options }, Arc::default());
         let admits = |topic: &str| admission.admit(&TopicName::parse(topic).unwrap(), 60).is_ok();
         assert_eq!(["/e/a", "/e/a-dlq", "/e2/a"].map(admits), [false, true, true]);
         admission.open();
         assert_eq!(["/e/a", "/e/b/c", "/e/a", "/e/a-dlq"].map(admits), [true, true, false, true]);
         admission.set_backlog(99);
         assert!(admits("/e/a"));
+        let changed: Vec<_> = admission.changed.take().iter().map(ToString::to_string).collect();
+        assert_eq!(changed, ["/e/a", "/e/b/c"]);
     }
 }

@@ -4,6 +4,7 @@
 //! These three jobs run in separate loops, so that sending continues while the local log cannot be
 //! written.
 
+use crate::activity::{ActivityMap, ChangedTopics};
 use crate::admission::Admission;
 use crate::backend::Backend;
 use crate::backlog::plan_drop;
@@ -28,7 +29,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Interval at which the backlog is measured and each topic's forwarding progress is saved.
+/// Interval at which the backlog is measured and the progress of the active topics is saved.
 const TICK: Duration = Duration::from_millis(100);
 /// Number of progress-saving ticks between cursor updates of each topic's `edge` subscription,
 /// which protects unforwarded messages from retention. An update may cost an fsync.
@@ -59,7 +60,8 @@ pub struct Forwarder {
     admission: Arc<Admission>,
     link: Arc<Link>,
     schemas: Arc<SchemaCache>,
-    sources: Mutex<BTreeMap<TopicId, Arc<Source>>>,
+    sources: Mutex<ActivityMap<Arc<Source>>>,
+    changed: Arc<ChangedTopics>,
     progress_error: LastError,
 }
 
@@ -76,13 +78,15 @@ impl Forwarder {
     ) -> BoxFuture<'static, Result<Arc<Forwarder>, Fault>> {
         Box::pin(async move {
             options.check()?;
-            let admission = Arc::new(Admission::new(&options));
+            let changed = Arc::default();
+            let admission = Arc::new(Admission::new(&options, Arc::clone(&changed)));
             backend.topics.set_publish_limit(admission.clone());
             let forwarder = Arc::new(Forwarder {
                 admission,
                 link: Arc::new(Link::new(&options)),
                 schemas: Arc::new(SchemaCache::load(&options, &backend.data_dir)),
-                sources: Mutex::default(),
+                sources: Mutex::new(ActivityMap::new()),
+                changed,
                 progress_error: LastError::default(),
                 backend: Arc::new(backend),
                 options,
@@ -167,7 +171,11 @@ impl Forwarder {
     /// Returns the status of forwarding. The reported backlog is measured now, so it accounts for
     /// every publish that the edge has acknowledged so far.
     pub fn status(&self) -> EdgeStatus {
-        let sources = self.sources();
+        let sources: Vec<_> = self.sources.lock().all().values().cloned().collect();
+        self.status_of(&sources)
+    }
+
+    fn status_of(&self, sources: &[Arc<Source>]) -> EdgeStatus {
         let mut status = EdgeStatus::default();
         for backlog in sources.iter().map(|source| source.backlog()) {
             status.backlog += backlog.messages;
@@ -189,8 +197,15 @@ impl Forwarder {
         }
     }
 
-    fn sources(&self) -> Vec<Arc<Source>> {
-        self.sources.lock().values().cloned().collect()
+    /// Returns the topics that may have a backlog, an error or progress to save.
+    fn active_sources(&self) -> Vec<Arc<Source>> {
+        let changed = self.changed.take();
+        let view = self.backend.catalog.view();
+        let mut sources = self.sources.lock();
+        for topic in changed.iter().filter_map(|name| view.topic(name)) {
+            sources.activate(topic.id);
+        }
+        sources.active().cloned().collect()
     }
 
     /// Starts tracking a new forwarded topic, or stops tracking a deleted one. Returns false if the
@@ -198,12 +213,12 @@ impl Forwarder {
     async fn update_source(&self, id: TopicId) -> bool {
         let view = self.backend.catalog.view();
         let Some((name, topic)) = view.topic_by_id(id) else {
-            if let Some(source) = self.sources.lock().remove(&id) {
+            if let Some(source) = self.sources.lock().remove(id) {
                 source.drop_below(source.log.end(), "their topic was deleted");
             }
             return true;
         };
-        let is_known = self.sources.lock().contains_key(&id);
+        let is_known = self.sources.lock().activate(id);
         if is_known || topic.delivery != Delivery::Reliable || !self.admission.forwards(name) {
             return true;
         }
@@ -212,7 +227,8 @@ impl Forwarder {
         if self.backend.topics.branch(id).await.is_err() {
             return false;
         }
-        self.sources.lock().insert(id, Arc::new(Source::new(&self.backend, name, topic)));
+        let source = Source::new(&self.backend, Arc::clone(&self.changed), name, topic);
+        self.sources.lock().insert(id, Arc::new(source));
         true
     }
 
@@ -220,7 +236,7 @@ impl Forwarder {
         let mut changes = TopicChanges::new(self.backend.catalog.clone());
         let mut senders = BTreeMap::new();
         // The first change lists all topics, but not those that were deleted since the start.
-        let mut pending: BTreeSet<TopicId> = self.sources.lock().keys().copied().collect();
+        let mut pending: BTreeSet<TopicId> = self.sources.lock().all().keys().copied().collect();
         loop {
             tokio::select! {
                 biased;
@@ -234,7 +250,7 @@ impl Forwarder {
                 if !self.update_source(id).await {
                     pending.insert(id);
                 }
-                let source = self.sources.lock().get(&id).cloned();
+                let source = self.sources.lock().all().get(&id).cloned();
                 if let Some(source) = source {
                     senders.entry(id).or_insert_with(|| self.spawn_sender(source));
                 } else {
@@ -254,12 +270,12 @@ impl Forwarder {
     /// Measures the backlog of unforwarded messages, and updates admission control and the metrics.
     /// Under the `drop_oldest` policy, drops the oldest messages if the backlog is over its limit.
     fn measure(&self) {
-        let sources = self.sources();
+        let sources = self.active_sources();
         for source in sources.iter().filter(|source| source.log.damage().is_none()) {
             source.drop_below(source.log.bounds().start, "the edge's log no longer has them");
         }
         let EdgeStatus { connected, backlog, backlog_bytes, oldest_ms, last_error, .. } =
-            self.status();
+            self.status_of(&sources);
         self.admission.set_backlog(backlog_bytes);
         let connected = connected.into();
         let failing = last_error.is_some().into();
@@ -280,7 +296,7 @@ impl Forwarder {
     /// Saves each topic's forwarding progress and, if `seeks` is set, advances the subscription
     /// that protects its backlog from retention. Returns whether that succeeded for every topic.
     async fn record_progress(&self, seeks: bool) -> bool {
-        let mut sources = self.sources();
+        let mut sources = self.active_sources();
         // Skip topics with a damaged log: they accept no writes, and their sender tasks report the
         // error.
         sources.retain(|source| source.log.damage().is_none());
@@ -294,10 +310,17 @@ impl Forwarder {
                 .iter()
                 .map(|source| source.update_subscription(self.link.is_connected()))
                 .collect();
-            results.extend(join_all(moves).await);
-            for source in &sources {
+            let mut idle = BTreeSet::new();
+            for (index, has_arrived) in join_all(moves).await.into_iter().enumerate() {
+                let source = &sources[index];
+                let is_saved = results[index].is_ok();
+                if is_saved && matches!(has_arrived, Ok(true)) && source.is_idle() {
+                    idle.insert(source.log.id());
+                }
+                results.push(has_arrived.map(drop));
                 results.push(source.update_oldest().await);
             }
+            self.sources.lock().end_round(&idle);
         }
         let mut faults = results.into_iter().filter_map(Result::err);
         let fault = faults.find(|fault| fault.kind != FaultKind::NotFound);

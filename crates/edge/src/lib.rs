@@ -18,6 +18,7 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod activity;
 mod admission;
 mod backend;
 mod backlog;

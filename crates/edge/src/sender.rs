@@ -44,6 +44,7 @@ impl Sender {
         loop {
             let Err(fault) = self.forward().await;
             self.source.error.set(format!("cannot forward `{}`: {fault}", self.source.name));
+            self.source.report_change();
             tokio::time::sleep(self.backoff.pause(random())).await;
         }
     }
@@ -74,6 +75,7 @@ impl Sender {
                     .is_some_and(|session| Arc::ptr_eq(&session, &producer.session)),
             };
             let resume = self.source.epochs.lock().resume(index, opened, &self.dead, random());
+            self.source.report_change();
             verified_on = (resume != Resume::Back).then(|| Arc::clone(&producer.session));
             match resume {
                 Resume::Back => index -= 1,

@@ -1,6 +1,7 @@
 //! The state of one local topic that is forwarded to the cluster: its log, its forwarding progress
 //! (producer epochs), and the subscription that keeps retention from deleting unforwarded messages.
 
+use crate::activity::ChangedTopics;
 use crate::backend::Backend;
 use crate::backlog::Backlog;
 use crate::epochs::{ProducerEpoch, ProducerEpochs};
@@ -37,6 +38,7 @@ pub(crate) struct Source {
     /// producer name. Only the topic's sender task adds and removes epochs.
     pub(crate) epochs: Mutex<ProducerEpochs>,
     pub(crate) error: LastError,
+    changed: Arc<ChangedTopics>,
     /// Serializes saves of the forwarding progress. Held from computing the changes to the producer
     /// epochs until those changes are written.
     saving: tokio::sync::Mutex<()>,
@@ -50,7 +52,12 @@ pub(crate) struct Source {
 impl Source {
     /// Loads the topic's forwarding progress from its log, and begins a new producer epoch (a new
     /// producer name for later messages) in memory.
-    pub(crate) fn new(backend: &Arc<Backend>, name: &TopicName, topic: &Topic) -> Source {
+    pub(crate) fn new(
+        backend: &Arc<Backend>,
+        changed: Arc<ChangedTopics>,
+        name: &TopicName,
+        topic: &Topic,
+    ) -> Source {
         backend.topics.begin_log(topic);
         let log = backend.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
@@ -64,11 +71,22 @@ impl Source {
             log,
             epochs: Mutex::new(epochs),
             error: LastError::default(),
+            changed,
             saving: tokio::sync::Mutex::default(),
             grace: Mutex::default(),
             measured: Mutex::default(),
             oldest: Mutex::default(),
         }
+    }
+
+    /// Makes the forwarder measure this topic and save its progress, even if it was idle.
+    pub(crate) fn report_change(&self) {
+        self.changed.report(&self.name);
+    }
+
+    /// Returns whether every message has been forwarded, and the sender has no error.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.backlog().messages == 0 && self.error.get().is_none()
     }
 
     pub(crate) fn cursor(&self) -> Offset {
@@ -111,8 +129,9 @@ impl Source {
     }
 
     /// Moves the cursor of the `edge` subscription, which holds back retention, towards the first
-    /// unforwarded message. Creates the subscription if it is missing.
-    pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<(), Fault> {
+    /// unforwarded message. Creates the subscription if it is missing. Returns whether the cursor
+    /// was there already.
+    pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<bool, Fault> {
         let view = self.backend.catalog.view();
         let mut cursor = self.cursor();
         let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
@@ -124,10 +143,11 @@ impl Source {
                 kind: SubscriptionType::Exclusive,
                 starts: [(self.name.clone(), self.log.bounds().start)].into(),
             };
-            return self.backend.catalog.commit_and_wait(create).await.map(drop);
+            return self.backend.catalog.commit_and_wait(create).await.map(|_| false);
         };
         let current =
             self.log.read_subscription(record.id, record.start, |progress| progress.cursor());
+        let has_arrived = self.log.count_in(current.min(cursor)..current.max(cursor)) == 0;
         let settings = self.backend.catalog.settings(&view, &self.name, topic);
         let own_limit = topic.overrides.retention_time_ms.or(topic.overrides.retention_bytes);
         let may_delete_soon = settings.drop_finished.value || own_limit.is_some();
@@ -143,7 +163,7 @@ impl Source {
             let handle = self.backend.topics.get_by_id(topic.id).await?.ok_or_else(deleted)?;
             handle.seek(subscription, cursor).await?;
         }
-        Ok(())
+        Ok(has_arrived)
     }
 
     /// Drops the unforwarded messages below offset `to`, and counts and logs them.

@@ -154,6 +154,7 @@ impl<'a> Transfer<'a> {
         }
         self.window.push(records.len() as u64, out.len(), has_skips);
         source.epochs.lock().mark_sent(self.index, self.window.next());
+        source.report_change();
         link.charge(out.len());
         source.backend.metrics.edge().count_sent_bytes(out.len() as u64);
         let messages = EncodedMessages::new(out.freeze(), records.len() as u32);
