@@ -138,7 +138,9 @@ impl CatalogStateMachine {
 
 /// Frees a version of the catalog that may share little with the current one.
 fn drop_in_background(catalog: Catalog) {
-    tokio::task::spawn_blocking(move || drop(catalog));
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        runtime.spawn_blocking(move || drop(catalog));
+    }
 }
 
 impl RaftStateMachine<Types> for CatalogStateMachine {
@@ -259,6 +261,12 @@ pub(crate) struct SnapshotBuilder {
     published: Arc<PublishedState>,
     state: AppliedState,
     growth: watch::Sender<LogGrowth>,
+}
+
+impl Drop for SnapshotBuilder {
+    fn drop(&mut self) {
+        drop_in_background(std::mem::take(&mut self.state.catalog));
+    }
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
