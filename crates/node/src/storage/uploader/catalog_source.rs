@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 /// Minimum interval between updates in a cluster, for changes that do not affect this broker's
 /// topics.
 const CLUSTER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// How many earlier updates a delta repeats. That many in a row can be lost without effect.
-const REPEATED_UPDATES: usize = 2;
+/// How many earlier updates a delta repeats. That many in a row can be lost without effect, which
+/// is as many lost objects as a restore skips.
+const REPEATED_UPDATES: usize = 3;
 
 /// Returns the callback for replicas, which stores an outline, and only with checkpoints. No
 /// cluster is restored from replicas, so a publish need not wait for the catalog to reach them.
@@ -80,6 +81,8 @@ struct UpdateChain {
     /// The size of the last snapshot less that of the deltas since, before compression. At 0 a new
     /// snapshot is cheaper to read.
     delta_budget: usize,
+    /// How many more updates must be snapshots, to repeat a change that has no delta.
+    snapshots_due: usize,
     /// What leads from the last update that was handed out to the latest state.
     unsent: Option<CatalogUpdate>,
     /// The changes in `unsent` as deltas, even if it is a snapshot.
@@ -114,6 +117,7 @@ impl UpdateChain {
             repeated.append(bytes);
             *bytes = repeated;
         }
+        self.snapshots_due = self.snapshots_due.saturating_sub(1);
         if self.sent_deltas.len() == REPEATED_UPDATES {
             self.sent_deltas.pop_front();
         }
@@ -127,14 +131,21 @@ impl UpdateChain {
         let last = self.last.replace((view, now)).map(|(last, _)| last);
         let base = last.filter(|last| stored.uses_deltas() && last.level() == stored.level());
         let delta = base.map(|base| stored.encode_delta(&base, self.number));
-        if self.delta_budget == 0 && matches!(self.unsent, Some(CatalogUpdate::Snapshot(_))) {
+        let may_send_delta = self.delta_budget > 0 && self.snapshots_due == 0;
+        let replaces_snapshot =
+            !may_send_delta && matches!(self.unsent, Some(CatalogUpdate::Snapshot(_)));
+        if replaces_snapshot {
             // Bounds the memory while only checkpoints are requested.
             self.unsent_deltas.clear();
+        }
+        // The generation's first checkpoint has the first state.
+        if replaces_snapshot || (delta.is_none() && self.number > 1) {
+            self.snapshots_due = 1 + REPEATED_UPDATES;
         }
         if let Some((delta, _)) = &delta {
             self.unsent_deltas.extend(delta);
         }
-        let Some((delta, len)) = delta.filter(|_| self.delta_budget > 0) else {
+        let Some((delta, len)) = delta.filter(|_| may_send_delta) else {
             let (snapshot, len) = stored.encode_numbered(self.number);
             self.delta_budget = len;
             self.unsent = Some(CatalogUpdate::Snapshot(snapshot));

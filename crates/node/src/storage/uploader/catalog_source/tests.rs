@@ -2,7 +2,9 @@
 
 use super::*;
 use danube_catalog::BrokerAddresses;
-use danube_catalog::change::{Change, Command, CreateTopic, DeleteTopic, LEVEL, RegisterBroker};
+use danube_catalog::change::{
+    Change, Command, CreateTopic, DeleteTopic, FinalizeUpgrade, LEVEL, RegisterBroker,
+};
 use danube_core::{Delivery, TopicName, WallMs};
 
 const NODE: NodeId = NodeId(7);
@@ -22,11 +24,15 @@ impl Source {
         let shared = Arc::clone(&catalog);
         let updates = updates_of(NODE, move || Arc::new(shared.lock().clone()));
         let source = Source { catalog, updates };
-        let [broker, admin, http, raft] = Default::default();
-        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
-        source.apply(RegisterBroker { at, level, drained: false });
+        source.register(level);
         (0..topics).for_each(|number| source.create(number));
         source
+    }
+
+    fn register(&self, level: u32) {
+        let [broker, admin, http, raft] = Default::default();
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        self.apply(RegisterBroker { at, level, drained: false });
     }
 
     fn apply(&self, change: impl Into<Change>) {
@@ -85,27 +91,27 @@ fn a_gap_loses_only_the_changes_that_nothing_repeats() {
     let first = source.next().into_bytes();
     let mut states = Vec::new();
     let mut deltas = Vec::new();
-    for number in 2_000..2_004 {
+    for number in 2_000..2_005 {
         source.create(number);
         states.push(source.catalog.lock().clone());
         deltas.push(source.next_delta());
     }
-    let two_lost = [&first[..], &deltas[2][..]].concat();
-    assert!(Catalog::split_at_gap(&two_lost).is_none());
-    assert!(Catalog::decode(&two_lost).unwrap() == states[2]);
-
     let three_lost = [&first[..], &deltas[3][..]].concat();
-    assert!(Catalog::split_at_gap(&three_lost) == Some((&first[..], &deltas[3][..])));
-    let partial = Catalog::decode(&three_lost).unwrap();
+    assert!(Catalog::split_at_gap(&three_lost).is_none());
+    assert!(Catalog::decode(&three_lost).unwrap() == states[3]);
+
+    let four_lost = [&first[..], &deltas[4][..]].concat();
+    assert!(Catalog::split_at_gap(&four_lost) == Some((&first[..], &deltas[4][..])));
+    let partial = Catalog::decode(&four_lost).unwrap();
     assert!(partial.topic(&name(2_000)).is_none());
-    assert!((2_001..2_004).all(|number| partial.topic(&name(number)).is_some()));
+    assert!((2_001..2_005).all(|number| partial.topic(&name(number)).is_some()));
 
     for other_log in &states {
-        assert!(other_log.clone().with_deltas_after_gap(&three_lost, true).unwrap() == states[3]);
+        assert!(other_log.clone().with_deltas_after_gap(&four_lost, true).unwrap() == states[4]);
     }
     source.create(3_000);
     let later = source.catalog.lock().clone();
-    assert!(later.clone().with_deltas_after_gap(&three_lost, true).unwrap() == later);
+    assert!(later.clone().with_deltas_after_gap(&four_lost, true).unwrap() == later);
 }
 
 #[test]
@@ -139,4 +145,30 @@ fn snapshots_of_earlier_levels_have_no_number() {
     let source = Source::new(20, 1_000);
     let stored = source.next().into_bytes();
     assert!(stored == source.catalog.lock().encode());
+}
+
+#[test]
+fn any_three_updates_can_be_lost_where_the_deltas_begin() {
+    for source in [Source::new(LEVEL, 998), Source::new(20, 1_000)] {
+        let checkpoint = source.next().into_bytes();
+        source.register(LEVEL);
+        source.apply(FinalizeUpgrade {});
+        let mut updates = Vec::new();
+        for number in 2_000..2_008 {
+            source.create(number);
+            updates.push(source.next());
+        }
+        assert!(matches!(updates.last(), Some(CatalogUpdate::Delta(_))));
+        for lost in 0..updates.len() - REPEATED_UPDATES {
+            let mut stored = checkpoint.clone();
+            for update in updates[..lost].iter().chain(&updates[lost + REPEATED_UPDATES..]) {
+                match update {
+                    CatalogUpdate::Snapshot(bytes) => stored.clone_from(bytes),
+                    CatalogUpdate::Delta(bytes) => stored.extend(bytes),
+                }
+            }
+            assert!(Catalog::split_at_gap(&stored).is_none(), "lost from {lost}");
+            assert!(Catalog::decode(&stored).unwrap() == *source.catalog.lock());
+        }
+    }
 }
