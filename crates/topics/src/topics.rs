@@ -214,6 +214,12 @@ pub fn retry_if_not_found(fault: Fault) -> Fault {
     }
 }
 
+/// Returns whether `name` is a partition of a plain topic, or the plain name of a partitioned one.
+fn exists_in_other_form(view: &catalog::Catalog, name: &TopicName) -> bool {
+    view.topic(name).is_none()
+        && (view.topic(&name.base()).is_some() || !view.partitions(name).is_empty())
+}
+
 /// Returns the error for a topic whose owner has been declared dead, or `None` if it has not.
 pub fn owner_down(view: &catalog::Catalog, name: &TopicName) -> Option<Fault> {
     let why = view.unavailability_reason(view.topic(name)?, Clock::wall())?;
@@ -560,10 +566,13 @@ impl Topics {
         let create = create.or_intent(&self.deps.catalog.view(), intent);
         match self.deps.catalog.commit(create).await {
             Ok(_) => tracing::info!(topic = %name, "created a topic on first use"),
-            // Either another producer created the topic first, or the name conflicts, in which case
-            // `get` fails.
+            // Either another producer created the topic first, possibly on another broker, or the
+            // name is taken in its other form.
             Err(fault) if fault.kind == FaultKind::AlreadyExists => {
-                return self.get(name).await.map_err(|_| fault);
+                self.deps.catalog.catch_up().await;
+                if exists_in_other_form(&self.deps.catalog.view(), name) {
+                    return Err(fault);
+                }
             }
             Err(fault) => return Err(fault),
         }

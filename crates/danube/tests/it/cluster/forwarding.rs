@@ -98,3 +98,16 @@ async fn a_relay_is_told_to_retry_by_a_broker_that_does_not_own_the_topic_yet() 
     let refused = wire.consumers.receive_messages(request).await.expect_err("it is not the owner");
     assert!(was_not_here(refused.metadata()), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn producers_at_different_brokers_can_create_the_same_topic_at_once() {
+    let cluster = Cluster::start();
+    let clients = [0, 1, 2].map(|at| cluster.client(at));
+    for number in 0..8 {
+        let topic = format!("/default/first-use-{number}");
+        let opening = clients.iter().map(|client| client.producer(&topic).open());
+        for producer in futures::future::join_all(opening).await {
+            producer.expect("opens").send("job", None).await.expect("published");
+        }
+    }
+}
