@@ -51,7 +51,9 @@ pub fn older_upgrades(workspace: &Workspace) -> Result<()> {
     let shell = build::shell(workspace)?;
     for release in OLDER {
         shell.set_var("DANUBE_TEST_UPGRADE_FROM", release.commit);
-        build::matching_tests(&shell, "cluster::upgrade::")?;
+        // Not `durable_tasks`, because these releases have no steps.
+        build::matching_tests(&shell, "upgraded_and_rolled_back")?;
+        build::matching_tests(&shell, "cluster::upgrade::reunion::")?;
     }
     Ok(())
 }

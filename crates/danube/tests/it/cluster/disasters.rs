@@ -11,7 +11,7 @@ mod checks;
 mod handlers;
 mod operator;
 mod points;
-mod workload;
+pub(super) mod workload;
 
 use super::Cluster;
 use super::faults::{Fault, Faults};

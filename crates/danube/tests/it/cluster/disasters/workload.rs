@@ -23,7 +23,7 @@ const SUBMIT_INTERVAL: Duration = Duration::from_millis(500);
 const DELAYED_PARENTS: u32 = 12;
 const DELAY_INTERVAL: Duration = Duration::from_millis(80);
 
-pub(super) struct Workload {
+pub(in crate::cluster) struct Workload {
     ledger: SharedLedger,
     client: Client,
     workers: [Worker; 2],
@@ -33,7 +33,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn start(cluster: &Cluster) -> Workload {
+    pub(in crate::cluster) fn start(cluster: &Cluster) -> Workload {
         for queue in [PARENTS, CHILDREN, EXPORTED, EXPORTED_PLAIN] {
             cluster.ok(&format!("topics create {queue} --intent task_queue --persistence tier"));
         }
@@ -53,9 +53,28 @@ impl Workload {
     }
 
     /// Begins to submit tasks, which are in different stages when the disaster strikes.
-    pub(super) fn begin_tasks(&mut self, round: usize) {
+    pub(in crate::cluster) fn begin_tasks(&mut self, round: usize) {
         let tasks = submit_tasks(self.client.clone(), self.ledger.clone(), round);
         self.submitters.spawn_on(tasks, self.runtime.handle());
+    }
+
+    /// Runs `event` while a parent has recorded its step and cannot finish, because no child runs.
+    pub(in crate::cluster) fn with_waiting_parent(
+        &self,
+        cluster: &mut Cluster,
+        round: usize,
+        event: impl FnOnce(&mut Cluster),
+    ) {
+        let Workload { client, ledger, .. } = self;
+        cluster.ok(&format!("topics pause {CHILDREN} -s workers"));
+        self.runtime.block_on(within("a parent's step", async {
+            let payload = format!("waiting-{round}");
+            submit(client, PARENTS, payload.clone(), ledger).await.expect("submitted");
+            let mut updates = ledger.subscribe();
+            updates.wait_for(|ledger| ledger.plans.contains_key(&payload)).await.expect("open");
+        }));
+        event(cluster);
+        cluster.ok(&format!("topics resume {CHILDREN} -s workers"));
     }
 
     /// Creates a queue that expires, and gives it a task after `delay`.
@@ -73,7 +92,7 @@ impl Workload {
     }
 
     /// Waits until a new parent has finished.
-    pub(super) fn await_progress(&self, cluster: &Cluster, round: usize) {
+    pub(in crate::cluster) fn await_progress(&self, cluster: &Cluster, round: usize) {
         let Workload { client, ledger, .. } = self;
         self.runtime.block_on(within("a new parent", async {
             for attempt in 0.. {
@@ -113,7 +132,7 @@ impl Workload {
     }
 
     /// Stops submitting, lets every task end, and checks each one.
-    pub(super) fn check(self, cluster: &Cluster) {
+    pub(in crate::cluster) fn check(self, cluster: &Cluster) {
         let Workload { ledger, client, workers, submitters, stop, runtime } = self;
         stop.cancel();
         runtime.block_on(async {
