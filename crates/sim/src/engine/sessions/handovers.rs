@@ -39,10 +39,18 @@ impl History {
             return self.run_job(task, handover);
         };
         if self.end_handover(task, handover) {
-            for signal in untaken {
-                self.note_reported(signal);
-            }
+            self.note_reported(task, untaken);
         }
+    }
+
+    /// Returns the tasks whose pending handover has published the next task without `signal`.
+    pub(super) fn handovers_that_left_behind(&self, signal: u64) -> Vec<Offset> {
+        let published = self.logs().handovers().filter(|(_, handover)| handover.next.is_some());
+        let with_signal = published.filter(|(_, handover)| {
+            let ledger = self.ledger_of(&self.steps.read(Some(handover.head)));
+            ledger.fates(handover.kind).untaken.iter().any(|one| one.id == Some(signal))
+        });
+        with_signal.map(|(task, _)| task).collect()
     }
 
     fn run_job(&mut self, task: Offset, handover: Handover) {

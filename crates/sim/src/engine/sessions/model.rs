@@ -14,6 +14,9 @@ pub(super) struct Model {
     /// The signals that were stored, and have been neither taken nor reported since.
     owed: BTreeSet<u64>,
     taken: BTreeSet<u64>,
+    /// The untaken signals that were sent again before their report, each with the task whose
+    /// handover must still report the first copy.
+    resent: BTreeSet<(Offset, u64)>,
     /// By sender.
     last_taken: BTreeMap<usize, u64>,
     starters: BTreeSet<u64>,
@@ -30,6 +33,11 @@ impl History {
     }
 
     pub(super) fn note_stored(&mut self, signal: u64) {
+        for task in self.handovers_that_left_behind(signal) {
+            if self.model.resent.insert((task, signal)) {
+                self.note_untaken(signal);
+            }
+        }
         if !self.model.taken.contains(&signal) {
             self.model.owed.insert(signal);
         }
@@ -48,8 +56,17 @@ impl History {
         self.check(last < Some(signal), ORDER, || format!("signal {signal} follows {last:?}"));
     }
 
+    /// Notes the signals that the end of the handover of `task` has reported.
+    pub(super) fn note_reported(&mut self, task: Offset, signals: Vec<u64>) {
+        for signal in signals {
+            if !self.model.resent.remove(&(task, signal)) {
+                self.note_untaken(signal);
+            }
+        }
+    }
+
     /// Notes an untaken signal. If its sender repeats it, it counts as a new one.
-    pub(super) fn note_reported(&mut self, signal: u64) {
+    fn note_untaken(&mut self, signal: u64) {
         self.model.starters.remove(&signal);
         let was_owed = self.model.owed.remove(&signal);
         self.check(was_owed, ONCE, || format!("signal {signal} was taken or reported before"));
@@ -69,6 +86,9 @@ impl History {
         let kept = heads.flat_map(|head| signal_ids(&self.steps.read(head))).collect();
         let lost = Vec::from_iter(self.model.owed.difference(&kept).copied());
         self.check(lost.is_empty(), KEPT, || format!("the signals {lost:?} are gone"));
+        let mut resent = self.model.resent.iter().copied();
+        let unreported = resent.find(|(task, _)| self.logs().handover(*task).is_none());
+        self.check(unreported.is_none(), KEPT, || format!("{unreported:?} was not reported"));
     }
 
     /// Publishes the deferrals that are due, which must be those of the chains that have ended.
