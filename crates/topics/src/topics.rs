@@ -567,7 +567,7 @@ impl Topics {
         match self.deps.catalog.commit(create).await {
             Ok(_) => tracing::info!(topic = %name, "created a topic on first use"),
             // Either another producer created the topic first, possibly on another broker, or the
-            // name is taken in its other form.
+            // name conflicts with a plain or partitioned topic of the same base name.
             Err(fault) if fault.kind == FaultKind::AlreadyExists => {
                 self.deps.catalog.catch_up().await;
                 if exists_in_other_form(&self.deps.catalog.view(), name) {
