@@ -107,6 +107,8 @@ async def one_trace_passes_through_attempts_parks_retries_subtasks_and_languages
 async def the_code_of_the_observability_page_runs(lab):
     language = "python" if lab.package.is_python else "js"
     code = "\n".join(re.findall(rf"(?ms)^```{language}\n(.*?)^```", PAGE.read_text()))
+    # Sentry would import every framework that other tests have installed, which takes many seconds of CPU time.
+    code = code.replace("sentry_sdk.init()", "sentry_sdk.init(auto_enabling_integrations=False)")
     (lab.package.home / f"observability_page{lab.package.extension}").write_text(code.replace('"reports"', f'"{lab.queue}"'))
     worker = await lab.worker("observability_page", SENTRY_DSN="")
     task = await lab.client.submit(lab.queue, ["north"], attributes={"tenant": "acme", **CONTEXT})
