@@ -12,7 +12,7 @@ from unittest import mock
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, ResultExpired, SyncClient, named, outbox, worker
-from danube_tasks.outbox import _loop, _plan, _store_thread
+from danube_tasks.outbox import _loop, _plan, _store, _store_thread
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._progress import Failure, Progress
 from danube_tasks.outbox._psycopg import store_at
@@ -140,6 +140,12 @@ class Rows(Case):
             ({"attributes": json.dumps({"n" * 20_000: ""})}, "attribute"),
             ({"key": "k" * 20_000}, "key"),
             ({"schema_subject": "unknown"}, "cannot use the schema subject 'unknown'"),
+            ({"schema_id": -1}, "`schema_id` was -1"),
+            ({"schema_id": 0}, "cannot fetch schema 0"),
+            ({"schema_id": 1 << 62}, "cannot fetch schema"),
+            ({"schema_id": 1, "schema_version": -1}, "`schema_version` was -1"),
+            ({"schema_id": 1, "schema_version": 1 << 32}, "`schema_version` was 4294967296"),
+            ({"producer": "own", "sequence": -1, "claimed_until": "2001-01-01"}, "`sequence` was -1"),
         ]
         for number, (columns, _) in enumerate(bad):
             self.insert([number])
@@ -225,6 +231,32 @@ class Takeovers(Case):
         self.drained()
         self.assertEqual(self.values(), list(range(6)))
         self.assertEqual(self.sql("SELECT task FROM danube_outbox ORDER BY id"), [(f"{self.topic}@{n}",) for n in range(6)])
+
+    def test_a_repeat_stores_no_row_twice_among_many_refused_ones(self) -> None:
+        for refuser, attributes in (("relay", "[]"), ("broker", '{"x-danube-priority": "asap"}')):
+            with self.subTest(refuser):
+                topic = f"{self.topic}-{refuser}"
+                self.sql("TRUNCATE danube_outbox RESTART IDENTITY")
+                self.insert(range(300), topic, track=True)
+                self.sql("UPDATE danube_outbox SET attributes = %s WHERE mod(id, 2) = 0", attributes)
+                self.stalled_relay("finish")
+                self.expire_claims()
+                replacement = self.relay()
+                self.drained()
+                replacement.stop()
+                self.assertEqual(self.values(topic), list(range(0, 300, 2)))
+                tasks = self.sql("SELECT task FROM danube_outbox WHERE error IS NULL ORDER BY id")
+                self.assertEqual(tasks, [(f"{topic}@{n}",) for n in range(150)])
+
+    def test_a_large_batch_of_an_earlier_release_is_repeated_under_its_one_name(self) -> None:
+        self.create_queue("--partitions", 2)
+        self.insert(range(300))
+        with mock.patch.object(_store, "PART_ROWS", 1_000):
+            self.stalled_relay("finish")
+        self.expire_claims()
+        self.relay()
+        self.drained()
+        self.assertEqual(sorted(self.values(f"{self.topic}-part-0") + self.values(f"{self.topic}-part-1")), list(range(300)))
 
     def test_a_batch_waits_for_its_claim_to_expire(self) -> None:
         self.insert([0])
@@ -375,16 +407,16 @@ class RateLimits(Case):
         self.create_queue()
         self.limit(1)
         self.relay()
-        # The first batch passes, and leaves a debt of minutes.
-        self.insert(range(500))
+        # The first publish passes, and leaves a debt of minutes.
+        self.insert(range(128))
         self.drained()
-        self.insert([500])
+        self.insert([128])
         self.logged("max_publish_rate")
         self.insert([0], f"{self.topic}-other")
         wait_until(lambda: self.count("producer IS NULL") == self.count() == 1)
         self.limit(0)
         self.drained()
-        self.assertEqual(self.values(), list(range(501)))
+        self.assertEqual(self.values(), list(range(129)))
 
     def test_topics_that_store_nothing_wait_longer_the_more_they_are_and_are_logged(self) -> None:
         self.assertEqual([_plan.pause_s(1, paused, has_stored=False) for paused in (0, 5_000)], [0.05, 50])
@@ -405,18 +437,18 @@ class RateLimits(Case):
     def test_a_limited_row_that_another_relay_may_store_keeps_its_number(self) -> None:
         self.create_queue()
         self.limit(1)
-        self.insert(range(500))
+        self.insert(range(128))
         relay = self.relay()
         self.drained()
         relay.stop()
-        self.insert([500])
+        self.insert([128])
         self.store().claim("slow", "", [Want(self.topic, 7, 1)], 1_000, 0)
         self.relay()
         wait_until(lambda: sum("max_publish_rate" in line for line in self.log) > 1)
         self.assertEqual(self.sql("SELECT producer, sequence FROM danube_outbox"), [("slow", 7)])
         self.limit(0)
         self.drained()
-        self.assertEqual(self.values(), list(range(501)))
+        self.assertEqual(self.values(), list(range(129)))
 
 
 class Outages(Case):

@@ -262,6 +262,18 @@ class WithoutWorker(unittest.TestCase):
             (batch,) = store.claim("second", "ann", [Want(topic, 1, 100)], 1, 600)
             self.assertEqual((batch.stamp.first, batch.stamp.last), (1, 1))
 
+    def test_the_store_divides_a_large_batch_among_producer_names(self) -> None:
+        with transaction.atomic():
+            tickets = [outbox.submit(connection, "jobs") for _ in range(131)]
+        with closing(store_of("default")) as store:
+            (batch,) = store.claim("first", "", [Want("/default/jobs", 1, 1_000)], 1 << 20, 600)
+            self.assertEqual(store.renew([batch.stamp], -1), [batch.stamp])
+            parts = [(part.stamp.producer, part.stamp.last) for part in store.expired([], 5)]
+            self.assertEqual(parts, [("first", 128), ("first.1", 131)])
+            self.assertEqual([row.ticket for row in store.read([batch.stamp], 1_000)[0]], tickets)
+            store.finish([Ending(batch.stamp, dict.fromkeys(range(1, 130), Stored("task")), {130: "denied"})])
+        self.assertEqual(list(rows.order_by("id").values_list("producer", "error")), [(None, "denied"), (None, None)])
+
     def test_a_test_database_has_the_table(self) -> None:
         with Process() as tests:
             (tests.home / "test_shop.py").write_text(

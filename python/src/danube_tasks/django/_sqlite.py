@@ -37,8 +37,9 @@ def _time(after_s: float = 0, not_before: float = 0) -> str:
     return f"{start + timedelta(seconds=after_s):%Y-%m-%d %H:%M:%S.%f}"
 
 
-def _values(stamp: Stamp) -> tuple[str, str, int, int]:
-    return stamp.producer, stamp.topic, stamp.first, stamp.last
+def _batch_values(stamp: Stamp, *preceding: object) -> list[tuple[object, ...]]:
+    """Returns the parameters of a statement that ends with `_BATCH`, for each part of a batch."""
+    return [(*preceding, part.producer, part.topic, part.first, part.last) for part in stamp.parts()]
 
 
 def _marks(values: Sequence[object]) -> str:
@@ -78,13 +79,16 @@ class SqliteStore:
                         break
                     ids.append(row_id)
                     claimed_size += row_size
+                stamp = want.stamp(producer, len(ids))
                 database.executemany(
                     "UPDATE danube_outbox SET producer = ?, sequence = ?, principal = ?, claimed_until = ?, taken_over = 0 "
                     "WHERE id = ?",
-                    [(producer, sequence, principal, until, row_id) for sequence, row_id in enumerate(ids, want.first)],
+                    [
+                        (stamp.producer_of(number), number, principal, until, row_id)
+                        for number, row_id in enumerate(ids, want.first)
+                    ],
                 )
                 if ids:
-                    stamp = Stamp(producer, want.topic, want.first, want.first + len(ids) - 1)
                     batches.append(Batch(stamp, principal, claimed_size))
         return batches
 
@@ -113,7 +117,7 @@ class SqliteStore:
             f"FROM danube_outbox WHERE {_BATCH} ORDER BY sequence"
         )
         return [
-            [Row(sequence, _ticket(ticket), *others) for sequence, ticket, *others in self._query(query, *_values(stamp))]
+            [Row(sequence, _ticket(ticket), *others) for sequence, ticket, *others in self._query_batch(query, stamp)]
             for stamp in stamps
         ]
 
@@ -128,7 +132,7 @@ class SqliteStore:
         with self._writing() as database:
             for ending in endings:
                 taken = f"SELECT 1 FROM danube_outbox WHERE {_BATCH} AND taken_over LIMIT 1"
-                if ending.needs_first_claim and self._query(taken, *_values(ending.stamp)):
+                if ending.needs_first_claim and self._query_batch(taken, ending.stamp):
                     left.append(ending.stamp)
                 else:
                     _end(database, ending)
@@ -181,7 +185,10 @@ class SqliteStore:
             return []
         with self._writing() as database:
             statement = f"UPDATE danube_outbox {change} {_BATCH}"
-            return [stamp for stamp in stamps if database.execute(statement, (*values, *_values(stamp))).rowcount]
+            return [stamp for stamp in stamps if database.executemany(statement, _batch_values(stamp, *values)).rowcount]
+
+    def _query_batch(self, sql: str, stamp: Stamp) -> list[Any]:
+        return [row for values in _batch_values(stamp) for row in self._query(sql, *values)]
 
     def _query(self, sql: str, *values: object) -> list[Any]:
         with self._connected() as database:
@@ -217,13 +224,15 @@ def _ticket(stored: object) -> str:
 
 
 def _end(database: sqlite3.Connection, ending: Ending) -> None:
-    batch = ending.stamp.producer, ending.stamp.topic
-    database.executemany(f"DELETE FROM danube_outbox WHERE {_ROW} AND NOT track", [(*batch, number) for number in ending.stored])
+    def row(number: int) -> tuple[str, str, int]:
+        return ending.stamp.producer_of(number), ending.stamp.topic, number
+
+    database.executemany(f"DELETE FROM danube_outbox WHERE {_ROW} AND NOT track", map(row, ending.stored))
     is_call = f"json_type(attributes, '$.\"{TASK_ATTRIBUTE}\"') IS NOT NULL"
     database.executemany(
         f"UPDATE danube_outbox SET task = ?, kept_until = ?, payload = iif({is_call}, payload, x'') WHERE {_ROW}",
-        [(stored.task, _time(KEPT_S, stored.due_s), *batch, number) for number, stored in ending.stored.items()],
+        [(stored.task, _time(KEPT_S, stored.due_s), *row(number)) for number, stored in ending.stored.items()],
     )
-    refusals = [(error, *batch, number) for number, error in ending.refused.items()]
+    refusals = [(error, *row(number)) for number, error in ending.refused.items()]
     database.executemany(f"UPDATE danube_outbox SET error = ? WHERE {_ROW}", refusals)
-    database.execute(f"UPDATE danube_outbox SET {_UNSTAMPED} WHERE {_BATCH}", _values(ending.stamp))
+    database.executemany(f"UPDATE danube_outbox SET {_UNSTAMPED} WHERE {_BATCH}", _batch_values(ending.stamp))

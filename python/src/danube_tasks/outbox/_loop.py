@@ -277,7 +277,7 @@ class RelayLoop:
                 )
             elif not held and topic not in chosen and len(chosen) < min(CLAIM_TOPICS, HELD_MAX - len(self._held)):
                 chosen[topic] = batch
-            elif not held or held.batch.stamp != batch.stamp:
+            elif not held or batch.stamp not in held.batch.stamp.parts():
                 self._orphaned.add(topic)
         if chosen:
             stamps = [batch.stamp for batch in chosen.values()]

@@ -19,11 +19,28 @@ from ._table import TICKET_ATTRIBUTE
 
 # The start of the year 9000 in Unix time. Later times do not fit every database's and driver's types.
 _LAST_DUE_S = 221_845_392_000
+_LAST_SCHEMA_VERSION = (1 << 32) - 1
 
 
 class Outgoing(NamedTuple):
     message: Any
     naming: Naming | None
+
+
+def stamp_error(row: Row) -> str | None:
+    """Returns why no request can carry the values in the relay's columns, which an application has then written."""
+    version = row.schema_version or 0
+    if row.sequence < 1:
+        column = "sequence"
+    elif row.schema_id is None:
+        return None
+    elif not isinstance(row.schema_id, int) or row.schema_id < 0:
+        column = "schema_id"
+    elif not isinstance(version, int) or not 0 <= version <= _LAST_SCHEMA_VERSION:
+        column = "schema_version"
+    else:
+        return None
+    return f"`{column}` was {getattr(row, column)!r:.100}, which is out of range; leave that column to the relay"
 
 
 def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:

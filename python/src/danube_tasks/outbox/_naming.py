@@ -6,8 +6,7 @@ A relay that knows no names therefore refuses the row and keeps it. It would ign
 from .._task_name import Naming, check_task_name
 
 NAMED_TASK = "x-danube-named-task"
-# The bytes that a named row adds to the size of a claim, so that a batch has fewer than 48. Each splits the publish of the other
-# rows, and the broker recognises only the last 64 publishes of a producer in a repeat.
+# The bytes that a named row adds to the size of a claim, so that a batch has fewer than 48. Each takes a call of its own.
 NAMED_ROW_COST = 16 << 10
 
 

@@ -5,9 +5,9 @@ import secrets
 from collections import deque
 from collections.abc import Sequence
 
-from ._store import Batch, Want
+from ._store import PART_ROWS, Batch, Want, part_producer
 
-# The rows of one claim, which is also the most that one publish takes.
+# The rows of one claim.
 CLAIM_ROWS = 1_000
 CLAIM_TOPICS = 100
 # The bytes of a batch of several rows. With its framing, it stays below nginx's default limit of 1 MiB.
@@ -15,6 +15,7 @@ BATCH_LEN = 768 << 10
 # The topics that one producer name numbers.
 _NUMBERED_TOPICS = 10_000
 _FORMER_NAMES = 8
+_PARTS = math.ceil(CLAIM_ROWS / PART_ROWS)
 _FIRST_BACKOFF_S = 0.05
 _LAST_BACKOFF_S = 5.0
 # How many topics that store nothing are tried again in a second, all together.
@@ -43,12 +44,12 @@ class Numbering:
     def __init__(self) -> None:
         self.producer = _random_name()
         # The relay takes over batches with these names without waiting for their claims to expire.
-        self.former: deque[str] = deque(maxlen=_FORMER_NAMES)
+        self.former: deque[str] = deque(maxlen=_FORMER_NAMES * _PARTS)
         self._next: dict[str, int] = {}
 
     def rename(self) -> None:
         """Must be called when a batch may exist that the relay does not hold. A later one must not overtake it."""
-        self.former.append(self.producer)
+        self.former.extend(part_producer(self.producer, part) for part in range(_PARTS))
         self.producer, self._next = _random_name(), {}
 
     def wants(self, topics: Sequence[str]) -> list[Want]:

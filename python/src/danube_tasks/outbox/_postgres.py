@@ -51,7 +51,8 @@ SELECT want.n, found.* FROM jsonb_to_recordset(%s::jsonb) AS want (n int, topic 
 ) AS found"""
 
 _STAMP = f"""
-UPDATE danube_outbox SET producer = %s, principal = %s, sequence = (%s::jsonb ->> id::text)::bigint, claimed_until = {_UNTIL}
+UPDATE danube_outbox SET
+    producer = %s::jsonb ->> id::text, sequence = (%s::jsonb ->> id::text)::bigint, principal = %s, claimed_until = {_UNTIL}
 WHERE {_BY_ID}"""
 
 # Sizes are computed only for the batches that are returned.
@@ -126,6 +127,7 @@ class PostgresStore:
     def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
         asked = [{"n": n, "topic": want.topic, "rows": want.rows} for n, want in enumerate(wants)]
         batches = []
+        producers: dict[int, str] = {}
         sequences: dict[int, int] = {}
         with self._transaction(_BEGIN_DURABLE):
             for n, rows in _grouped(self._execute(_LOCK_WAITING, _json(asked))).items():
@@ -134,15 +136,18 @@ class PostgresStore:
                     ids = _array(row_id for row_id, _ in rows)
                     self._execute(f"UPDATE danube_outbox SET error = %s WHERE {_BY_ID}", "the topic's name is too long", ids)
                     continue
-                for row_id, row_size in rows:
+                for _, row_size in rows:
                     if count and total + row_size > size:
                         break
-                    sequences[row_id] = want.first + count
                     count += 1
                     total += row_size
-                batches.append(Batch(Stamp(producer, want.topic, want.first, want.first + count - 1), principal, total))
+                stamp = want.stamp(producer, count)
+                for sequence, (row_id, _) in enumerate(rows[:count], want.first):
+                    producers[row_id] = stamp.producer_of(sequence)
+                    sequences[row_id] = sequence
+                batches.append(Batch(stamp, principal, total))
             if sequences:
-                self._execute(_STAMP, producer, principal, json.dumps(sequences), claim_s, _array(sequences))
+                self._execute(_STAMP, _json(producers), _json(sequences), principal, claim_s, _array(sequences))
         return batches
 
     def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
@@ -241,7 +246,8 @@ class PostgresStore:
 
     def _rows_of(self, stamps: Sequence[Stamp], columns: str, lock: str = "FOR UPDATE") -> dict[int, list[Any]]:
         """Returns rows by the index of their stamp. All relays lock in the same order, so they cannot deadlock."""
-        ordered = sorted(enumerate(stamps), key=lambda pair: (pair[1].producer, pair[1].topic))
+        parts = [(n, part) for n, stamp in enumerate(stamps) for part in stamp.parts()]
+        ordered = sorted(parts, key=lambda pair: (pair[1].producer, pair[1].topic))
         asked = [
             {"n": n, "producer": stamp.producer, "topic": stamp.topic, "first": stamp.first, "last": stamp.last}
             for n, stamp in ordered

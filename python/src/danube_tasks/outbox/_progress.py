@@ -28,11 +28,12 @@ class Failure:
 Answer = Stored | Failure
 
 
-def requests_of(sequences: Iterable[int], alone: Container[int] = ()) -> list[list[int]]:
-    """Splits ascending numbers at their gaps and around `alone`. The broker numbers a request's messages consecutively."""
+def requests_of(sequences: Iterable[int], alone: Container[int] = (), firsts: Container[int] = ()) -> list[list[int]]:
+    """Splits ascending numbers at their gaps, around `alone` and before `firsts`. A request's messages are consecutive."""
     requests: list[list[int]] = []
     for sequence in sequences:
-        if requests and requests[-1][-1] == sequence - 1 and sequence not in alone and sequence - 1 not in alone:
+        is_first = sequence in firsts or sequence in alone or sequence - 1 in alone
+        if requests and requests[-1][-1] == sequence - 1 and not is_first:
             requests[-1].append(sequence)
         else:
             requests.append([sequence])

@@ -15,7 +15,7 @@ from .._task_name import NO_SESSIONS, Naming
 from .._transport.io import in_thread
 from .._values.schema import Schema
 from .._wire import Message
-from ._messages import Outgoing, due_s, message_of
+from ._messages import Outgoing, due_s, message_of, stamp_error
 from ._principal import principal_of
 from ._progress import REFUSING, Answer, Failure, Progress, requests_of
 from ._store import Row, Stored
@@ -60,7 +60,8 @@ class Sender:
             # The rows wait for a valid token, as they do if the publish is refused for it.
             progress.obstacle = str(error)
             return
-        for request in requests_of(messages, alone={sequence for sequence, each in messages.items() if each.naming}):
+        named = {sequence for sequence, each in messages.items() if each.naming}
+        for request in requests_of(messages, alone=named, firsts={part.first for part in progress.stamp.parts()}):
             if progress.needs(request):
                 message, naming = messages[request[0]]
                 if naming:
@@ -90,13 +91,14 @@ class Sender:
     async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
         """Returns the messages by sequence number, and refuses the rows that have none."""
         topic = progress.stamp.topic
+        errors = {row.sequence: error for row in rows if (error := stamp_error(row))}
+        rows = [row for row in rows if row.sequence not in errors]
         pinned: dict[tuple[int | None, int | None], Schema] = {}
         for schema_id, version in {(row.schema_id, row.schema_version) for row in rows if row.schema_id is not None}:
             async with asyncio.timeout(_CALL_S):
                 named = Message(schema_id=schema_id, schema_version=version)
                 pinned[schema_id, version] = await self._backend.registry.of_message(named)
         messages: dict[int, Outgoing] = {}
-        errors: dict[int, str] = {}
 
         def encode() -> None:
             for row in rows:
@@ -104,7 +106,7 @@ class Sender:
                     if isinstance(reason := choices.get(row.schema_subject), str):
                         raise ValueError(reason)
                     messages[row.sequence] = message_of(topic, row, pinned.get((row.schema_id, row.schema_version)))
-                except (ValueError, DanubeError) as error:
+                except (ValueError, TypeError, OverflowError, RecursionError, DanubeError) as error:
                     errors[row.sequence] = str(error)
 
         if pinned:
@@ -125,7 +127,7 @@ class Sender:
 
     async def _publish(self, progress: Progress, request: Sequence[int], messages: list[Any]) -> None:
         stamp = progress.stamp
-        fields = {"topic": stamp.topic, "messages": messages, "producer": stamp.producer, "sequence": request[0]}
+        fields = {"topic": stamp.topic, "messages": messages, "producer": stamp.producer_of(request[0]), "sequence": request[0]}
         answers: list[Answer] = [Failure(0, "the broker has not answered")] * len(request)
         try:
             results = (await self._backend.cluster.call_once(_PUBLISH, _CALL_S, {**fields, "must_store": True})).results

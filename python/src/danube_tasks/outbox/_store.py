@@ -10,6 +10,13 @@ from typing import Protocol
 
 # How long a tracked row stays after its task is due, in seconds.
 KEPT_S = 24 * 3600
+# The rows of a batch that share a producer name. The broker remembers 64 runs of a producer's stored messages, so it
+# recognizes all of a repeat even if every other row is refused.
+PART_ROWS = 128
+
+
+def part_producer(producer: str, part: int) -> str:
+    return f"{producer}.{part}" if part else producer
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +27,18 @@ class Stamp:
     topic: str
     first: int
     last: int
+    # If true, every `PART_ROWS` rows have another producer name. Any other relay sees these parts as separate batches.
+    is_divided: bool = False
+
+    def producer_of(self, sequence: int) -> str:
+        return part_producer(self.producer, (sequence - self.first) // PART_ROWS) if self.is_divided else self.producer
+
+    def parts(self) -> list["Stamp"]:
+        """Returns the stamps that the table has, in order."""
+        if not self.is_divided:
+            return [self]
+        firsts = range(self.first, self.last + 1, PART_ROWS)
+        return [Stamp(self.producer_of(first), self.topic, first, min(first + PART_ROWS - 1, self.last)) for first in firsts]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +56,9 @@ class Want:
     topic: str
     first: int
     rows: int
+
+    def stamp(self, producer: str, found_rows: int) -> Stamp:
+        return Stamp(producer, self.topic, self.first, self.first + found_rows - 1, is_divided=found_rows > PART_ROWS)
 
 
 @dataclass(slots=True)
