@@ -62,6 +62,7 @@ const FOREIGN_FLAGS = {
   check: ["processes", "max-tasks-per-child", "max-memory-per-child", "grace", "reload"],
 };
 const LEVELS = ["debug", "info", "warning", "error"];
+const SIZE = /^(\d+(?:\.\d+)?|\.\d+)\s*(?:([kmgtp]|kilo|mega|giga|tera|peta)(i)?)?(b|bytes?)?$/;
 const PROCESSES_MAX = 1_024;
 const CHECK_CONCURRENCY_MAX = 1_024;
 
@@ -175,9 +176,9 @@ function count(flag: string, text: string, max: number): number {
 
 /** Parses a size. `512MB` counts in powers of 1,000, and `512MiB` and `512M` in powers of 1,024. */
 function bytes(flag: string, text: string): number {
-  const [, number, prefix = "", suffix] = /^(\d+(?:\.\d+)?)\s*(?:([kmgt])(ib?|b)?|b)?$/.exec(text.toLowerCase()) ?? [];
-  const power = prefix ? "kmgt".indexOf(prefix) + 1 : 0;
-  const size = Math.floor(Number(number) * (suffix === "b" ? 1000 : 1024) ** power);
+  const [, number, prefix = "", binary, unit] = SIZE.exec(text.trim().toLowerCase()) ?? [];
+  const power = prefix ? "kmgtp".indexOf(prefix.charAt(0)) + 1 : 0;
+  const size = Math.floor(Number(number) * (unit && !binary ? 1000 : 1024) ** power);
   if (!size) throw new UsageError(`${flag} is "${text}"; write a size such as 512MiB or 2GB`);
   return size;
 }

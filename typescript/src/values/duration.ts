@@ -16,7 +16,7 @@ const UNITS = new Map(
   }).flatMap(([names, ms]) => names.split(" ").map((name) => [name, ms] as const)),
 );
 const NUMBER = String.raw`(?:\d+(?:\.\d+)?|\.\d+)`;
-const TERM = new RegExp(String.raw`(${NUMBER})\s*([a-z]+)[\s,]*`, "gy");
+const TERM = new RegExp(String.raw`(${NUMBER})\s*([a-z]+)[\s,]*(?:and (?=[\d.]))?`, "gy");
 const ISO_DURATION = new RegExp(`^p(?:${NUMBER}[wd])*(?:t(?:${NUMBER}[hms])+)?$`);
 const ISO_TIME = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d:?\d\d)?)?$/;
 const RATE = new RegExp(String.raw`^(${NUMBER})\s*(?:/|\sper\s)\s*(.*[a-z])$`, "i");
