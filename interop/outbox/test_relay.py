@@ -205,6 +205,15 @@ class Waking(Case):
             self.drained()
         self.assertEqual(self.values(), [1, 2])
 
+    def test_a_busy_relay_finds_the_rows_of_other_processes_before_its_next_idle_poll(self) -> None:
+        self.enterContext(mock.patch.multiple(_plan, _BUSY_S=LONG, _BUSY_SPEEDUP=100 * LONG))
+        self.insert([1])
+        self.relay(poll=LONG)
+        self.drained()
+        self.insert([2])
+        self.drained()
+        self.assertEqual(self.values(), [1, 2])
+
     def test_an_application_runs_a_relay_beside_its_workers(self) -> None:
         async def main() -> None:
             handled = asyncio.Queue[int]()

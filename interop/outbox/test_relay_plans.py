@@ -30,10 +30,33 @@ class Explaining:
 
     def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[Any]:
         cursor = self._connection.execute(sql, parameters)
+        while cursor.nextset():
+            pass
         return cursor.fetchall() if cursor.description else []
 
 
 class Plans(RelayCase):
+    def check_visited_rows(self, connection: Explaining, statistics: str) -> None:
+        for plan in connection.plans:
+            for node in nodes_of(plan["Plan"]):
+                visited = (node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"]
+                self.assertLess(visited, 200, f"with {statistics} statistics: {plan}")
+
+    def test_a_poll_does_not_sort_a_backlog_that_follows_a_drained_one(self) -> None:
+        self.sql("ALTER TABLE danube_outbox SET (autovacuum_enabled = false)")
+        backlog = "INSERT INTO danube_outbox (topic) SELECT '/a/' || mod(n, 1000) FROM generate_series(1, %s) AS n"
+        # The columns keep the statistics of the first backlog, while the table counts as empty.
+        self.sql(backlog, 3_000)
+        self.sql("ANALYZE danube_outbox; DELETE FROM danube_outbox")
+        self.sql("VACUUM ANALYZE danube_outbox")
+        self.sql(backlog, ROWS)
+        connection = Explaining(self.connect(autocommit=True))
+        store = PostgresStore(lambda: connection)
+        self.addCleanup(store.close)
+        self.assertEqual(store.waiting_topics("/a/'%\\", 3), ["/a/0", "/a/1", "/a/10"])
+        self.assertEqual(len(connection.plans), 1)
+        self.check_visited_rows(connection, "stale")
+
     def test_no_statement_scans_the_backlog_or_the_tracked_rows(self) -> None:
         self.sql("ALTER TABLE danube_outbox SET (autovacuum_enabled = false)")
         # The statistics of a drained queue: it has pages, and no rows.
@@ -57,8 +80,5 @@ class Plans(RelayCase):
             store.finish([Ending(stamp, dict.fromkeys(range(1, 101), Stored("task"))) for stamp in stamps])
             store.purge(10)
             self.assertGreater(len(connection.plans), 10)
-            for plan in connection.plans:
-                for node in nodes_of(plan["Plan"]):
-                    visited = (node["Actual Rows"] + node.get("Rows Removed by Filter", 0)) * node["Actual Loops"]
-                    self.assertLess(visited, 200, f"with {statistics} statistics: {plan}")
+            self.check_visited_rows(connection, statistics)
             self.sql("ANALYZE danube_outbox")

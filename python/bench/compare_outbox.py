@@ -7,8 +7,9 @@ One PostgreSQL server has `fsync` and `synchronous_commit` on, and each turn get
 one worker process with an empty `async def` handler. Danube also has a relay process, unless the row says otherwise.
 
 A transaction inserts one application row and one task. It is timed with no worker or relay running, in alternation with one that
-inserts a second plain row. Latency lasts from the return of the commit to the start of the handler, on an idle system. For live
-throughput, four connections commit one task at a time. A backlog is committed at once. Both end when the last handler starts.
+inserts a second plain row. Latency lasts from the return of the commit to the start of the handler, on an idle system. Its
+transactions are timed too, beside the running worker and relay. For live throughput, four connections commit one task at a time.
+A backlog is committed at once. Both end when the last handler starts.
 A drain moves rows to the broker, with no worker running. A figure is the median of the rounds, with their range.
 The systems alternate in going first.
 """
@@ -24,6 +25,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from typing import NamedTuple
 
 import psycopg
 from outbox import starts
@@ -47,11 +49,17 @@ BETTER: dict[str, Better] = {
     "Tasks/s, backlog": "higher",
     "Tasks/s, live": "higher",
     "Commit to handler, ms": "lower",
+    "Transaction beside a worker, ms": "lower",
     "Commit to handler with a relay in the process, ms": "lower",
     "Drain, rows/s": "higher",
 }
 
 Figures = Iterator[tuple[str, float]]
+
+
+class Latency(NamedTuple):
+    transaction_ms: float
+    to_handler_ms: float
 
 
 def wait(condition: Callable[[], object], interval_s: float) -> None:
@@ -125,22 +133,27 @@ class Turn:
             list(threads.map(commit_each, [numbers[first::CONNECTIONS] for first in range(CONNECTIONS)]))
         return len(numbers) / (self.last_start(numbers) - began)
 
-    def latency_ms(self) -> float:
+    def latency(self) -> Latency:
         connection, samples = self.system.connection, []
+        transactions = []
         for number in self.take(self.options.samples):
             time.sleep(random.uniform(0, PAUSE_S))
+            began = time.monotonic()
             with connection.transaction():
                 self.submit(connection, number, min(self.queues, LATENCY_QUEUES))
             committed = time.monotonic()
+            transactions.append(committed - began)
             samples.append(self.last_start([number]) - committed)
-        return 1000 * statistics.median(samples)
+        return Latency(1000 * statistics.median(transactions), 1000 * statistics.median(samples))
 
     def tasks(self) -> Figures:
         # Waits for the worker, and creates the queues.
         self.backlog(self.queues)
         yield "Tasks/s, backlog", self.backlog(self.options.backlog)
         yield "Tasks/s, live", self.live()
-        yield "Commit to handler, ms", self.latency_ms()
+        latency = self.latency()
+        yield "Commit to handler, ms", latency.to_handler_ms
+        yield "Transaction beside a worker, ms", latency.transaction_ms
 
     def drain(self, rows: int) -> float:
         """Returns the rows per second."""
@@ -169,7 +182,7 @@ class Turn:
                 yield from self.tasks()
             with system.relay_in_process():
                 self.backlog(self.queues)
-                yield "Commit to handler with a relay in the process, ms", self.latency_ms()
+                yield "Commit to handler with a relay in the process, ms", self.latency().to_handler_ms
         with system.relay():
             self.drain(self.queues)
             yield "Drain, rows/s", self.drain(self.options.rows)

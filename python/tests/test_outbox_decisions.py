@@ -129,6 +129,16 @@ class Decisions(unittest.TestCase):
         polls.begin(1)
         self.assertEqual(polls.due, 1.1)
 
+    def test_polls_are_frequent_for_two_seconds_after_a_relayed_row_unless_they_are_slow(self) -> None:
+        polls = Polls(0.1)
+        polls.begin(0)
+        polls.relayed(0.01)
+        self.assertAlmostEqual(polls.due, 0.014)
+        for now, listing_s, interval_s in (0.5, 0.001, 0.004), (1, 0.01, 0.03), (1.5, 0.4, 0.1), (2, 0, 0.004), (2.1, 0, 0.1):
+            polls.listed(listing_s)
+            polls.begin(now)
+            self.assertAlmostEqual(polls.due - now, interval_s)
+
 
 class Hints(unittest.TestCase):
     def test_only_a_valid_full_name_is_suggested(self) -> None:

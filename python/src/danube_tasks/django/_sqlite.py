@@ -49,6 +49,8 @@ def _marks(values: Sequence[object]) -> str:
 class SqliteStore:
     """`connect` returns a Django connection in autocommit mode. Statements bypass it, since with `DEBUG` it logs each poll."""
 
+    allows_fast_polls = False
+
     def __init__(self, connect: Callable[[], Any]) -> None:
         self._connect = connect
         self._wrapper: Any = None

@@ -46,6 +46,9 @@ class _PostgresConnection:
     def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
         with self._connection.cursor() as cursor:
             cursor.execute(sql, parameters)
+            # psycopg2 keeps only the last result, and its `nextset` raises.
+            while self._wrapper.Database.__name__ == "psycopg" and cursor.nextset():
+                pass
             return cursor.fetchall() if cursor.description else []
 
     def fileno(self) -> int:

@@ -220,9 +220,11 @@ class RelayLoop:
         return len(sizes) < SENDING_MAX and sum(sizes) < SENDING_LEN_MAX
 
     async def _claim(self) -> None:
+        began = time.monotonic()
         if not self._next_topic:
-            self._polls.begin(time.monotonic())
+            self._polls.begin(began)
         listed = await self._thread.call(self._store.waiting_topics, self._next_topic, _LISTED_TOPICS)
+        self._polls.listed(time.monotonic() - began)
         topics = self._choose_topics(listed)
         if not topics:
             return
@@ -363,6 +365,8 @@ class RelayLoop:
 
     def _after_finish(self, held: _Held, ending: Ending) -> None:
         stamp, now = ending.stamp, time.monotonic()
+        if ending.stored and self._store.allows_fast_polls:
+            self._polls.relayed(now)
         if ending.refused:
             text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"
             self._warn("refused", text, len(ending.refused), stamp.topic, next(iter(ending.refused.values())))

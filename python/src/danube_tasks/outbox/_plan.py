@@ -22,6 +22,11 @@ _LAST_BACKOFF_S = 5.0
 _STALLED_PER_S = 100
 # The shortest time between an insert or a poll and the next poll.
 _EAGER_S = 0.002
+# For this long after it has relayed a row, a relay polls this many times as often.
+_BUSY_S = 2.0
+_BUSY_SPEEDUP = 25
+# The most of its time that it then spends in listing topics, so that slow polls do not occupy the database.
+_BUSY_SHARE = 1 / 3
 
 
 def backoff_s(failures: int) -> float:
@@ -75,6 +80,9 @@ class Polls:
         self._inserted_at = -math.inf
         # The reported inserts that no claim has found yet.
         self._awaited = 0
+        self._busy_until = -math.inf
+        # How long the latest poll has taken to list the topics.
+        self._listing_s = 0.0
 
     def hurry(self, now: float) -> None:
         self.due = min(self.due, now)
@@ -89,6 +97,20 @@ class Polls:
         if eager_s >= self._interval_s:
             self._awaited = 0
         self.due = now + (eager_s if self._awaited else self._interval_s)
+        if now < self._busy_until:
+            self.hurry(now + self._busy_interval_s())
+        self._listing_s = 0.0
+
+    def listed(self, duration_s: float) -> None:
+        self._listing_s += duration_s
+
+    def relayed(self, now: float) -> None:
+        """Shortens the intervals for a while, because more rows are likely to follow."""
+        self._busy_until = now + _BUSY_S
+        self.hurry(now + self._busy_interval_s())
 
     def found(self, rows: int) -> None:
         self._awaited = max(0, self._awaited - rows)
+
+    def _busy_interval_s(self) -> float:
+        return max(_EAGER_S, self._interval_s / _BUSY_SPEEDUP, self._listing_s / _BUSY_SHARE)

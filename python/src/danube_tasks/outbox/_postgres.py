@@ -10,6 +10,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from operator import itemgetter
 from typing import Any
 
 from .._errors import DanubeError
@@ -19,9 +20,10 @@ from ._store import KEPT_S, Batch, Connection, Ending, Refusal, Row, Stamp, Stat
 from ._table import WAITING
 
 # The timeouts keep a frozen relay from holding locks, and a locked row from freezing a relay.
-_BEGIN = """BEGIN ISOLATION LEVEL READ COMMITTED;
+_SETTINGS = """
 SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off;
 SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'"""
+_BEGIN = f"BEGIN ISOLATION LEVEL READ COMMITTED; {_SETTINGS}"
 # A stamp that a crash undoes would store its rows twice.
 _BEGIN_DURABLE = f"""{_BEGIN};
 SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"""
@@ -114,6 +116,8 @@ WITH given AS (SELECT %s::jsonb AS topics, %s::jsonb AS tickets), retried AS (
 class PostgresStore:
     """Implements `Store`. It calls `connect` at first, and after each failure."""
 
+    allows_fast_polls = True
+
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect
         self._connection: Connection | None = None
@@ -122,7 +126,7 @@ class PostgresStore:
         self._socket_lock = threading.Lock()
 
     def waiting_topics(self, start: str, limit: int) -> list[str]:
-        return [topic for (topic,) in self._execute(_WAITING_TOPICS, start, limit)]
+        return [topic for (topic,) in self._select(_WAITING_TOPICS, start, limit)]
 
     def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
         asked = [{"n": n, "topic": want.topic, "rows": want.rows} for n, want in enumerate(wants)]
@@ -151,8 +155,7 @@ class PostgresStore:
         return batches
 
     def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
-        with self._transaction():
-            found = self._execute(_EXPIRED, json.dumps(list(producers)), limit)
+        found = self._select(_EXPIRED, json.dumps(list(producers)), limit)
         return [Batch(Stamp(*stamp), principal, int(size)) for *stamp, principal, size in found]
 
     def take_over(self, stamps: Sequence[Stamp], producers: Sequence[str], claim_s: float) -> list[Stamp]:
@@ -173,8 +176,7 @@ class PostgresStore:
     def read(self, stamps: Sequence[Stamp], row_size_max: int) -> list[list[Row]]:
         fitting = (f"CASE WHEN {_SIZE} <= {row_size_max:d} THEN {name} END" for name in ("key", "attributes::text", "payload"))
         columns = f"sequence, ticket::text, {', '.join(fitting)}, {_SIZE}, left(schema_subject, 1024), schema_id, schema_version"
-        with self._transaction():
-            found = self._rows_of(stamps, columns, lock="OFFSET 0")
+        found = _grouped(self._select(_OF_STAMPS.format(columns=columns, lock="OFFSET 0"), _stamps_json(stamps)))
         return [
             [
                 Row(sequence, ticket, key, attributes or "", bytes(payload or b""), *rest)
@@ -244,15 +246,14 @@ class PostgresStore:
                 self._socket.close()
                 self._socket = None
 
-    def _rows_of(self, stamps: Sequence[Stamp], columns: str, lock: str = "FOR UPDATE") -> dict[int, list[Any]]:
-        """Returns rows by the index of their stamp. All relays lock in the same order, so they cannot deadlock."""
-        parts = [(n, part) for n, stamp in enumerate(stamps) for part in stamp.parts()]
-        ordered = sorted(parts, key=lambda pair: (pair[1].producer, pair[1].topic))
-        asked = [
-            {"n": n, "producer": stamp.producer, "topic": stamp.topic, "first": stamp.first, "last": stamp.last}
-            for n, stamp in ordered
-        ]
-        return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock=lock), _json(asked)))
+    def _rows_of(self, stamps: Sequence[Stamp], columns: str) -> dict[int, list[Any]]:
+        """Locks rows, and returns them by the index of their stamp."""
+        return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock="FOR UPDATE"), _stamps_json(stamps)))
+
+    def _select(self, sql: str, *values: str | int) -> list[Any]:
+        """Runs a query with `_SETTINGS` in one round trip. Statements sent together share a transaction, but no parameters."""
+        query = sql % tuple(map(_literal, values))
+        return self._execute(f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_SETTINGS}; {query}")
 
     @contextmanager
     def _transaction(self, begin: str = _BEGIN) -> Iterator[None]:
@@ -293,6 +294,23 @@ def _grouped(rows: Iterable[Any]) -> dict[int, list[Any]]:
     for row in rows:
         groups[row[0]].append(row[1:])
     return groups
+
+
+def _stamps_json(stamps: Sequence[Stamp]) -> str:
+    """Returns the parameter of `_OF_STAMPS`. All relays lock in its order, so they cannot deadlock."""
+    parts = [
+        {"n": n, "producer": part.producer, "topic": part.topic, "first": part.first, "last": part.last}
+        for n, stamp in enumerate(stamps)
+        for part in stamp.parts()
+    ]
+    return _json(sorted(parts, key=itemgetter("producer", "topic")))
+
+
+def _literal(value: str | int) -> str:
+    """Writes text in hexadecimal, so that no character needs quoting."""
+    if isinstance(value, int):
+        return f"{value:d}"
+    return f"convert_from(decode('{value.encode().hex()}', 'hex'), 'UTF8')"
 
 
 def _json(value: object) -> str:

@@ -53,6 +53,8 @@ class _Connection:
 
     def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
         with self._connection.execute(sql, parameters) as cursor:
+            while cursor.nextset():
+                pass
             return [] if cursor.rownumber is None else cursor.fetchall()
 
     def fileno(self) -> int:

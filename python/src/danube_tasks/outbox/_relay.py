@@ -37,7 +37,7 @@ class Relay:
     `client` gives the broker's address and credentials; the relay has its own connections.
     It logs outages of either server and waits them out. With `force`, it also takes over the batches of another principal,
     which may store their tasks twice. `claim` is how long a dead relay's batches wait, `poll` is the interval between looks
-    at the table, and `grace` is how long a stop waits for the broker's answers.
+    at an idle table, and `grace` is how long a stop waits for the broker's answers.
     """
 
     def __init__(

@@ -120,6 +120,9 @@ class Store(Protocol):
     One thread makes all calls but `interrupt`. Times come from the database's clock.
     """
 
+    # Whether a busy relay may poll, and so also write, every few milliseconds.
+    allows_fast_polls: bool
+
     def waiting_topics(self, start: str, limit: int) -> list[str]:
         """Returns the topics that have waiting rows, in ascending order from `start` on, inclusive."""
 
@@ -163,7 +166,7 @@ class Connection(Protocol):
     """A connection to PostgreSQL in autocommit mode that prepares no statements. `PostgresStore` sends BEGIN and COMMIT."""
 
     def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
-        """Returns the rows, if there are any. Placeholders are `%s`. Without parameters, `sql` may have several statements."""
+        """Returns the last statement's rows, if any. Placeholders are `%s`. With parameters, `sql` has only one statement."""
 
     def fileno(self) -> int:
         """Returns the descriptor of the socket."""
