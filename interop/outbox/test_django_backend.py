@@ -36,7 +36,7 @@ class Backend(unittest.TestCase):
         runs = {
             "processes": self.enterContext(Run("WithProcesses")),
             "SQLite": self.enterContext(Run("WithoutWorker OnSqlite WithThreads")),
-            "PostgreSQL": self.enterContext(Run("WithoutWorker WithThreads", database())),
+            "PostgreSQL": self.enterContext(Run("WithoutWorker OnPostgres WithThreads", database())),
         }
         for name, run in runs.items():
             with self.subTest(name):

@@ -515,6 +515,12 @@ class Outages(Case):
         self.drained()
         self.assertEqual(self.values(), [1])
 
+    def test_a_call_that_outlasts_its_interruption_is_interrupted_again(self) -> None:
+        self.enterContext(mock.patch.object(_store_thread, "HANG_S", 0.01))
+        store = mock.Mock()
+        with closing(_store_thread.StoreThread(store)) as thread:
+            asyncio.run(thread.call(wait_until, lambda: store.interrupt.call_count > 1))
+
     def test_a_relay_that_cannot_write_does_not_say_that_it_relays(self) -> None:
         store = Watched(store_at(f"{self.url}?options=-cdefault_transaction_read_only%3Don"))
         relay = self.relay(store)

@@ -10,6 +10,8 @@ from unittest import mock
 import support
 from brokers import Process, free_address
 from danube_tasks import _cli, outbox
+from danube_tasks.outbox import _commands
+from postgres import PgBouncer
 from relay_case import RelayCase
 
 TASKS = """
@@ -79,6 +81,35 @@ class Commands(RelayCase):
                 self.assertNotIn("secret", output)
         with mock.patch.dict(os.environ, DANUBE_OUTBOX_DATABASE=""):
             self.assertIn("DANUBE_OUTBOX_DATABASE", self.command("outbox", "status", code=2))
+
+    def test_a_password_within_another_setting_is_refused_before_any_connection(self) -> None:
+        server = support.postgres()
+        own = f"host={server.host} port={server.port}"
+        connect = self.enterContext(mock.patch("psycopg.connect", side_effect=ConnectionError))
+        for text in (
+            f"host={server.host};dbname=shop;password=hunter2",
+            f"host={server.host},dbname=shop,pw=hunter2",
+            f"host=ann:hunter2@{server.host}",
+            f"{own} dbname=shop;Password=hunter2",
+            f"{own} user='ann password=hunter2'",
+            f"{own} sslmode=disable&pwd=hunter2",
+            f"{own} dbname=postgresql://ann:hunter2@{server.address}/shop",
+            f"{self.url};password=hunter2",
+            f"{self.url}&password=hunter2",
+        ):
+            with self.subTest(text):
+                self.assertIn("malformed", output := self.command("outbox", "status", "--database", text, code=2))
+                self.assertNotIn("hunter2", output)
+        connect.assert_not_called()
+        self.command("outbox", "status", "--database", f"{own} password=a;pwd=b options='-c app.secret=c'", code=1)
+        connect.assert_called_once()
+
+    def test_a_command_does_not_wait_for_ever_for_a_frozen_database(self) -> None:
+        self.enterContext(mock.patch.multiple(_commands, _STATUS_S=0.2, _RETRY_S=0.2))
+        # It accepts connections by itself, so `connect_timeout` does not apply.
+        with PgBouncer(support.postgres()) as pooler, support.postgres().paused():
+            for action in ("status", "retry"):
+                self.assertIn("has not answered for 0.2 s", self.command("outbox", action, "--database", pooler.url(), code=1))
 
     def test_a_worker_runs_one_relay_with_child_processes_and_after_a_reload(self) -> None:
         worker = self.start("worker", "tasks", "--processes", "1", "--reload", "--outbox")

@@ -157,3 +157,12 @@ class Hints(unittest.TestCase):
                 self.assertNotIn("secret", output.getvalue())
         for database in [], ["postgresql://db/app"], ["dbname=app"]:
             self.assertEqual(_cli._parser().parse_args(["worker", "app.py", "--outbox", *database]).outbox, "".join(database))
+
+    def test_a_misplaced_database_is_not_repeated(self) -> None:
+        for database in "postgresql://ann:secret@127.0.0.1/shop", "host=127.0.0.1 password=secret":
+            for arguments in [], ["status"], ["status", "--url"], ["retry"]:
+                with self.subTest(arguments), redirect_stderr(io.StringIO()) as output:
+                    self.assertRaises(SystemExit, _cli._parser().parse_args, ["outbox", *arguments, database])
+                    self.assertNotIn("secret", output.getvalue())
+            with self.assertRaisesRegex(_cli.UsageError, "takes the broker's address"):
+                _cli._client(_cli._parser().parse_args(["outbox", "relay", "--url", database]))

@@ -27,7 +27,8 @@ from danube_tasks.testing import TestContext
 from django.conf import settings
 from django.core import checks
 from django.core.management import CommandError, call_command
-from django.db import connection, transaction
+from django.db import OperationalError, connection, transaction
+from django.db.backends.signals import connection_created
 from django.test import override_settings
 from django.utils import timezone
 
@@ -314,6 +315,21 @@ class OnSqlite(unittest.TestCase):
             with outbox.Relay(Recorded(), client, poll=0.005):
                 wait_until(lambda: errors or (calls.count("waiting_topics") > 5 and {"expired", "purge"} <= set(calls)))
         self.assertEqual(errors, [])
+
+
+class OnPostgres(unittest.TestCase):
+    def test_a_hang_in_the_setup_of_a_connection_can_be_interrupted(self) -> None:
+        store = self.enterContext(closing(store_of("default")))
+
+        def set_up(connection: Any, **_: Any) -> None:
+            store.interrupt()
+            with connection.cursor() as cursor:
+                cursor.execute("SELECT 1")
+
+        connection_created.connect(set_up)
+        self.assertRaises(OperationalError, store.status)
+        connection_created.disconnect(set_up)
+        self.assertEqual(store.status().claimed, 0)
 
 
 class WithThreads(unittest.TestCase):

@@ -3,10 +3,12 @@
 import argparse
 import importlib
 import os
+import re
 import signal
 import sys
 from functools import partial
 from pathlib import Path
+from typing import NoReturn
 
 from ._check.command import NOTICE, add_check_options, run_check
 from ._client import Client
@@ -22,6 +24,14 @@ from .outbox._psycopg import store_at
 
 _DATABASE_VARIABLE = "DANUBE_OUTBOX_DATABASE"
 _MODULES = "app.tasks or app/tasks.py; app.tasks:send selects one worker"
+# The rest of a message, from where a connection string may have its password.
+_CREDENTIALS = re.compile(r"(://(?=.*@)|(?:password|pwd)\s*=).*", re.IGNORECASE | re.DOTALL)
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        """Keeps the password of a misplaced database URL out of the message."""
+        super().error(_CREDENTIALS.sub(r"\1...", message))
 
 
 def _add_client_options(parser: argparse.ArgumentParser) -> None:
@@ -52,7 +62,7 @@ def _outbox_url(text: str) -> str:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="danube-tasks", description="Runs Python workers for the Danube message broker.")
+    parser = _Parser(prog="danube-tasks", description="Runs Python workers for the Danube message broker.")
     parser.add_argument("--version", action="version", version=f"danube-tasks {VERSION}")
     commands = parser.add_subparsers(dest="command", required=True)
     worker = commands.add_parser("worker", help="run the workers of modules", epilog=SHUTDOWN)
@@ -107,6 +117,8 @@ def _load_all(options: argparse.Namespace) -> dict[str, Worker]:
 
 def _client(options: argparse.Namespace) -> Client:
     with as_usage_error():
+        if re.match(r"postgres[\w+]*://|\w+\s*=", options.url or ""):
+            raise ValueError(f"--url takes the broker's address; put the database's in {_DATABASE_VARIABLE}")
         if options.token_file and not options.token_file.read_text().strip():
             raise ValueError(f"the token file {options.token_file} is empty")
         token = options.token_file.read_text if options.token_file else os.environ.get("DANUBE_TOKEN")

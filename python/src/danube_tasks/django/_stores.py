@@ -16,11 +16,17 @@ _CONNECT_TIMEOUT_S = 10
 def store_of(database: str) -> Store:
     if connections[database].vendor == "sqlite":
         return SqliteStore(partial(_connect, database))
-    return PostgresStore(lambda: _PostgresConnection(_connect(database)))
+    return PostgresStore(lambda: _PostgresConnection(_wrapper_of(database)))
 
 
 def _connect(database: str) -> Any:
-    """Opens a connection with the database's settings, which neither requests nor tasks use or close."""
+    wrapper = _wrapper_of(database)
+    wrapper.ensure_connection()
+    return wrapper
+
+
+def _wrapper_of(database: str) -> Any:
+    """Returns an unopened connection with the database's settings, which neither requests nor tasks use or close."""
     wrapper = connections.create_connection(database)
     options = dict(wrapper.settings_dict["OPTIONS"])
     if wrapper.vendor == "postgresql":
@@ -31,7 +37,6 @@ def _connect(database: str) -> Any:
             options["prepare_threshold"] = None
     wrapper.settings_dict = {**wrapper.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
     wrapper.inc_thread_sharing()
-    wrapper.ensure_connection()
     return wrapper
 
 
@@ -40,10 +45,14 @@ class _PostgresConnection:
 
     def __init__(self, wrapper: Any) -> None:
         self._wrapper = wrapper
-        self._connection = wrapper.connection
+        self._connection = wrapper.get_new_connection(wrapper.get_connection_params())
+        # Django's statements that set a connection up can hang too, so they run in `execute`, which the store can interrupt.
+        wrapper.get_new_connection = lambda _: self._connection
         self._descriptor: int = self._connection.fileno()
 
     def execute(self, sql: str, parameters: Sequence[object] | None = None) -> list[tuple[object, ...]]:
+        if self._wrapper.connection is None:
+            self._wrapper.ensure_connection()
         with self._connection.cursor() as cursor:
             cursor.execute(sql, parameters)
             # psycopg2 keeps only the last result, and its `nextset` raises.
@@ -55,4 +64,4 @@ class _PostgresConnection:
         return self._descriptor
 
     def close(self) -> None:
-        self._wrapper.close()
+        self._connection.close()

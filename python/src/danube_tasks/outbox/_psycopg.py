@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -16,6 +16,19 @@ _PARAMETER = (
     "the database URL has a parameter that libpq does not accept; "
     "write sslmode=require for asyncpg's ssl=require, and options=-csearch_path%3DNAME for Prisma's schema=NAME"
 )
+_SEPARATOR = "the connection string is malformed; separate its settings with spaces, as in `host=HOST dbname=NAME`"
+# A password, or a URL with one, within the value of another setting.
+_STRAY_SECRET = re.compile(r"(?<![\w.])(\w*password|passwd|pass|pwd|\w*secret)\s*=|://.*@", re.IGNORECASE)
+_SECRET_SETTINGS = {"password", "sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key"}
+
+
+def _has_run_together(settings: Mapping[str, object]) -> bool:
+    """Returns whether a value that errors repeat has swallowed other settings, as in `host=db;password=secret`."""
+    hosts = f"{settings.get('host', '')},{settings.get('hostaddr', '')}".split(",")
+    # The path of a socket may have any character.
+    if any(re.search("[;=@]", host) for host in hosts if not host.startswith(("/", "@"))):
+        return True
+    return any(_STRAY_SECRET.search(str(value)) for name, value in settings.items() if name not in _SECRET_SETTINGS)
 
 
 def store_at(url: str) -> PostgresStore:
@@ -34,6 +47,8 @@ def store_at(url: str) -> PostgresStore:
         # Even the parameter's name may be a part of the password.
         is_parameter = "URI query parameter" in str(error) and "@" not in url.partition("?")[2]
         raise ValueError(_PARAMETER if is_parameter else _MALFORMED) from None
+    if _has_run_together(given):
+        raise ValueError(_MALFORMED if "://" in url else _SEPARATOR)
     # An unescaped `@` or `/` moves a part of the password to the host, the port or the name, which errors do repeat.
     is_misread = re.match(r"\w+://[^/@]*[/@][^?]*@", url) or not re.fullmatch(r"[0-9,]*", str(given.get("port", "")))
     if not url or is_misread:

@@ -33,9 +33,11 @@ class StoreThread:
             hang_s, has_hung = HANG_S, False
 
             def interrupt() -> None:
-                nonlocal has_hung
+                nonlocal has_hung, timer
                 has_hung = True
                 self.store.interrupt()
+                # A call that is still connecting has no connection to cut, and may hang afterwards.
+                timer = asyncio.get_running_loop().call_later(hang_s, interrupt)
 
             timer = asyncio.get_running_loop().call_later(hang_s, interrupt)
             try:
