@@ -55,6 +55,7 @@ import type { NewSignal } from "./transport/wire.js";
 import { bounded } from "./values/checkpoint.js";
 import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./values/codec.js";
 import { type Duration, millis } from "./values/duration.js";
+import { escapeControls } from "./values/escaping.js";
 import { parseTask, topicName, topicOf, topicPath } from "./values/names.js";
 import {
   type Attributes,
@@ -114,7 +115,8 @@ const DEFAULT_LOGGER: Logger = {
 function keepingText(logger: Logger): Logger {
   const at =
     (level: keyof Logger): Logger["info"] =>
-    (message, fields) => {
+    (text, fields) => {
+      const message = escapeControls(text);
       if (!fields || (logger[level].length < 2 && message.includes("%"))) logger[level](message);
       else logger[level](message, fields);
     };

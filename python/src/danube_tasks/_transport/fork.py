@@ -7,6 +7,8 @@ import traceback
 from contextlib import suppress
 from typing import Any, NoReturn
 
+from .._values.escaping import escape_controls
+
 # Objects with a `fileno()`. A forked copy of a socket would keep a dead parent's session open, or wake the parent.
 private_files: set[Any] = set()
 
@@ -22,9 +24,9 @@ def exit_fork(error: BaseException | None) -> NoReturn:
     code = error.code if isinstance(error, SystemExit) else error
     with suppress(Exception):
         if isinstance(code, BaseException):
-            traceback.print_exception(code)
+            sys.stderr.write(escape_controls("".join(traceback.format_exception(code))))
         elif not isinstance(code, int | None):
-            print(code, file=sys.stderr)
+            print(escape_controls(str(code)), file=sys.stderr)
         sys.stdout.flush()
         sys.stderr.flush()
     os._exit(code or 0 if isinstance(code, int | None) else 1)

@@ -1,11 +1,17 @@
-"""Puts the current task on log records, and sets up the command's log."""
+"""Puts the current task on log records, escapes their control characters, and sets up the command's log."""
 
 import logging
+import sys
+import threading
+import traceback
+from contextlib import suppress
 from functools import cache, wraps
+from types import TracebackType
 from typing import Any
 
 from .._current import current_task
 from .._transport.io import log
+from .._values.escaping import escape_controls
 
 
 @cache
@@ -25,7 +31,39 @@ def add_task_to_records() -> None:
     logging.Logger.makeRecord = with_task  # type: ignore[method-assign]
 
 
+def escape_record(record: logging.LogRecord) -> bool:
+    """Escapes a record for the application's own handlers, as a logger's filter. Most records stay as they are."""
+    # The handler reports a record that cannot be formatted.
+    with suppress(Exception):
+        message = record.getMessage()
+        if (escaped := escape_controls(message)) != message:
+            record.msg = escaped
+            record.args = ()
+        if record.exc_info:
+            trace = logging.Formatter().formatException(record.exc_info)
+            if (escaped := escape_controls(trace)) != trace:
+                record.exc_text = escaped
+    return True
+
+
+log.addFilter(escape_record)
+
+
+def _print_uncaught(kind: type[BaseException], error: BaseException | None, frames: TracebackType | None) -> None:
+    text = "".join(traceback.format_exception(kind, error, frames))
+    print(escape_controls(text), end="", file=sys.stderr, flush=True)
+
+
+def _print_uncaught_in_thread(uncaught: threading.ExceptHookArgs) -> None:
+    if not issubclass(uncaught.exc_type, SystemExit):
+        print(f"Exception in thread {escape_controls(threading.current_thread().name)}:", file=sys.stderr)
+        _print_uncaught(uncaught.exc_type, uncaught.exc_value, uncaught.exc_traceback)
+
+
 class _Formatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return escape_controls(super().format(record))
+
     def formatMessage(self, record: logging.LogRecord) -> str:
         ctx = current_task()
         task = f" [{ctx.id} attempt {ctx.attempt}]" if ctx else ""
@@ -40,3 +78,7 @@ def log_to_stderr(level: str) -> None:
     log.setLevel(level.upper())
     logging.getLogger("hpack").setLevel(logging.INFO)
     log.disabled = False
+    if sys.excepthook is sys.__excepthook__:
+        sys.excepthook = _print_uncaught
+    if threading.excepthook is threading.__excepthook__:
+        threading.excepthook = _print_uncaught_in_thread

@@ -22,6 +22,7 @@ from ...._processes.command import (
 )
 from ...._processes.first_process import exit_on, is_first_process
 from ...._worker import Worker
+from ...._workers.logs import escape_record
 from ....outbox._store import Store
 from ..._backend import Backend
 from ..._command import add_backend_option, as_command_error, backend_of
@@ -56,6 +57,9 @@ class Command(BaseCommand):
         # With `DEBUG`, Django's own handler prints its records, and the command's handler would repeat them.
         if settings.DEBUG and not settings.LOGGING and not logging.getLogger().handlers:
             logging.getLogger("django").propagate = False
+        # Django logs a failed task's traceback too.
+        for name in ("django.tasks", "django_tasks"):
+            logging.getLogger(name).addFilter(escape_record)
         if code := run_workers(application, argparse.Namespace(**options)):
             sys.exit(code)
 
