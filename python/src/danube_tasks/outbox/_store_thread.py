@@ -31,6 +31,7 @@ class StoreThread:
             promise = Promise()
             self._calls.put((partial(method, *arguments, **named), promise))
             hang_s, has_hung = HANG_S, False
+            timer: asyncio.TimerHandle
 
             def interrupt() -> None:
                 nonlocal has_hung, timer
