@@ -38,6 +38,7 @@ tasks = import_module("shop.tasks")
 api = tasks.api
 exceptions = import_module(f"{api.__name__}.exceptions")
 InvalidTask = import_module("danube_tasks.django._api").InvalidTask
+queue_worker = import_module("danube_tasks.django._handler").queue_worker
 store_of = import_module("danube_tasks.django._stores").store_of
 rows = import_module("danube_tasks.django.models").OutboxRow.objects
 client = SyncClient()
@@ -136,6 +137,26 @@ class WithoutWorker(unittest.TestCase):
         self.assertEqual(found, ["bulk", "bulk", None, "high", "high", "urgent", "urgent"])
         self.assertEqual({row.topic for row in rows.all()}, {f"/default/{settings.PREFIX}idle"})
 
+    def test_strict_queues_keep_a_task_on_the_queue_of_its_declaration(self) -> None:
+        def run(alias: str, queue_name: str) -> Any:
+            message = {"task": "shop.tasks.echo", "backend": "default", "queue_name": "default"}
+            return TestContext(message).run_sync(queue_worker(api.task_backends[alias], queue_name))
+
+        # A test context has no lease.
+        self.enterContext(mock.patch("danube_tasks.django._handler._own_worker_id", return_value="test"))
+        strict = {**backend(strict_queues=True), "QUEUES": []}
+        for alias, queue_name in (("default", "idle"), ("other", "default")):
+            self.assertEqual(run(alias, queue_name), [[], {}])
+            with override_settings(TASKS={"default": strict, "other": strict}):
+                moved = tasks.echo.using(backend=alias, queue_name=queue_name)
+                self.assertRaisesRegex(InvalidTask, "strict_queues", moved.enqueue)
+                self.assertRaisesRegex(UnknownTask, "declared for the queue 'default'", run, alias, queue_name)
+                # As for a task that its module has under another name.
+                with mock.patch.object(tasks, "echo", None):
+                    self.assertRaises(UnknownTask, run, alias, queue_name)
+                self.assertEqual(run("default", "default"), [[], {}])
+                self.assertEqual(tasks.echo.using(priority=7).enqueue().status, "READY")
+
     def test_a_block_gives_its_tasks_a_key(self) -> None:
         with enqueue_options(key="acme"):
             with enqueue_options(key=None):
@@ -194,6 +215,7 @@ class WithoutWorker(unittest.TestCase):
                 ("E002", {"TASKS": {"default": backend(**options)}})
                 for options in ({"RETRIES": 1}, {"retries": -1}, {"timeout": "soon"}, {"imports": "shop"}, {"url": 1})
             ),
+            ("E002", {"TASKS": {"default": backend(strict_queues="no")}}),
             ("E003", {"TASKS": {"default": backend(database="missing")}}),
             ("E003", {"TASKS": {"default": backend(database="default")}, "DATABASE_ROUTERS": [ToOther()]}),
             ("E004", {"TASKS": {"default": backend(prefix="a b")}}),

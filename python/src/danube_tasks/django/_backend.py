@@ -18,7 +18,7 @@ from ..outbox._checks import check_topic
 from ._api import BaseTaskBackend, InvalidTask, Task, TaskResult, TaskResultDoesNotExist, signals, task_backends
 from ._call import TASK_ATTRIBUTE, Call, priority_class
 from ._checks import check_backend
-from ._declared import find_task, import_tasks, remember
+from ._declared import find_task, import_tasks, queue_violation, remember
 from ._extensions import block_options
 from ._options import Options, parse_options, results_client
 from ._results import Progress, fetch_task, progress_of, refused, task_result
@@ -53,6 +53,8 @@ class Backend(BaseTaskBackend):
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Inserts the task in the current transaction of the backend's database. It does not contact the broker."""
         self.validate_task(task)
+        if self._options.strict_queues and (violation := queue_violation(task, self.alias, task.queue_name)):
+            raise InvalidTask(violation)
         topic = self._options.topic(task.queue_name)
         try:
             check_topic(topic)

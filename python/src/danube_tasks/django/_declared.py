@@ -16,13 +16,31 @@ _tasks: dict[str, Task] = {}
 
 
 def remember(task: Task) -> None:
-    _tasks[task.module_path] = task
+    """Keeps the declaration, and not the copies that `using` makes of it. A reloaded module replaces it."""
+    known = _tasks.get(task.module_path)
+    if known is None or known.func is not task.func:
+        _tasks[task.module_path] = task
 
 
 def find_task(name: str) -> Task | None:
-    if task := _tasks.get(name):
-        return task
     # A task of another backend gets here by `using(backend=...)`.
+    return _tasks.get(name) or _in_module(name)
+
+
+def queue_violation(task: Task, backend: str, queue_name: str) -> str | None:
+    """Returns why the option `strict_queues` keeps a task from a queue."""
+    name = task.module_path
+    # Of another backend's task, only copies are remembered.
+    declared = _in_module(name) or _tasks.get(name, task)
+    if declared.backend == backend and declared.queue_name == queue_name:
+        return None
+    return (
+        f"{name} is declared for the queue {declared.queue_name!r} of TASKS[{declared.backend!r}], "
+        f"so the option `strict_queues` keeps it from the queue {queue_name!r} of TASKS[{backend!r}]"
+    )
+
+
+def _in_module(name: str) -> Task | None:
     module_name, _, attribute = name.rpartition(".")
     # Reading any attribute would run a lazily imported module, and `isinstance` would evaluate a lazy object.
     found = getattr_static(sys.modules.get(module_name), attribute, None)

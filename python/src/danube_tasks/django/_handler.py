@@ -27,7 +27,7 @@ from .._workers.outcome import Failure, of_exception
 from ._api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, normalize_json, signals
 from ._backend import Backend
 from ._call import Call
-from ._declared import find_task
+from ._declared import find_task, queue_violation
 from ._errors import UnknownTask, class_path
 from ._results import Progress, fetch_task, progress_of_attempts, task_result
 
@@ -63,12 +63,7 @@ class _Handler:
 
     def __call__(self, ctx: SyncContext[Any]) -> Any:
         call = replace(Call.parse(ctx.data), backend=self._backend.alias, queue_name=self._queue_name)
-        declared = find_task(call.task)
-        if declared is None:
-            raise UnknownTask(
-                f"this worker has no task {call.task!r:.300}; deploy it, or add its module to the option `imports`",
-                delay=min(2 ** min(ctx.attempt, SPARE_ATTEMPTS), _UNKNOWN_DELAY_S),
-            )
+        declared = self._declared(call, ctx.attempt)
         # As around a request.
         reset_queries()
         close_old_connections()
@@ -77,6 +72,17 @@ class _Handler:
         finally:
             close_old_connections()
         return _Json.NULL if value is None and not _continues(ctx) else value
+
+    def _declared(self, call: Call, attempt: int) -> Task:
+        """Raises `UnknownTask` also for a task of another queue, because a newer worker may declare it for this one."""
+        declared = find_task(call.task)
+        if declared is None:
+            reason = f"this worker has no task {call.task!r:.300}; deploy it, or add its module to the option `imports`"
+        elif self._backend._options.strict_queues and (violation := queue_violation(declared, call.backend, call.queue_name)):
+            reason = violation
+        else:
+            return declared
+        raise UnknownTask(reason, delay=min(2 ** min(attempt, SPARE_ATTEMPTS), _UNKNOWN_DELAY_S))
 
 
 class _Attempt:

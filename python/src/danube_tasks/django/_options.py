@@ -38,6 +38,7 @@ class Options:
     backoff: Duration | None = None
     timeout: Duration | None = None
     imports: Sequence[str] = ()
+    strict_queues: bool = False
 
     def topic(self, queue_name: str) -> str:
         return topic_name(self.prefix + queue_name)
@@ -84,3 +85,5 @@ def _check(options: Options) -> None:
         raise TypeError("ca must be the path of a file")
     if not isinstance(options.imports, list | tuple) or not all(isinstance(module, str) for module in options.imports):
         raise TypeError("imports must be a list of module names")
+    if not isinstance(options.strict_queues, bool):
+        raise TypeError("strict_queues must be True or False")
