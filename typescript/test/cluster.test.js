@@ -3,9 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NoResponder, worker } from "danube-tasks";
-import { localBroker } from "danube-tasks/testing";
 import { lossyProxy } from "./proxy.js";
-import { connect, puppet, range, until } from "./support.js";
+import { connect, localBroker, puppet, range, until } from "./support.js";
 
 /** An address of this process alone, so that no other server takes a port before its broker starts. */
 const HOST = process.platform === "linux" ? `127.253.${(process.pid >> 8) & 255}.${process.pid & 255}` : "127.0.0.1";

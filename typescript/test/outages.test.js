@@ -5,8 +5,7 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { LeaseLost, ResponderLost, worker } from "danube-tasks";
-import { localBroker } from "danube-tasks/testing";
-import { connect, puppet, range, sharedBroker, until } from "./support.js";
+import { connect, localBroker, puppet, range, sharedBroker, until } from "./support.js";
 
 const broker = await sharedBroker();
 

@@ -1,5 +1,6 @@
 """The Python side of `python.test.js`: workers when it is imported, and a client when it is run."""
 
+import os
 import sys
 import time
 import unittest
@@ -39,5 +40,5 @@ def call_typescript(client: SyncClient) -> None:
 
 
 if __name__ == "__main__":
-    with SyncClient(sys.argv[1]) as connected:
+    with SyncClient(sys.argv[1], token=os.environ.get("DANUBE_TOKEN"), ca=os.environ.get("DANUBE_CA")) as connected:
         call_typescript(connected)

@@ -123,7 +123,7 @@ test("a secured broker takes a worker with a token, and refuses one without", as
   await launch(t, [...args, "--token-file", join(secured.dataDir, "tls/bootstrap_admin.token")], { env }).prints(
     " started on ",
   );
-  await launch(t, args).prints("--ca");
+  await launch(t, args, { env: { DANUBE_CA: "", NODE_OPTIONS: "" } }).prints("--ca");
   const { code, output } = await launch(t, [...args, "--ca", env.DANUBE_CA], {
     env: { ...env, DANUBE_CA: "missing.pem" },
   }).ended;

@@ -1,11 +1,13 @@
 // Installs the built package from `npm pack` into an empty project, and runs the tests there. Arguments select files.
 // DANUBE_BIN names the broker, and PYTHON an interpreter that can import `danube_tasks`.
 // If PACKAGE_FILE is set, it names the packed package to install.
+// If DANUBE_TEST_TLS is set, the brokers require TLS and a token, and the clients use `ca`.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
+import { pathToFileURL } from "node:url";
 
 const source = dirname(import.meta.dirname);
 const project = mkdtempSync(join(tmpdir(), "danube-tasks-"));
@@ -25,6 +27,10 @@ try {
     : readdirSync(project).filter((name) => name.endsWith(".test.js"));
   const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=240000"];
   const env = { ...process.env, PACKAGE_SOURCE: source };
+  if (process.env.DANUBE_TEST_TLS) {
+    const { prepareTls } = await import(pathToFileURL(join(project, "tls-setup.js")));
+    Object.assign(env, await prepareTls());
+  }
   process.exitCode =
     spawnSync(process.execPath, [...flags, ...files], { cwd: project, env, stdio: "inherit" }).status ?? 1;
 } finally {

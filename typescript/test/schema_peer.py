@@ -3,6 +3,7 @@
 import io
 import json
 import math
+import os
 import sys
 import unittest
 from datetime import UTC, date, datetime
@@ -36,7 +37,7 @@ VALUES: dict[str, Any] = {
 }
 
 if __name__ == "__main__":
-    with SyncClient(sys.argv[1]) as client:
+    with SyncClient(sys.argv[1], token=os.environ.get("DANUBE_TOKEN"), ca=os.environ.get("DANUBE_CA")) as client:
         for topic, value in VALUES.items():
             with client.subscribe(topic, "python", start="earliest") as messages:
                 unittest.TestCase().assertEqual(messages.receive().data, value)

@@ -6,10 +6,12 @@ import { once } from "node:events";
 import { after } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, worker } from "danube-tasks";
-import { localBroker } from "danube-tasks/testing";
+import { localBroker as startBroker } from "danube-tasks/testing";
 
 export const CLI = "node_modules/.bin/danube-tasks";
 export const range = (length) => Array.from({ length }, (_, index) => index);
+/** In a run over TLS, the folder with the certificates that all brokers share. */
+export const TLS_DIR = process.env.TEST_TLS_DIR;
 
 // Node.js limits the time of each test, but would wait for ever for a process that outlives its tests.
 after(() => {
@@ -18,6 +20,15 @@ after(() => {
     process.exit(1);
   }, 60_000).unref();
 });
+
+/** Starts a broker, which is secured in a run over TLS. */
+export async function localBroker(...args) {
+  if (!TLS_DIR) return startBroker(...args);
+  const broker = await startBroker("--config-file", `${TLS_DIR}/broker.yaml`, ...args);
+  const ctl = broker.ctl.bind(broker);
+  broker.ctl = (...words) => ctl(...words, "--ca", process.env.DANUBE_CA, "--token", process.env.DANUBE_TOKEN);
+  return broker;
+}
 
 export async function sharedBroker() {
   const broker = await localBroker();
@@ -29,7 +40,9 @@ export async function sharedBroker() {
 export function connect(t, { url }, options = {}) {
   const logged = [];
   const log = (line) => logged.push(line);
-  const client = new Client(url, { timeout: 60, logger: { info: log, warn: log, error: log }, ...options });
+  const logger = { info: log, warn: log, error: log };
+  const access = TLS_DIR && !options.fetch && { ca: process.env.DANUBE_CA, token: process.env.DANUBE_TOKEN };
+  const client = new Client(url, { timeout: 60, logger, ...access, ...options });
   t.after(() => client.close());
   return Object.assign(client, { logged });
 }

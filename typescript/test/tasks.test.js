@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { LeaseLost, NoResponder, PermanentError, Refused, ResponderLost, TimeoutError, worker } from "danube-tasks";
 import { TestContext } from "danube-tasks/testing";
-import { connect, puppet, range, sharedBroker, until, untilState } from "./support.js";
+import { connect, puppet, range, sharedBroker, TLS_DIR, until, untilState } from "./support.js";
 
 const broker = await sharedBroker();
 const perform = async (client, ...task) => client.result(await client.submit(...task), { timeout: 60 });
@@ -133,6 +133,7 @@ test("a parked task takes one answer, even if its handler catches everything", a
 });
 
 test("a yes-or-no question is answered with a boolean, and its events say by whom", async (t) => {
+  const caller = TLS_DIR ? "user:bootstrap-admin" : "127.0.0.1";
   const client = connect(t, broker);
   await client.working(
     worker("refunds", (ctx) => (ctx.resumed ? { answer: ctx.answer } : ctx.park("pay?", { yesOrNo: true }))),
@@ -147,8 +148,8 @@ test("a yes-or-no question is answered with a boolean, and its events say by who
   assert.deepEqual(
     events.map(({ kind, principal, detail }) => [kind, principal, detail]),
     [
-      ["parked", "127.0.0.1", "pay?"],
-      ["answered", "127.0.0.1", "no"],
+      ["parked", caller, "pay?"],
+      ["answered", caller, "no"],
     ],
   );
   assert.ok(events[0].worker && events[0].started <= events[0].at);
