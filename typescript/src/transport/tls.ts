@@ -9,6 +9,10 @@ import { asError, Refused } from "../errors.js";
 
 /** Below the usual idle timeouts of servers, so that no request meets a closing connection. */
 const IDLE_MS = 4_000;
+/** A `Response` refuses even an empty body for these. */
+const BODILESS_STATUSES = [204, 205, 304];
+/** What `fetch` adds. Some firewalls refuse a request without them. */
+const DEFAULT_HEADERS = { accept: "*/*", "user-agent": "node" };
 
 /** The part of `fetch` that the client uses. */
 export type Send = (
@@ -29,15 +33,13 @@ export function fetchTrusting(file: string, closed: AbortSignal): Send {
   closed.addEventListener("abort", () => agent.destroy());
   return async (url, init) => {
     if (!url.startsWith("https:")) return fetch(url, init);
-    const { method, headers, body, signal } = init;
+    const { method, body, signal } = init;
+    const headers = { ...DEFAULT_HEADERS, ...init.headers };
     const incoming = await new Promise<IncomingMessage>((resolve, reject) => {
       request(url, { agent, method, headers, signal }, resolve).on("error", reject).end(body);
     });
     try {
-      return new Response(bodyOf(incoming), {
-        status: incoming.statusCode ?? 500,
-        headers: Object.entries(incoming.headers).map(([name, value]): [string, string] => [name, String(value)]),
-      });
+      return responseOf(url, incoming, signal);
     } catch (error) {
       incoming.destroy();
       throw error;
@@ -45,11 +47,24 @@ export function fetchTrusting(file: string, closed: AbortSignal): Send {
   };
 }
 
-function bodyOf(incoming: IncomingMessage): ReadableStream<Uint8Array> {
+function responseOf(url: string, incoming: IncomingMessage, signal: AbortSignal): Response {
+  const status = incoming.statusCode ?? 500;
+  const headers = Object.entries(incoming.headers).map(([name, value]): [string, string] => [name, String(value)]);
+  const hasBody = !BODILESS_STATUSES.includes(status);
+  if (!hasBody) incoming.resume();
+  const response = new Response(hasBody ? bodyOf(incoming, signal) : null, { status, headers });
+  // Without a URL, it could pass for a mock's response, whose form is not checked.
+  return Object.defineProperty(response, "url", { value: url });
+}
+
+function bodyOf(incoming: IncomingMessage, signal: AbortSignal): ReadableStream<Uint8Array> {
   const chunks = incoming[Symbol.asyncIterator]() as AsyncIterator<Uint8Array>;
   return new ReadableStream({
     async pull(controller) {
-      const chunk = await chunks.next();
+      const chunk = await chunks.next().catch((error: unknown) => {
+        signal.throwIfAborted();
+        throw error;
+      });
       if (chunk.done) controller.close();
       else controller.enqueue(chunk.value);
     },
