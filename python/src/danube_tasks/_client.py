@@ -37,12 +37,13 @@ from ._message import (
 from ._producer import Entry, Purpose
 from ._messaging.publisher import new_entry, new_message
 from ._messaging.names import Start
+from ._messaging.output import OutputReader
 from ._queue import Data, NamedTarget, Target, expected_from, name_of, resolve
 from ._messaging.results import Source
 from ._messaging.sending import sending
 from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions, StartOptions, TaskRef
 from ._messaging.trees import Trees
-from ._step_types import OutputEvent, StepEntry, entry_of, event_of
+from ._step_types import OutputEvent, StepEntry, entry_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, TaskPage, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
@@ -56,8 +57,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# How long one request waits for output.
-_OUTPUT_WAIT_MS = 10_000
 _NO_START: Any = type("NoStart", (), {"__repr__": lambda self: "<no start>"})()
 # The gRPC status INVALID_ARGUMENT.
 _INVALID = 3
@@ -302,18 +301,14 @@ class Client:
 
     async def output(self, task: TaskRef, *, after: str | None = None, subscription: str = "") -> AsyncIterator[OutputEvent]:
         """Yields what a task emits, from its start or after the event with this id, up to the event `end`. It has no time limit."""
-        request = {"task": address_of(task), "subscription": subscription, "wait_ms": _OUTPUT_WAIT_MS}
-        while True:
-            reading = on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, **request))
-            page = await self._by_name(task, _needing_steps(reading))
-            after = page.next_after or after
-            for event in page.events:
-                after = event.id
-                yield event_of(event)
-                if event.kind == "end":
-                    return
-            if page.has_ended:
-                return
+        request = {"task": address_of(task), "subscription": subscription}
+
+        async def read(after: str | None, wait_ms: int) -> Any:
+            reading = on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, wait_ms=wait_ms, **request))
+            return await self._by_name(task, _needing_steps(reading))
+
+        async for event in OutputReader(read, after).events():
+            yield event
 
     async def output_url(self, task: TaskRef, *, ttl: Duration = "15 min", may_cancel: bool = False, base_url: str | None = None) -> str:
         """Returns the URL at which a browser follows a task's output, with a token for only it and its successors.

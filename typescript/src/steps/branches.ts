@@ -227,7 +227,7 @@ export class StepRun {
     this.hasEnded = true;
     this.#changed.notify();
     await this.#changed.until(() => !this.#running);
-    await this.writer.flush();
+    await this.writer.finish();
     this.check();
   }
 

@@ -75,7 +75,7 @@ export class StepWriter {
       throw this.#endOutput(part, OUTPUT_IS_FULL);
     }
     void this.#drain();
-    if (this.host.simulation) await this.flush();
+    if (this.host.simulation) await this.#flush();
     else await this.#changed.until(() => !this.#output.isFull);
   }
 
@@ -84,8 +84,14 @@ export class StepWriter {
     this.#output.restart(step);
   }
 
+  /** Sends all output of a handler that has ended. */
+  finish(): Promise<void> {
+    if (!this.#outputError) this.#output.releaseHalves();
+    return this.#flush();
+  }
+
   /** Sends what is buffered, and all later output, without a delay. */
-  async flush(): Promise<void> {
+  async #flush(): Promise<void> {
     this.#isFlushing = true;
     void this.#drain();
     await this.#changed.until(() => !this.#isSending);

@@ -2,6 +2,7 @@
 
 import type { NewOutput } from "../transport/wire.js";
 import { byteLength } from "../values/codec.js";
+import { mayEndInHalf, rejoin } from "../values/surrogates.js";
 
 /** The limit of a record, and so of a chunk. */
 export const RECORD_LEN_MAX = 256 << 10;
@@ -28,6 +29,8 @@ export class OutputBuffer {
   readonly #open = new Map<string, BufferedRecord>();
   /** The parts that have a record, each with its step if no other code has emitted there. */
   readonly #begun = new Map<string, Emitter>();
+  /** By part: the first half of a surrogate pair, which waits for the next chunk. */
+  readonly #halves = new Map<string, string>();
   #length = 0;
   /** What the task's limits leave. The broker also counts the output of earlier deliveries. */
   #lengthLeft = OUTPUT_LEN_MAX;
@@ -46,6 +49,28 @@ export class OutputBuffer {
    * A delivery's first record of a part replaces what earlier deliveries have emitted there.
    */
   add(part: string, chunk: string, emitter: Emitter): boolean {
+    const held = this.#halves.get(part) ?? "";
+    if (!held && !mayEndInHalf(chunk)) return this.#append(part, chunk, emitter);
+    this.#halves.delete(part);
+    if (!chunk.startsWith('"'))
+      return (!held || this.#appendText(part, held, emitter)) && this.#append(part, chunk, emitter);
+    const { texts, half } = rejoin(held, JSON.parse(chunk) as string);
+    if (half) this.#halves.set(part, half);
+    return texts.every((text) => this.#appendText(part, text, emitter));
+  }
+
+  /** Adds the halves of surrogate pairs that no chunk has completed. */
+  releaseHalves(): void {
+    for (const [part, half] of this.#halves) this.#appendText(part, half, undefined);
+    this.#halves.clear();
+  }
+
+  /** A joined chunk still fits a record, because a whole pair is shorter than the escape of its second half. */
+  #appendText(part: string, text: string, emitter: Emitter): boolean {
+    return this.#append(part, JSON.stringify(text), emitter);
+  }
+
+  #append(part: string, chunk: string, emitter: Emitter): boolean {
     const bytes = byteLength(chunk);
     // The separator counts, so that tiny chunks cannot make a request much larger than their sum.
     const length = bytes + 1;
@@ -75,6 +100,7 @@ export class OutputBuffer {
       if (emitter !== step) continue;
       this.#begun.delete(part);
       this.#open.delete(part);
+      this.#halves.delete(part);
     }
   }
 

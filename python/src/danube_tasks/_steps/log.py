@@ -149,6 +149,9 @@ class StepLog:
         """Waits until everything that the handler has handed in is stored, or cannot be."""
         # A process that the handler has forked leaves the handler too, but has no I/O thread to wait for.
         if (self._has_emitted or has_running_calls or self._is_sending or self._pending) and os.getpid() == self._process:
+            if not self._refused_output:
+                with self.lock:
+                    self._output.release_halves()
             with suppress(Exception):
                 await self.flush()
 

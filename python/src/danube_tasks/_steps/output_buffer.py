@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 
 from .._step_errors import OutputTooLarge
 from .._values.conversion import to_json
+from .._values.surrogates import rejoin
 
 RECORD_LEN_MAX = 256 << 10
 # The broker's limits on the whole output of a task.
@@ -58,14 +59,40 @@ class OutputBuffer:
         self._open: dict[str, OutputRecord] = {}
         # The parts of this delivery, each with its only emitter, or with None if it has several.
         self._begun: dict[str, Emitter] = {}
+        # By part: the first half of a surrogate pair, which waits for the next chunk.
+        self._halves: dict[str, str] = {}
         # What the task's limits leave. The broker also counts the output of earlier deliveries.
         self._len_left, self._records_left = OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX
 
     def add(self, part: str, chunk: str, emitter: Emitter) -> bool:
-        """Returns False, and adds nothing, if the chunk would exceed the task's limits.
+        """Returns False if the chunk would exceed the task's limits.
 
         The first record of each part replaces what earlier deliveries have emitted of it.
         """
+        half = self._halves.pop(part, "")
+        if not half and not chunk.startswith("\\ud", -7):
+            return self._append(part, chunk, emitter)
+        if not chunk.startswith('"'):
+            return (not half or self._append_text(part, half, emitter)) and self._append(part, chunk, emitter)
+        texts, half = rejoin(half, json.loads(chunk))
+        if half:
+            self._halves[part] = half
+        return all(self._append_text(part, text, emitter) for text in texts)
+
+    def release_halves(self) -> None:
+        """Adds the halves of surrogate pairs that no chunk has completed."""
+        for part, half in self._halves.items():
+            self._append_text(part, half, None)
+        self._halves.clear()
+
+    def _append_text(self, part: str, text: str, emitter: Emitter) -> bool:
+        chunk = encode_basestring_ascii(text)
+        if len(chunk) > RECORD_LEN_MAX:
+            # The half that was put in front has made it too long.
+            return self._append_text(part, text[0], emitter) and self._append_text(part, text[1:], emitter)
+        return self._append(part, chunk, emitter)
+
+    def _append(self, part: str, chunk: str, emitter: Emitter) -> bool:
         size, stored_len = len(chunk) + _CHUNK_COST, len(chunk) + _CHUNK_FRAMING
         record = self._open.get(part)
         if record is None or record.size + size > RECORD_LEN_MAX:
@@ -92,6 +119,7 @@ class OutputBuffer:
         for part in [part for part, emitter in self._begun.items() if emitter == step]:
             del self._begun[part]
             self._open.pop(part, None)
+            self._halves.pop(part, None)
 
     def take(self) -> list[OutputRecord]:
         """Empties the buffer."""

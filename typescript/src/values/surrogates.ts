@@ -1,0 +1,20 @@
+// Joins the halves of a surrogate pair that are in two chunks of output, which only JavaScript could read.
+
+const FIRST_HALF = /^[\ud800-\udbff]/;
+const SECOND_HALF = /^[\udc00-\udfff]/;
+
+/** Checks a JSON text without parsing it. `JSON.stringify` writes a lone surrogate as an escape. */
+export function mayEndInHalf(json: string): boolean {
+  return json.startsWith("\\ud", json.length - 7);
+}
+
+/**
+ * Returns the strings to pass on, and the first half to hold back. `held` is the one that was held back before, or empty.
+ * A half that `text` does not complete becomes a string of its own.
+ */
+export function rejoin(held: string, text: string): { texts: string[]; half: string } {
+  if (!text) return { texts: [text], half: held };
+  const half = FIRST_HALF.test(text.slice(-1)) ? text.slice(-1) : "";
+  const rest = text.slice(0, text.length - half.length);
+  return { texts: held && !SECOND_HALF.test(text) ? [held, rest] : [held + rest], half };
+}
