@@ -27,6 +27,7 @@ from ._steps.policy import StepPolicy, policy_of
 from ._steps.source_names import step_names_of
 from ._task_id import Expected, R_co
 from ._task_name import T_co
+from ._values.annotations import signature_of
 from ._values.duration import Duration
 from ._values.hints import resolve
 from ._workers.outcome import Review
@@ -202,7 +203,7 @@ def _decorator(
         if isinstance(function, Worker) or inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
             raise TypeError("a handler is a `def` or `async def` without `yield`, and has one @worker or @workflow")
         try:
-            inspect.signature(function, follow_wrapped=False).bind(None)
+            signature_of(function, follow_wrapped=False).bind(None)
         except TypeError:
             raise TypeError("a handler takes one argument, the context; the task's data is in `ctx.data`") from None
         is_blocking = not any(map(inspect.iscoroutinefunction, (function, inner, type(inner).__call__)))
@@ -234,7 +235,7 @@ def _data_type(function: Function, local_names: dict[str, Any], queue: Queue[Any
     """Returns the `T` of a handler's `Context[T]`. It runs on first use, so the type may be defined after the handler."""
     if queue and queue._data_type() is not Any:
         return queue._data_type()
-    annotation = next((parameter.annotation for parameter in inspect.signature(function).parameters.values()), None)
+    annotation = next((parameter.annotation for parameter in signature_of(function).parameters.values()), None)
     if "[" not in str(annotation):
         return Any
     hint = _resolved(annotation, function, local_names)
@@ -243,7 +244,7 @@ def _data_type(function: Function, local_names: dict[str, Any], queue: Queue[Any
 
 def _result_type(function: Function, local_names: dict[str, Any]) -> Any:
     """Returns a handler's return type. Only a client that reads a result needs it."""
-    annotation = inspect.signature(function).return_annotation
+    annotation = signature_of(function).return_annotation
     if annotation is inspect.Signature.empty:
         return Any
     hint = _resolved(annotation, function, local_names)
