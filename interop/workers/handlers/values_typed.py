@@ -163,6 +163,8 @@ class TypedCase:
             return {name: make() for name in several(key)}
 
         record = dataclasses.make_dataclass("Record", [("first", item), ("second", second.kind)])
+        # TypeScript sends 1.0 back as 1, which the first member that can read it gets.
+        scalar = number.kind | Decimal if text.kind is Decimal else text.kind | number.kind
         shapes = [
             (list[item], several),
             (abc.Sequence[item], several),
@@ -179,7 +181,7 @@ class TypedCase:
             (Prices[item], lambda: Prices(tea=make())),
             (Optional[item], lambda: random.choice([None, make()])),  # noqa: UP045
             (Annotated[item, "note"], make),
-            (text.kind | number.kind | list[item], lambda: random.choice([text.make, number.make, several])()),
+            (scalar | list[item], lambda: random.choice([text.make, number.make, several])()),
             (record, lambda: record(make(), second.make())),
             (Page[item], lambda: Page(several())),
             (Report[item], lambda: Report([date.min], make())),

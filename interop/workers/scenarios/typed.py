@@ -34,6 +34,11 @@ async def a_submit_through_a_worker_is_checked_and_a_subtask_inherits_only_what_
         stale = {"deliver-at-ms", "reply-to", "correlation-id", "x-payload-type"}
         test.assertEqual(stale & set(attributes), set())
 
+    # Without a reply topic, the task is no request, and the correlation id is the application's.
+    task = await client.submit(f"{lab.queue}-parent", attributes={"x-danube-correlation-id": "order-17"})
+    seen = await client.result(await client.result(task))
+    test.assertEqual(seen["attributes"].get("x-danube-correlation-id"), "order-17")
+
 
 async def a_retry_uses_an_attempt_and_waits_for_its_delay(lab):
     await _check_retries(lab, await lab.worker("typed:later"))

@@ -39,7 +39,7 @@ from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in
-from ._steps.function import call_step_function, call_untyped, fingerprint_for, policy_for, return_type
+from ._steps.function import call_typed, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
 from ._task_id import TaskId
@@ -72,11 +72,13 @@ ANCESTORS_LEN_MAX = 1024
 # A handler may pass on all its attributes, but these describe only its own task.
 _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64")),
-    *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription")),
+    *(PREFIX + name for name in ("replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
     "x-delivery-steps",
     *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result")),
 )
+# Together they make a task a request. One alone is the application's own.
+_REPLY_ADDRESS = (PREFIX + "reply-to", PREFIX + "correlation-id")
 
 
 class _OutsideStep(RuntimeError, AttributeError):
@@ -284,7 +286,7 @@ class Context(Generic[T]):
         `StepFailed`. In a workflow, so is any error once the step's retries are used up. A plain `def` runs on a thread."""
         steps = self._durable()
         kind = return_type(fn)
-        call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_step_function, fn, args, kwargs)
+        call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_typed, kind, fn, args, kwargs)
         fingerprint = fingerprint_for(fn, args, kwargs)
         if (args or kwargs) and not hash_in(fingerprint):
             steps.note_opaque_arguments(name)
@@ -540,7 +542,7 @@ class Context(Generic[T]):
         await on_io(self._lease.say(lambda settle: settle.reports.add(**report), size=1024 + len(checkpoint or b"")))
 
     def _decode(self, kind: Any) -> Any:
-        return codec.decode(self.payload, codec.content_type_of(self.attributes), kind, self._schema)
+        return codec.decode_labelled(self.payload, self.attributes, kind, self._schema)
 
     def _below(self, data: Any, options: Options) -> Options:
         lineage = {PREFIX + "parent-msg-id": self.id}
@@ -550,7 +552,8 @@ class Context(Generic[T]):
             ancestors = " ".join([self.id, *above.split(), ""])
             lineage[PREFIX + "ancestors"] = ancestors[: ANCESTORS_LEN_MAX + 1].rpartition(" ")[0]
         given = dict(options.get("attributes") or {})
-        for name in _OWN_ATTRIBUTES:
+        is_request = all(name in self.attributes for name in _REPLY_ADDRESS)
+        for name in (*_OWN_ATTRIBUTES, *_REPLY_ADDRESS) if is_request else _OWN_ATTRIBUTES:
             if name in given and given[name] == self.attributes.get(name):
                 del given[name]
         codec.drop_stale_label(data, given, codec.content_type_of(self.attributes))

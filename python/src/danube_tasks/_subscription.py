@@ -14,7 +14,7 @@ from ._message import unix_ms, whole
 from ._producer import Purpose, create_topic
 from ._session import Queue
 from ._transport.io import Promise, on_io, spawn
-from ._values.codec import content_type_of, decode
+from ._values.codec import decode_labelled
 from ._values.duration import Duration, millis, seconds
 from ._values.schema import Schema
 from ._workers.outcome import encodable
@@ -53,7 +53,7 @@ class Message:
     @cached_property
     def data(self) -> Any:
         """The decoded payload. Raises `InvalidPayload`."""
-        return decode(self.payload, content_type_of(self.attributes), self._data_type, self._schema)
+        return decode_labelled(self.payload, self.attributes, self._data_type, self._schema)
 
     async def ack(self) -> bool:
         """Finishes the message durably. Returns False if the delivery had ended, so that the message may come again."""

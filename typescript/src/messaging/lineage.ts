@@ -12,12 +12,14 @@ const ANCESTORS_LEN_MAX = 1024;
 /** A handler may pass on all its attributes, but these describe only its own task. */
 const OWN_ATTRIBUTES = [
   ...["parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64"],
-  ...["reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription", "deferred-by", "parent-end"],
+  ...["replayed-from-dlq", "replayed-subscription", "deferred-by", "parent-end"],
   "allow-large-result",
 ]
   .map((name) => PREFIX + name)
   .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt")
   .concat(TASK_NAME, FIRST_TASK);
+/** Together they make a task a request. One alone is the application's own. */
+const REPLY_ADDRESS = [`${PREFIX}reply-to`, `${PREFIX}correlation-id`];
 
 /** Returns the options of a task below `ctx`, in its tree. */
 export function below<O extends Options>(ctx: Context, data: unknown, options: O): O {
@@ -34,8 +36,10 @@ export function below<O extends Options>(ctx: Context, data: unknown, options: O
 
 /** Returns the given attributes, without those that describe only the task of `ctx`. */
 export function passedOn(ctx: Context, data: unknown, options: Options): Attributes {
+  const isRequest = REPLY_ADDRESS.every((name) => name in ctx.attributes);
+  const own = isRequest ? [...OWN_ATTRIBUTES, ...REPLY_ADDRESS] : OWN_ATTRIBUTES;
   const given = Object.entries(options.attributes ?? {}).filter(
-    ([name, value]) => !OWN_ATTRIBUTES.includes(name) || value !== ctx.attributes[name],
+    ([name, value]) => !own.includes(name) || value !== ctx.attributes[name],
   );
   const attributes = Object.fromEntries(given);
   dropStaleLabel(data, attributes, ctx.attributes);

@@ -14,7 +14,9 @@ from typing import Any, NamedTuple, Self, get_args, get_origin
 from weakref import WeakKeyDictionary, finalize
 
 from .._transport.io import Promise, block, is_blocking, log, unblocked
+from .._values.annotations import return_annotation_of
 from .._values.hints import resolve
+from .._values.intact import check_classes
 from .fingerprint import fingerprint_of
 from .policy import StepPolicy
 from .targets import target_of
@@ -136,6 +138,13 @@ def warn_of_opaque_arguments(name: str) -> None:
     )
 
 
+async def call_typed(kind: Any, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
+    """Calls a function with a return type. Raises `InvalidPayload` if the handler would get another member of a union."""
+    value = await call_step_function(function, arguments, named)
+    check_classes(value, kind)
+    return value
+
+
 async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
     """Calls a function without a return type. Warns if the handler will not get the type that a type checker infers."""
     value = await call_step_function(function, arguments, named)
@@ -229,7 +238,7 @@ def return_type(function: Callable[..., Any]) -> Any:
 def _annotated_type(function: Callable[..., Any]) -> Any:
     inner = inspect.unwrap(function)
     inner = inner if inspect.isroutine(inner) else type(inner).__call__
-    annotation = getattr(inner, "__annotations__", {}).get("return", Any)
+    annotation = return_annotation_of(inner)
     if isinstance(annotation, type):
         return annotation
     parameters = {parameter.__name__: parameter for parameter in getattr(inner, "__type_params__", ())}

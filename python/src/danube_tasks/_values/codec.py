@@ -11,6 +11,7 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from .._errors import DanubeError, InvalidPayload
 from .._message import decode as decode_unlabelled
+from .class_labels import CLASS_LABEL, has_lookalike, label_of, read_label, sent_classes, written_classes
 from .conversion import convert, to_json
 from .json import loads
 from .schema import Schema
@@ -43,7 +44,16 @@ def encode(value: Any, merges_keys: bool = False) -> tuple[bytes, str]:
 
 def encode_labelled(value: Any, attributes: dict[str, str]) -> bytes:
     """Returns a payload, and records its content type in `attributes`. The application may label bytes itself."""
-    payload, content_type = encode(value)
+    classes: set[type] = set()
+    token = written_classes.set(classes)
+    try:
+        payload, content_type = encode(value)
+    finally:
+        written_classes.reset(token)
+    if classes:
+        attributes.pop(CLASS_LABEL, None)
+        if any(map(has_lookalike, classes)) and (label := label_of(value, payload)):
+            attributes[CLASS_LABEL] = label
     if attributes:
         drop_stale_label(value, attributes, received.get()[1])
     if content_type and attributes.setdefault(CONTENT_TYPE, content_type) != content_type and content_type == JSON:
@@ -65,7 +75,11 @@ def content_type_of(attributes: Mapping[str, str]) -> str:
     return attributes.get(PAYLOAD_TYPE) or attributes.get(CONTENT_TYPE) or ""
 
 
-def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | None = None) -> Any:
+def decode_labelled(payload: bytes, attributes: Mapping[str, str], kind: Any, schema: Schema | None) -> Any:
+    return decode(payload, content_type_of(attributes), kind, schema, attributes.get(CLASS_LABEL))
+
+
+def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | None = None, label: str | None = None) -> Any:
     """Returns a payload's value as the type `kind`. Raises `InvalidPayload`."""
     if kind is bytes:
         return payload
@@ -82,10 +96,14 @@ def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | 
                 value = payload.decode()
     except (ValueError, LookupError, RecursionError, DecodeError) as error:
         raise InvalidPayload(f"the payload is not valid {content_type or 'data'}: {error}") from None
+    token = sent_classes.set(read_label(label, payload, value)) if label else None
     try:
         return convert(value, kind)
     except RecursionError:
         raise InvalidPayload("the data is nested too deeply for its declared type") from None
+    finally:
+        if token:
+            sent_classes.reset(token)
 
 
 def _by_schema(payload: bytes, content_type: str, schema: Schema) -> Any:

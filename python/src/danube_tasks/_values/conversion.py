@@ -2,7 +2,6 @@
 
 import base64
 import dataclasses
-import inspect
 import json
 from collections import Counter, OrderedDict, abc, defaultdict, deque
 from datetime import date, time, timedelta
@@ -17,9 +16,12 @@ from uuid import UUID
 
 from .._errors import InvalidPayload
 from .._task_id import TaskId, TypedId, annotated
+from .annotations import signature_of
+from .class_labels import sent_classes, written_classes
 from .floats import with_non_finite
 from .hints import choices_of, entry_types, field_types, is_record, is_typed_dict, item_types, required_keys, unwrap
 from .json import check_keys, distinct, writer
+from .unions import by_fit, class_of, is_record_class, warn_if_ambiguous
 
 # What Pydantic writes in place of a secret.
 _MASK = "**********"
@@ -37,6 +39,8 @@ def simplify(value: Any) -> Any:
     """Returns the JSON form of a value that `json` does not know. Nested values are left as they are."""
     if isinstance(value, type):
         raise TypeError(f"the class {value.__name__} cannot be sent; pass an instance")
+    if (written := written_classes.get()) is not None:
+        written.add(type(value))
     if hasattr(value, "model_dump"):
         return _dump(value, value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
     if hasattr(value, "__pydantic_serializer__"):
@@ -115,7 +119,7 @@ def to_json(value: Any, merges_keys: bool = False) -> bytes:
 @lru_cache(maxsize=1_024)
 def _reads_names(model: Any) -> bool:
     """Returns whether a model can be validated by field name despite its aliases, as of Pydantic 2.11."""
-    return "by_name" in inspect.signature(model.model_validate).parameters
+    return "by_name" in signature_of(model.model_validate).parameters
 
 
 def convert(value: Any, kind: Any, path: str = "data") -> Any:
@@ -206,14 +210,16 @@ def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:
     if len(members) == 1:
         return convert(value, members[0], path)
     errors, inexact = [], []
-    for choice in _by_fit(value, members) if isinstance(value, dict) else members:
+    sent_class = (sent_classes.get() or {}).get(id(value))
+    for choice in by_fit(value, members, sent_class) if isinstance(value, dict) else members:
         try:
             converted = convert(value, choice, path)
         except InvalidPayload as error:
             errors.append(str(error))
             continue
-        # A `datetime` also reads the text of a `date`, but would have been written differently.
-        if not isinstance(converted, date | time | UUID | Decimal) or plain(converted) == value:
+        if isinstance(value, dict) and type(converted).__name__ != sent_class:
+            _warn_of_lookalikes(choice, members)
+        if _is_exact(converted, value):
             return converted
         inexact.append(converted)
     if not inexact:
@@ -222,23 +228,21 @@ def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:
     return inexact[0]
 
 
-def _by_fit(value: dict[str, Any], choices: list[Any]) -> list[Any]:
-    """Orders a union's members by the fields of `value` that they would drop, and then by those that they would add."""
-    names = [_field_names(choice) for choice in choices]
-    dropped = [len(value.keys() - fields) if fields else 0 for fields in names]
-    added = [len(fields - value.keys()) for fields in names]
-    # A mapping adds nothing, which is no reason to prefer it to a record.
-    least = min((added[index] for index, fields in enumerate(names) if fields and not dropped[index]), default=0)
-    order = sorted(range(len(choices)), key=lambda index: (dropped[index], max(added[index], least)))
-    return [choices[index] for index in order]
+def _is_exact(converted: Any, value: Any) -> bool:
+    """A `datetime` also reads the text of a `date`, and a `float` an integer, but they would have been written differently."""
+    if not isinstance(converted, date | time | timedelta | UUID | Decimal | int | float):
+        return True
+    written = plain(converted)
+    if isinstance(written, float):
+        return isinstance(value, float)
+    return not isinstance(value, float) and bool(written == value)
 
 
-def _field_names(kind: Any) -> abc.Set[str]:
-    kind = unwrap(kind)
-    origin = get_origin(kind) or kind
-    if dataclasses.is_dataclass(origin):
-        return {field.name for field in dataclasses.fields(origin)}
-    return set(origin.__annotations__ if is_typed_dict(origin) else getattr(origin, "model_fields", ()))
+def _warn_of_lookalikes(choice: Any, members: list[Any]) -> None:
+    if is_record_class(chosen := class_of(choice)):
+        for other in map(class_of, members[members.index(choice) + 1 :]):
+            if other is not chosen and is_record_class(other):
+                warn_if_ambiguous(chosen, other)
 
 
 def _record(value: dict[str, Any], hint: Any, path: str) -> Any:

@@ -7,7 +7,10 @@ from types import NoneType
 from typing import Any, get_origin
 
 from .._errors import InvalidPayload
+from .class_labels import records_in
+from .codec import decode, encode
 from .hints import choices_of, entry_types, field_types, is_typed_dict, item_types, unwrap
+from .unions import rival_classes
 
 _COLLECTIONS = (list, tuple, deque, abc.Set)
 _JSON_TYPES = (str, int, float, bool, NoneType, dict, list, tuple)
@@ -42,6 +45,21 @@ def check_intact(sent: Any, arrived: Any, kind: Any, path: str = "data") -> None
             check_intact(getattr(sent, name), getattr(arrived, name), hints[name], f"{path}.{name}")
     elif isinstance(sent, timedelta) and sent != arrived:
         raise InvalidPayload(f"{path} would arrive as {arrived}, because its seconds are sent as a float")
+
+
+def check_classes(value: Any, kind: Any) -> None:
+    """Raises `InvalidPayload` only if a union would read one of its record classes as another."""
+    try:
+        if not (rivals := rival_classes(kind)):
+            return
+        arrived = dict(records_in(decode(*encode(value), kind)))
+    except Exception:
+        # The caller reports such a value when it encodes and decodes it.
+        return
+    for path, sent in records_in(value):
+        read = arrived.get(path, sent)
+        if sent is not read and {sent, read} <= rivals:
+            raise InvalidPayload(f"a {sent.__name__} would arrive as a {read.__name__}; tell them apart by a Literal field")
 
 
 def _is_model(value: Any) -> bool:

@@ -1,0 +1,81 @@
+"""Names the classes in a payload that its JSON cannot tell apart, so that a union reads each value as what was sent.
+
+A label is a JSON object. Each item of its `classes` is a class's name, followed by the keys and indexes that lead to the value.
+Its `crc32` is that of the payload, because a handler may pass its attributes on with other data.
+"""
+
+import dataclasses
+import json
+import sys
+import zlib
+from collections import abc, deque
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import lru_cache
+from itertools import islice
+from typing import Any
+
+from .unions import field_names, is_record_class
+
+CLASS_LABEL = "x-payload-classes"
+_LABEL_LEN_MAX = 1_024
+# More than fit into a label.
+_ENTRIES_MAX = 256
+
+Path = tuple[Any, ...]
+
+# Collects the types that are not JSON's own, while a payload is encoded.
+written_classes: ContextVar[set[type] | None] = ContextVar("written_classes", default=None)
+# The names of classes by the `id` of their JSON objects, while a payload is decoded.
+sent_classes: ContextVar[dict[int, str] | None] = ContextVar("sent_classes", default=None)
+
+
+@lru_cache(maxsize=1_024)
+def has_lookalike(kind: type) -> bool:
+    """Returns whether the module of a record class has another with the same field names. Other classes need no label."""
+    if not is_record_class(kind):
+        return False
+    names = field_names(kind)
+    for other in list(getattr(sys.modules.get(kind.__module__), "__dict__", {}).values()):
+        # The metaclass of an unrelated class may raise anything for an unknown attribute.
+        with suppress(Exception):
+            if other is not kind and is_record_class(other) and field_names(other) == names:
+                return True
+    return False
+
+
+def records_in(value: Any, path: Path = ()) -> abc.Iterator[tuple[Path, type]]:
+    """Yields the place and class of each record. It does not enter Pydantic's types, which follow their own rules."""
+    parts: abc.Iterable[tuple[Any, Any]] = ()
+    if isinstance(value, abc.Mapping):
+        parts = value.items()
+    elif isinstance(value, list | tuple | deque):
+        parts = enumerate(value)
+    elif is_record_class(type(value)):
+        yield path, type(value)
+        if dataclasses.is_dataclass(value) and not hasattr(value, "__pydantic_serializer__"):
+            parts = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
+    for key, part in parts:
+        yield from records_in(part, (*path, key))
+
+
+def label_of(value: Any, payload: bytes) -> str | None:
+    """Returns None if the value needs no label, or one that is too long."""
+    entries = ([kind.__name__, *path] for path, kind in records_in(value) if has_lookalike(kind))
+    classes = list(islice(entries, _ENTRIES_MAX))
+    label = json.dumps({"crc32": zlib.crc32(payload), "classes": classes}, separators=(",", ":"), default=str)
+    return label if classes and len(label) <= _LABEL_LEN_MAX else None
+
+
+def read_label(label: str, payload: bytes, value: Any) -> dict[int, str]:
+    """Returns the entry for `sent_classes`. It ignores a label that does not describe the payload."""
+    names = {}
+    with suppress(ValueError, LookupError, TypeError, RecursionError):
+        parsed = json.loads(label)
+        if parsed["crc32"] == zlib.crc32(payload):
+            for name, *path in parsed["classes"]:
+                part = value
+                for key in path:
+                    part = part[str(key) if isinstance(part, dict) else key]
+                names[id(part)] = name
+    return names

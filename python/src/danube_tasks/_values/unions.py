@@ -1,0 +1,102 @@
+"""Decides which member of a union reads a JSON object."""
+
+import dataclasses
+from collections.abc import Set
+from contextlib import suppress
+from enum import IntEnum
+from functools import lru_cache
+from itertools import islice
+from typing import Any, get_args, get_origin
+
+from .._transport.io import log
+from .hints import choices_of, field_types, is_record, is_typed_dict, unwrap
+
+# A generic record can refer to ever new types.
+_SEARCHED_TYPES_MAX = 256
+
+
+class _Fit(IntEnum):
+    SAME_FIELDS = 0
+    LACKS_OPTIONAL_KEYS = 1
+    NEEDS_DEFAULTS = 2
+
+
+def class_of(kind: Any) -> Any:
+    kind = unwrap(kind)
+    return get_origin(kind) or kind
+
+
+def is_record_class(kind: Any) -> bool:
+    """Returns whether it is a dataclass or a Pydantic model."""
+    return issubclass(type(kind), type) and (dataclasses.is_dataclass(kind) or hasattr(kind, "model_fields"))
+
+
+def field_names(kind: Any) -> Set[str] | None:
+    """Returns None for a type that takes any keys, or no object at all."""
+    origin = class_of(kind)
+    if dataclasses.is_dataclass(origin):
+        return {field.name for field in dataclasses.fields(origin)}
+    if is_typed_dict(origin):
+        return {*origin.__required_keys__, *origin.__optional_keys__}
+    fields = getattr(origin, "model_fields", None)
+    if not isinstance(fields, dict) or (not fields and getattr(origin, "model_config", {}).get("extra") == "allow"):
+        return None
+    return set(fields)
+
+
+def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) -> list[Any]:
+    """Puts the members first that would have written `value`, and those last that would drop most of its fields."""
+    ranks = [_rank(value, member) for member in members]
+    # A mapping fits every object, which is no reason to prefer it to a record that drops nothing.
+    mapping_rank = min((rank for rank in ranks if rank and rank[0] == 0), default=(0, _Fit.SAME_FIELDS))
+    ordered = [members[index] for index in sorted(range(len(members)), key=lambda index: ranks[index] or mapping_rank)]
+    if sent_class and is_record_class(class_of(ordered[0])):
+        ordered.sort(key=lambda member: getattr(class_of(member), "__name__", None) != sent_class)
+    return ordered
+
+
+def _rank(value: dict[str, Any], member: Any) -> tuple[int, _Fit] | None:
+    """Returns the number of fields that a record would drop, and how it fits."""
+    names = field_names(member)
+    if names is None:
+        return None
+    if dropped := len(value.keys() - names):
+        return dropped, _Fit.NEEDS_DEFAULTS
+    origin = class_of(member)
+    unwritten = {name for name, field in getattr(origin, "model_fields", {}).items() if field.exclude}
+    if names - unwritten <= value.keys():
+        return 0, _Fit.SAME_FIELDS
+    return 0, _Fit.LACKS_OPTIONAL_KEYS if is_typed_dict(origin) else _Fit.NEEDS_DEFAULTS
+
+
+@lru_cache(maxsize=1_024)
+def warn_if_ambiguous(chosen: type, other: type) -> None:
+    """Warns once that a value which was read as the record class `chosen` could as well be an `other`."""
+    with suppress(NameError):
+        if field_names(chosen) == field_names(other) and _declared_types(chosen) == _declared_types(other):
+            text = "a value is read as a %s, but could be a %s, which has the same fields; tell them apart by a Literal field"
+            log.warning(text, chosen.__name__, other.__name__)
+
+
+def _declared_types(kind: Any) -> dict[str, Any]:
+    if dataclasses.is_dataclass(kind):
+        return field_types(kind)
+    return {name: field.annotation for name, field in kind.model_fields.items()}
+
+
+@lru_cache(maxsize=1_024)
+def rival_classes(kind: Any) -> frozenset[type]:
+    """Returns the record classes that share a union with another, in any part of a type."""
+    rivals: set[type] = set()
+    found = [kind]
+    for part in map(unwrap, islice(found, _SEARCHED_TYPES_MAX)):
+        records = list(filter(is_record_class, map(class_of, choices_of(part))))
+        if len(records) > 1:
+            rivals.update(records)
+        inner = list(get_args(part))
+        if is_record(class_of(part)):
+            # Pydantic resolves the names in its own dataclasses differently.
+            with suppress(NameError):
+                inner += field_types(part).values()
+        found += [each for each in inner if each not in found]
+    return frozenset(rivals)
