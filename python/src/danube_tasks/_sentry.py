@@ -1,13 +1,21 @@
-"""Gives each attempt a Sentry scope of its own, and sends the failures that end a task."""
+"""Gives each attempt a Sentry scope and a trace, and sends the failures that end a task."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import Any
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakSet
 
-from ._context import Context
+from ._current import current_task
 from ._message import PARTITION
+from ._messaging.telemetry import Tolerated, tolerating
 from ._workers.outcome import Failure
+
+if TYPE_CHECKING:
+    from ._context import Context
+
+SENTRY_TRACE = "sentry-trace"
+_SDK = "Sentry"
 
 
 class Sentry:
@@ -21,43 +29,70 @@ class Sentry:
         # A handler can fail at the moment at which it times out.
         self._reported: WeakSet[Context[Any]] = WeakSet()
 
-    @contextmanager
-    def scope(self, ctx: Context[Any]) -> Iterator[None]:
+    def scope(self, ctx: "Context[Any]") -> Tolerated:
         """Enters the scope of an attempt. A report thus has the tags and breadcrumbs that its handler has left."""
+        return Tolerated(_SDK, self._scope(ctx))
+
+    @contextmanager
+    def _scope(self, ctx: "Context[Any]") -> Iterator[None]:
         if (scope := self._scopes.get(ctx)) is None:
-            scope = self._scopes[ctx] = self._sdk.get_isolation_scope().fork()
+            # The module has this function only from version 2.12.
+            scope = self._scopes[ctx] = self._sdk.Scope.get_isolation_scope().fork()
             scope.clear_breadcrumbs()
             scope.set_new_propagation_context()
             scope.set_tag("task.id", ctx.id)
             scope.set_tag("task.queue", PARTITION.sub("", ctx.id.rpartition("@")[0]))
             scope.set_tag("task.attempt", str(ctx.attempt))
+            if headers := _trace_headers(ctx.attributes):
+                scope.generate_propagation_context(headers)
         with self._sdk.scope.use_isolation_scope(scope):
             yield
 
-    def around_handler(self, ctx: Context[Any]) -> Iterator[None]:
-        # The error goes on regardless. Passing it through a `contextmanager` would fail for a frozen dataclass.
-        with self.scope(ctx), suppress(BaseException):
+    def trace_attributes(self) -> dict[str, str]:
+        """Returns the attributes with which a task continues the caller's trace."""
+        with tolerating(_SDK):
+            # Other code has one trace for the life of its thread.
+            if current_task() or self._sdk.get_current_span():
+                headers = {SENTRY_TRACE: self._sdk.get_traceparent(), "baggage": self._sdk.get_baggage()}
+                return {name: value for name, value in headers.items() if value}
+        return {}
+
+    def around_handler(self, ctx: "Context[Any]") -> Iterator[None]:
+        with self.scope(ctx):
             yield
 
-    @contextmanager
-    def muted(self) -> Iterator[None]:
+    def muted(self) -> Tolerated:
         """Drops the events that the logging integration makes of the block's records."""
+        return Tolerated(_SDK, self._muted())
+
+    @contextmanager
+    def _muted(self) -> Iterator[None]:
         with self._sdk.new_scope() as scope:
             scope.add_event_processor(lambda event, hint: None)
             yield
 
-    def capture(self, ctx: Context[Any], failure: Failure, error: BaseException | None) -> None:
+    def capture(self, ctx: "Context[Any]", failure: Failure, error: BaseException | None) -> None:
         if ctx in self._reported:
             return
         self._reported.add(ctx)
-        if error is None:
-            values = [{"type": failure.type, "value": failure.message}]
-            self._sdk.capture_event({"level": "error", "exception": {"values": values}})
-        else:
-            self._sdk.capture_exception(error)
+        with tolerating(_SDK):
+            if error is None:
+                values = [{"type": failure.type, "value": failure.message}]
+                self._sdk.capture_event({"level": "error", "exception": {"values": values}})
+            else:
+                self._sdk.capture_exception(error)
 
     def flush(self) -> None:
-        self._sdk.flush()
+        with tolerating(_SDK):
+            self._sdk.flush()
+
+
+def _trace_headers(attributes: Mapping[str, str]) -> dict[str, str]:
+    """Falls back to the W3C context, without its sampling decision, which was made for another backend."""
+    if SENTRY_TRACE in attributes:
+        return {name: attributes[name] for name in (SENTRY_TRACE, "baggage") if name in attributes}
+    w3c = re.match(r"00-([0-9a-f]{32}-[0-9a-f]{16})-", attributes.get("traceparent", ""))
+    return {SENTRY_TRACE: w3c[1]} if w3c else {}
 
 
 _sentry: Sentry | None = None

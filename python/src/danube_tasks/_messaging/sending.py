@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 from .._errors import Refused
 from .._message import Options
 from .._middleware import Chain, Method, Submission, submit_middleware
+from .._sentry import SENTRY_TRACE, sentry
 from .tracing import inherited, tracing, without_inherited
 
 T = TypeVar("T")
@@ -13,7 +14,7 @@ T = TypeVar("T")
 
 def sending(method: Method, topic: str, data: Any, options: Options, send: Callable[[Options], Awaitable[T]]) -> Awaitable[T]:
     """Calls `send` with the final options."""
-    if not (submit_middleware or tracing() or inherited()):
+    if not (submit_middleware or tracing() or sentry() or inherited()):
         return send(options)
     others = options.copy()
     attributes = dict(others.pop("attributes", {}) or {})
@@ -34,13 +35,22 @@ async def _traced(submission: Submission, attributes: dict[str, str], send: Call
         # Each firing begins a trace of its own.
         return await send(without_inherited(attributes))
     if (active := tracing()) is None:
-        return await _if_it_fits(attributes if "traceparent" in attributes else {**inherited(), **attributes}, attributes, send)
+        return await _if_it_fits(_with_context(attributes), attributes, send)
     with active.send(submission.topic, attributes) as (span, traced):
         result = await _if_it_fits(traced, attributes, send)
         # A child has no id yet.
         if submission.method != "request" and result is not None:
             span.set_attribute("messaging.message.id", str(result))
         return result
+
+
+def _with_context(attributes: dict[str, str]) -> dict[str, str]:
+    """Adds the trace context in a process without OpenTelemetry's SDK. One that the caller has set stays."""
+    if "traceparent" in attributes:
+        return attributes
+    reporter = sentry()
+    own = reporter.trace_attributes() if reporter and SENTRY_TRACE not in attributes else {}
+    return {**inherited(), **own, **attributes}
 
 
 async def _if_it_fits(traced: dict[str, str], given: dict[str, str], send: Callable[[dict[str, str]], Awaitable[T]]) -> T:

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from .._current import current_task
 from .._message import PARTITION
+from .._sentry import SENTRY_TRACE, sentry
 from .._transport.identity import VERSION
 from .._transport.io import log
 from .._workers.outcome import Failure, of_exception
+from .telemetry import tolerating
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     from .._context import Context
     from .._worker import Worker
 
+_SDK = "OpenTelemetry"
 _W3C_FIELDS = ("traceparent", "tracestate")
 
 
@@ -31,42 +34,51 @@ class Tracing:
         self._tracer = trace.get_tracer("danube-tasks", VERSION, provider)
 
     def fields(self) -> set[str]:
-        return self._propagate.get_global_textmap().fields
+        with tolerating(_SDK):
+            return self._propagate.get_global_textmap().fields
+        return set()
 
     def flush(self) -> None:
         if force_flush := getattr(self._provider, "force_flush", None):
-            force_flush()
+            with tolerating(_SDK):
+                force_flush()
 
     @contextmanager
     def send(self, topic: str, attributes: dict[str, str]) -> Iterator[tuple["Span", dict[str, str]]]:
         """Yields the span of a send, and the attributes with its context. A context that the caller has set stays."""
         trace = self._trace
         fresh = without_inherited(attributes)
-        links = self._links(self._extract(fresh))
-        kind = trace.SpanKind.CLIENT if links else trace.SpanKind.PRODUCER
-        # A thread that a handler has started has no current span.
-        ctx = current_task()
-        parent = ctx._trace_context if ctx and not trace.get_current_span().get_span_context().is_valid else None
-        span = self._tracer.start_span(f"send {topic}", parent, kind, _described("send", topic), links)
-        try:
-            injected: dict[str, str] = {}
+        span: Span = trace.INVALID_SPAN
+        injected: dict[str, str] = {}
+        with tolerating(_SDK):
+            links = self._links(self._extract(fresh))
+            kind = trace.SpanKind.CLIENT if links else trace.SpanKind.PRODUCER
+            # A thread that a handler has started has no current span.
+            ctx = current_task()
+            parent = ctx._trace_context if ctx and not trace.get_current_span().get_span_context().is_valid else None
+            span = self._tracer.start_span(f"send {topic}", parent, kind, _described("send", topic), links)
             if not links:
                 self._propagate.inject(injected, trace.set_span_in_context(span, parent))
+        try:
             yield span, {**injected, **fresh} if injected else attributes
         except Exception as error:
             self._fail(span, error)
             raise
         finally:
-            span.end()
+            with tolerating(_SDK):
+                span.end()
 
     def process(self, worker: "Worker", ctx: "Context[Any]") -> Iterator[None]:
         """Makes the span of an attempt the current one, as a middleware. Its parent is the span of the send."""
         trace = self._trace
-        parent = self._extract(ctx.attributes)
-        kind = trace.SpanKind.CONSUMER
-        span = self._tracer.start_span(f"process {worker.topic}", parent, kind, _of_attempt(worker, ctx), self._links(parent))
-        ctx._trace_context = trace.set_span_in_context(span, parent)
-        token = self._context.attach(ctx._trace_context)
+        span: Span = trace.INVALID_SPAN
+        token = None
+        with tolerating(_SDK):
+            parent = self._extract(ctx.attributes)
+            kind = trace.SpanKind.CONSUMER
+            span = self._tracer.start_span(f"process {worker.topic}", parent, kind, _of_attempt(worker, ctx), self._links(parent))
+            ctx._trace_context = trace.set_span_in_context(span, parent)
+            token = self._context.attach(ctx._trace_context)
         try:
             yield
         except BaseException as error:
@@ -76,8 +88,10 @@ class Tracing:
         finally:
             if ctx._has_timed_out:
                 self._fail(span, TimeoutError("the handler exceeded its time limit"))
-            self._context.detach(token)
-            span.end()
+            with tolerating(_SDK):
+                if token is not None:
+                    self._context.detach(token)
+                span.end()
 
     def _extract(self, attributes: Mapping[str, str]) -> Any:
         texts = {name: value for name, value in attributes.items() if isinstance(name, str) and isinstance(value, str)}
@@ -87,6 +101,7 @@ class Tracing:
         remote = self._trace.get_current_span(context).get_span_context()
         return [self._trace.Link(remote)] if remote.is_valid else []
 
+    @tolerating(_SDK)
     def _fail(self, span: "Span", error: BaseException) -> None:
         if span.is_recording() and isinstance(failure := of_exception(error), Failure):
             span.set_attribute("error.type", failure.type)
@@ -105,7 +120,11 @@ def tracing() -> Tracing | None:
     trace: Any = sys.modules.get("opentelemetry.trace")
     if not hasattr(trace, "get_tracer_provider"):
         return None
-    provider = trace.get_tracer_provider()
+    try:
+        provider = trace.get_tracer_provider()
+    except Exception:
+        # OTEL_PYTHON_TRACER_PROVIDER names a provider that cannot be loaded. OpenTelemetry logs that itself.
+        return None
     if provider is not _provider:
         try:
             _tracing = None if isinstance(provider, trace.ProxyTracerProvider | trace.NoOpTracerProvider) else Tracing(provider)
@@ -129,6 +148,8 @@ def without_inherited(attributes: dict[str, str]) -> dict[str, str]:
     if (ctx := current_task()) is None:
         return attributes
     fields = {*_W3C_FIELDS, *(active.fields() if (active := tracing()) else ())}
+    if sentry():
+        fields.add(SENTRY_TRACE)
     return {name: value for name, value in attributes.items() if name not in fields or value != ctx.attributes.get(name)}
 
 
