@@ -1,6 +1,7 @@
 """The edges of the rules for values. `interop/workers/scenarios/values.py` checks generated ones through a broker."""
 
 import json
+import math
 import unittest
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
@@ -60,6 +61,13 @@ class Values(unittest.IsolatedAsyncioTestCase):
         for value, kind in cases:
             await ctx.submit(Queue[kind, Any]("jobs"), value)
         self.assertEqual(len(ctx.submitted), len(cases))
+
+    async def test_a_step_keeps_an_infinity_beside_none_in_a_model(self):
+        class Range(pydantic.BaseModel):
+            low: Any
+            high: Any
+
+        self.assertEqual(await TestContext().step("range", Range, low=None, high=math.inf), Range(low=None, high=math.inf))
 
     async def test_keys_that_become_one_are_refused_except_in_a_checkpoint(self):
         for key, text in ((17, "17"), (-1.5, "-1.5"), (None, "null"), (False, "false"), (NOON.date(), "2027-03-01")):

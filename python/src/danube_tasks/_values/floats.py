@@ -27,7 +27,11 @@ def with_non_finite(dumped: Any, model: Any, options: dict[str, Any]) -> Any:
     if _treatment.get() == "null" or not hasattr(model, "__pydantic_serializer__") or not _has_non_finite(model, set()):
         return dumped
     # The setting cannot be given to a single call. Pickling is the public way to get a serializer's arguments.
-    build, (schema, config, *rest) = model.__pydantic_serializer__.__reduce__()
+    try:
+        build, (schema, config, *rest) = model.__pydantic_serializer__.__reduce__()
+    except TypeError:
+        # The first versions of Pydantic 2 cannot pickle a serializer, and keep these floats anyway.
+        return dumped
     serializer = build(schema, {"ser_json_inf_nan": "constants", **(config or {})}, *rest)
     restored = _restored(dumped, serializer.to_python(model, **options))
     if _treatment.get() == "refuse" and restored != dumped:
