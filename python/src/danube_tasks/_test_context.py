@@ -224,6 +224,8 @@ class TestContext(Context[Any]):
     ) -> Any:
         # Refuses a name, which `submit` would take.
         attributes_of(options)
+        # Refuses what a client would.
+        millis(timeout)
         task = await self.submit(topic, data, **options)
         topic = name_of(topic)
         reply = self._replies.get(topic_name(topic), NoResponder(f"the test context has no entry for {topic!r} in `replies`"))

@@ -8,11 +8,11 @@ from fractions import Fraction
 
 def parse_size(text: str) -> int:
     """Returns bytes. `512MB` counts in thousands; `512MiB`, `512Mi` and `512M` count in 1,024s."""
-    parts = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(i?b?)|b?)", text.strip().lower())
+    parts = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgtp])(i?b?)|b?)", text.strip().lower())
     if not parts or not Fraction(parts[1]):
         raise ValueError(f"{text!r} is not a size; write for example 512MiB or 2GB")
     base = 1_000 if parts[3] == "b" else 1_024
-    return max(1, int(Fraction(parts[1]) * base ** (" kmgt".index(parts[2] or " "))))
+    return max(1, int(Fraction(parts[1]) * base ** (" kmgtp".index(parts[2] or " "))))
 
 
 def format_size(size: int) -> str:
