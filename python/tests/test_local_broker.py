@@ -2,10 +2,14 @@
 
 import errno
 import socket
+import tempfile
 import unittest
+from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
-from danube_tasks.testing import local_broker
+from danube_tasks import DanubeError, testing
+from danube_tasks.testing import LocalBroker, local_broker
 
 
 class Restart(unittest.IsolatedAsyncioTestCase):
@@ -18,3 +22,17 @@ class Restart(unittest.IsolatedAsyncioTestCase):
                     other.bind(("127.0.0.1", urlsplit(url).port))
                 self.assertEqual(raised.exception.errno, errno.EADDRINUSE)
             await broker.start()
+
+
+class Deadlines(unittest.IsolatedAsyncioTestCase):
+    async def test_a_program_that_hangs_is_killed(self):
+        home = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        program = home / "hangs"
+        program.write_text("#!/bin/sh\nexec sleep 600\n")
+        program.chmod(0o755)
+        broker = LocalBroker(str(program), home, ())
+        with patch.object(testing, "_START_S", 0.01), self.assertRaisesRegex(DanubeError, "has not started within"):
+            await broker.start()
+        self.assertIsNotNone(broker._process.returncode)
+        with patch.object(testing, "_CTL_S", 0.01), self.assertRaisesRegex(DanubeError, "has not ended within"):
+            await broker.ctl("topics", "list")

@@ -8,8 +8,13 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { DanubeError } from "./errors.js";
+import { endsWithin } from "./processes/deadline.js";
+import { Deferred } from "./transport/async.js";
 
 const LOG_LEN_MAX = 16 << 10;
+const START_MS = 120_000;
+const KILL_MS = 60_000;
+const CTL_MS = 600_000;
 
 /** Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it. */
 async function reservePort(url: string): Promise<void> {
@@ -62,7 +67,7 @@ export class LocalBroker implements AsyncDisposable {
     let log = "";
     child.stderr.setEncoding("utf8").on("data", (text: string) => (log = (log + text).slice(-LOG_LEN_MAX)));
     child.on("error", ({ message }) => (log = `${message}; put \`danube\` on the PATH, or name it in DANUBE_BIN`));
-    const line = await new Promise<string>((resolve) => {
+    const firstLine = new Promise<string>((resolve) => {
       createInterface(child.stdout).once("line", resolve);
       child.once("close", () => {
         process.off("exit", kill);
@@ -70,6 +75,11 @@ export class LocalBroker implements AsyncDisposable {
         resolve("");
       });
     });
+    if (!(await endsWithin(firstLine, START_MS))) {
+      await this.kill();
+      throw new DanubeError(`${this.#program} has not started within ${START_MS / 1000} s:\n${log}`);
+    }
+    const line = await firstLine;
     const [grpcUrl, url] = [/ broker=(\S+)/, / http=(\S+)/].map((field) => field.exec(line)?.[1]);
     if (!grpcUrl || !url) throw new DanubeError(`${this.#program} does not start:\n${log}`);
     this.url = url;
@@ -80,19 +90,26 @@ export class LocalBroker implements AsyncDisposable {
   async kill(): Promise<void> {
     if (!this.#child) return;
     this.#child.kill("SIGKILL");
-    await once(this.#child, "close");
+    if (!(await endsWithin(once(this.#child, "close"), KILL_MS)))
+      throw new DanubeError(
+        `the broker, or a process that it has started, still exists ${KILL_MS / 1000} s after it was killed`,
+      );
     await Promise.all([this.grpcUrl, this.url].map(reservePort));
   }
 
   /** Returns what `danube ctl` prints. */
-  ctl(...args: string[]): Promise<string> {
-    return new Promise((resolve, reject) => {
-      const options = { env: this.#env, maxBuffer: Infinity };
-      execFile(this.#program, ["ctl", ...args, "--endpoint", this.grpcUrl], options, (error, stdout, stderr) => {
-        if (error) reject(new DanubeError(stderr.trim() || error.message));
-        else resolve(stdout);
-      }).stdin?.end();
+  async ctl(...args: string[]): Promise<string> {
+    const printed = new Deferred<string>();
+    const options = { env: this.#env, maxBuffer: Infinity };
+    const command = ["ctl", ...args, "--endpoint", this.grpcUrl];
+    const child = execFile(this.#program, command, options, (error, stdout, stderr) => {
+      if (error) printed.reject(new DanubeError(stderr.trim() || error.message));
+      else printed.resolve(stdout);
     });
+    child.stdin?.end();
+    if (await endsWithin(printed.promise, CTL_MS)) return printed.promise;
+    child.kill("SIGKILL");
+    throw new DanubeError(`\`danube ctl\` has not ended within ${CTL_MS / 1000} s`);
   }
 
   /** Ends the broker, and deletes its directory. */

@@ -19,6 +19,12 @@ from ._test_context import Submitted, TestContext
 
 __all__ = ["Held", "LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "TestContext", "local_broker", "sync_local_broker"]
 
+# The time limits of the programs that this module runs, in seconds.
+_START_S = 120.0
+_KILL_S = 60.0
+_CTL_S = 600.0
+_BUILD_S = 7_200.0
+
 
 class LocalBroker:
     """A broker on free ports of this machine, with a directory that goes with it."""
@@ -37,7 +43,11 @@ class LocalBroker:
         command = (self._program, "start", "--data-dir", str(self.data_dir), *addresses, *self._arguments)
         with self._log.open("wb") as log:
             self._process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=log, env=self._environment)
-        line = (await self._process.stdout.readline()).decode() if self._process.stdout else ""
+        try:
+            async with _deadline(self._process, _START_S, f"{self._program} has not started"):
+                line = (await self._process.stdout.readline()).decode() if self._process.stdout else ""
+        except DanubeError as error:
+            raise DanubeError(f"{error}:\n{self._log.read_text()}") from None
         if not line.startswith("danube ready "):
             raise DanubeError(f"{self._program} does not start:\n{self._log.read_text()}")
         fields = dict(word.split("=", 1) for word in line.split() if "=" in word)
@@ -46,8 +56,7 @@ class LocalBroker:
     async def kill(self) -> None:
         """As a crash would."""
         if self._process and self._process.returncode is None:
-            self._process.kill()
-            await self._process.wait()
+            await _kill(self._process)
             _reserve_port(self.url)
             _reserve_port(self.console_url)
 
@@ -55,7 +64,8 @@ class LocalBroker:
         """What `danube ctl` prints."""
         command = (self._program, "ctl", *arguments, "--endpoint", self.url)
         process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=self._environment)
-        out, err = await process.communicate()
+        async with _deadline(process, _CTL_S, "`danube ctl` has not ended"):
+            out, err = await process.communicate()
         if process.returncode:
             raise DanubeError(err.decode().strip())
         return out.decode()
@@ -104,6 +114,27 @@ def sync_local_broker(*arguments: str) -> Iterator[SyncLocalBroker]:
         yield broker
 
 
+@asynccontextmanager
+async def _deadline(process: asyncio.subprocess.Process, limit_s: float, problem: str) -> AsyncIterator[None]:
+    """Kills the process and raises `DanubeError` if the block takes too long."""
+    try:
+        async with asyncio.timeout(limit_s):
+            yield
+    except TimeoutError:
+        await _kill(process)
+        raise DanubeError(f"{problem} within {limit_s:g} s") from None
+
+
+async def _kill(process: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        process.kill()
+    try:
+        async with asyncio.timeout(_KILL_S):
+            await process.wait()
+    except TimeoutError:
+        raise DanubeError(f"process {process.pid}, or one that it has started, still exists {_KILL_S:g} s after it was killed") from None
+
+
 def _reserve_port(url: str) -> None:
     """Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it."""
     host, _, port = url.split("//")[1].rpartition(":")
@@ -129,6 +160,8 @@ async def _build() -> str:
         raise DanubeError("there is no program `danube`: install the wheel danube-broker, put it on the PATH, name it in DANUBE_BIN, or run this within its repository")
     print(f"building danube in {root}; the first time that takes minutes", file=sys.stderr)
     cargo = await asyncio.create_subprocess_exec("cargo", "build", "--release", "--locked", cwd=root)
-    if await cargo.wait():
+    async with _deadline(cargo, _BUILD_S, "`cargo build` has not ended"):
+        await cargo.wait()
+    if cargo.returncode:
         raise DanubeError(f"cargo cannot build danube in {root}; see above")
     return str(root / os.environ.get("CARGO_TARGET_DIR", "target") / "release/danube")
