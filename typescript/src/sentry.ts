@@ -1,8 +1,10 @@
-// Gives each attempt a Sentry scope of its own, and sends the failures that end a task.
+// Gives each attempt a Sentry scope and a trace, and sends the failures that end a task.
 
 import type { Context } from "./context.js";
+import { TelemetryGuard } from "./messaging/telemetry-guard.js";
 import type { Failure } from "./transport/wire.js";
 import { baseName } from "./values/names.js";
+import type { Attributes } from "./values/options.js";
 
 interface Scope {
   setTags(tags: Record<string, string>): unknown;
@@ -20,22 +22,100 @@ export interface SentrySdk {
   flush(timeoutMs?: number): PromiseLike<unknown>;
 }
 
+interface PropagationContext {
+  traceId: string;
+}
+
+interface TracingScope {
+  getPropagationContext(): PropagationContext;
+  setPropagationContext(context: PropagationContext): unknown;
+}
+
+/** What the SDK's module has besides. An application may pass an object with only the members of `SentrySdk`. */
+interface TracingSdk {
+  continueTrace(
+    headers: { sentryTrace: string | undefined; baggage: string | undefined },
+    work: () => unknown,
+  ): unknown;
+  getCurrentScope(): TracingScope;
+  getActiveSpan(): object | undefined;
+  withActiveSpan(span: object | null, work: (scope: TracingScope) => unknown): unknown;
+  getTraceData?(): Record<string, string | undefined>;
+}
+
 /** The other form of `withIsolationScope`, which enters an existing scope. */
 type Reenter = <T>(scope: Scope, callback: () => T) => T;
 
-class Sentry {
-  readonly #scopes = new WeakMap<Context, Scope>();
+/** @internal */
+export const SENTRY_TRACE = "sentry-trace";
 
-  constructor(readonly sdk: SentrySdk) {}
+class Sentry {
+  readonly #guard = new TelemetryGuard("Sentry");
+  readonly #scopes = new WeakMap<Context, Scope>();
+  readonly #traces = new WeakMap<Context, { span: object | null; propagation: PropagationContext }>();
+  readonly #tracing: TracingSdk | undefined;
+  /** The trace that the SDK gives to all code outside of a request, for the life of the process. */
+  readonly #processTraceId: string | undefined;
+
+  constructor(readonly sdk: SentrySdk) {
+    this.#tracing = "withActiveSpan" in sdk ? (sdk as unknown as TracingSdk) : undefined;
+    this.#processTraceId = this.#guard.call(() => this.#currentTraceId());
+  }
 
   /** Beside another OpenTelemetry context manager, versions before 11 have one scope, which must stay as it is. */
   get #hasScopes(): boolean {
     return this.sdk.withScope((outer) => this.sdk.withScope((inner) => inner !== outer));
   }
 
-  /** Enters the scope of an attempt. A report thus has the tags and breadcrumbs that its handler has left. */
-  inScope<T>(ctx: Context, work: () => T): T {
-    if (!this.#hasScopes) return work();
+  /**
+   * Enters the scope of an attempt. A report thus has the trace, and the tags and breadcrumbs that its handler has left.
+   * `traceId` is that of the attempt's OpenTelemetry span, if it has one.
+   */
+  inScope<T>(ctx: Context, work: () => T, traceId?: string): T {
+    const enter = (inner: () => unknown) =>
+      this.#hasScopes ? this.#isolate(ctx, () => this.#inTrace(ctx, traceId, inner)) : inner();
+    return this.#guard.around(enter, work);
+  }
+
+  /** Whether the caller has only the trace of the whole process, which no task should continue. */
+  get isOutsideOfTraces(): boolean {
+    return !!this.#guard.call(() => !this.#tracing?.getActiveSpan() && this.#currentTraceId() === this.#processTraceId);
+  }
+
+  /** Returns the attributes with which a task continues the caller's trace. */
+  traceAttributes(): Attributes | undefined {
+    if (this.isOutsideOfTraces) return undefined;
+    return this.#guard.call(() => {
+      const { [SENTRY_TRACE]: trace, baggage } = this.#tracing?.getTraceData?.() ?? {};
+      return trace ? { [SENTRY_TRACE]: trace, ...(baggage && { baggage }) } : undefined;
+    });
+  }
+
+  /** Drops the events that an integration makes of what `log` writes. */
+  muted(log: () => void): void {
+    const enter = (inner: () => unknown) =>
+      this.sdk.withScope((scope) => {
+        if (this.#hasScopes) scope.addEventProcessor(() => null);
+        return inner();
+      });
+    this.#guard.around(enter, log);
+  }
+
+  capture(ctx: Context, { type, message }: Failure, thrown: unknown): void {
+    this.#guard.call(() => {
+      this.sdk.withScope((scope) => {
+        if (this.#hasScopes) keepApart(scope, ctx.id);
+        if (thrown !== undefined) this.sdk.captureException(thrown);
+        else this.sdk.captureEvent({ level: "error", exception: { values: [{ type, value: message }] } });
+      });
+    });
+  }
+
+  #currentTraceId(): string | undefined {
+    return this.#tracing?.getCurrentScope().getPropagationContext().traceId;
+  }
+
+  #isolate(ctx: Context, work: () => unknown): unknown {
     const existing = this.#scopes.get(ctx);
     if (existing) return (this.sdk as unknown as { withIsolationScope: Reenter }).withIsolationScope(existing, work);
     return this.sdk.withIsolationScope((scope) => {
@@ -46,21 +126,32 @@ class Sentry {
     });
   }
 
-  /** Drops the events that an integration makes of what `log` writes. */
-  muted(log: () => void): void {
-    this.sdk.withScope((scope) => {
-      if (this.#hasScopes) scope.addEventProcessor(() => null);
-      log();
-    });
+  /** The SDK keeps a trace in the current scope and the active span, not in the isolation scope. */
+  #inTrace(ctx: Context, traceId: string | undefined, work: () => unknown): unknown {
+    const sdk = this.#tracing;
+    if (!sdk) return work();
+    const existing = this.#traces.get(ctx);
+    if (existing) {
+      return sdk.withActiveSpan(existing.span, (scope) => {
+        scope.setPropagationContext(existing.propagation);
+        return work();
+      });
+    }
+    const begin = () => {
+      const scope = sdk.getCurrentScope();
+      if (traceId) scope.setPropagationContext({ ...scope.getPropagationContext(), traceId });
+      this.#traces.set(ctx, { span: sdk.getActiveSpan() ?? null, propagation: scope.getPropagationContext() });
+      return work();
+    };
+    if (traceId) return begin();
+    // Without a valid header, this begins a new trace.
+    return sdk.continueTrace({ sentryTrace: sentryTraceOf(ctx.attributes), baggage: ctx.attributes.baggage }, begin);
   }
+}
 
-  capture(ctx: Context, { type, message }: Failure, thrown: unknown): void {
-    this.sdk.withScope((scope) => {
-      if (this.#hasScopes) keepApart(scope, ctx.id);
-      if (thrown !== undefined) this.sdk.captureException(thrown);
-      else this.sdk.captureEvent({ level: "error", exception: { values: [{ type, value: message }] } });
-    });
-  }
+/** Falls back to the W3C context, without its sampling decision, which was made for another backend. */
+function sentryTraceOf(attributes: Attributes): string | undefined {
+  return attributes[SENTRY_TRACE] ?? /^00-([0-9a-f]{32}-[0-9a-f]{16})-/.exec(attributes.traceparent ?? "")?.[1];
 }
 
 function keepApart(scope: Scope, id: string): void {

@@ -5,6 +5,8 @@ import type { Attributes } from "../values/options.js";
 
 export const SPAN_KEY = Symbol.for("OpenTelemetry Context Key SPAN");
 const API_KEY = Symbol.for("opentelemetry.js.api.1");
+const LOGS_KEY = Symbol.for("io.opentelemetry.js.api.logs");
+const LOGS_API_VERSION = 1;
 
 export const SpanKind = { CLIENT: 2, PRODUCER: 3, CONSUMER: 4 } as const;
 export const STATUS_ERROR = 2;
@@ -18,7 +20,7 @@ export interface TraceContext {
 }
 
 export interface Span {
-  spanContext(): object;
+  spanContext(): { traceId: string; spanId: string };
   setAttribute(name: string, value: string): unknown;
   setStatus(status: { code: number; message: string }): unknown;
   addEvent(name: string, attributes: SpanAttributes): unknown;
@@ -29,6 +31,16 @@ interface SpanOptions {
   kind: number;
   attributes: SpanAttributes;
   links: { context: object }[];
+  root?: boolean;
+}
+
+interface Provider {
+  forceFlush?(): Promise<void>;
+}
+
+interface Globals {
+  [API_KEY]?: Partial<Sdk> & { metrics?: Provider };
+  [LOGS_KEY]?: (version: number) => Provider;
 }
 
 export interface Sdk {
@@ -37,7 +49,7 @@ export interface Sdk {
       name: string,
       version: string,
     ): { startSpan(name: string, options: SpanOptions, parent: TraceContext): Span };
-    getDelegate?(): { forceFlush?(): Promise<void> };
+    getDelegate?(): Provider;
   };
   context: { active(): TraceContext; with<T>(context: TraceContext, work: () => T): T };
   propagation: {
@@ -66,6 +78,18 @@ function contextOf(values: Map<symbol, unknown>): TraceContext {
 
 /** Returns nothing unless the application has registered a tracer provider, a context manager and a propagator. */
 export function registeredSdk(): Sdk | undefined {
-  const api = (globalThis as Record<symbol, Partial<Sdk> | undefined>)[API_KEY];
+  const api = (globalThis as Globals)[API_KEY];
   return api?.trace && api.context && api.propagation ? (api as Sdk) : undefined;
+}
+
+export async function flushSpans(): Promise<void> {
+  await (globalThis as Globals)[API_KEY]?.trace?.getDelegate?.().forceFlush?.();
+}
+
+export async function flushMetrics(): Promise<void> {
+  await (globalThis as Globals)[API_KEY]?.metrics?.forceFlush?.();
+}
+
+export async function flushLogs(): Promise<void> {
+  await (globalThis as Globals)[LOGS_KEY]?.(LOGS_API_VERSION).forceFlush?.();
 }

@@ -2,6 +2,7 @@
 
 import { Refused } from "../errors.js";
 import { type Submission, submitMiddleware } from "../middleware.js";
+import { sentry, SENTRY_TRACE } from "../sentry.js";
 import type { Attributes, Options } from "../values/options.js";
 import { registeredSdk } from "./opentelemetry.js";
 import { inherited, inSendSpan, withoutInherited } from "./tracing.js";
@@ -16,7 +17,7 @@ export function sending<T>(
   given: Options,
   send: (options: Options) => Promise<T>,
 ): Promise<T> {
-  if (submitMiddleware.isEmpty && !registeredSdk() && !inherited()) return send(given);
+  if (submitMiddleware.isEmpty && !registeredSdk() && !sentry && !inherited()) return send(given);
   const { attributes, ...options } = given;
   const submission: Submission = Object.freeze({ method, topic, data, options, attributes: { ...attributes } });
   return submitMiddleware.run(submission, () => traced(submission, (final) => send({ ...options, attributes: final })));
@@ -27,13 +28,14 @@ function traced<T>({ method, topic, options, attributes }: Submission, send: Sen
   // Each firing begins a trace of its own.
   if (method === "schedule") return send(withoutInherited(given));
   const sdk = registeredSdk();
-  if (!sdk) return "traceparent" in given ? send(given) : ifItFits({ ...inherited(), ...given }, given, send);
-  return inSendSpan(sdk, topic, given, async (span, withContext) => {
-    const result = await ifItFits(withContext, given, send);
-    // A spawned child has no id yet.
-    if (method !== "request" && result !== undefined) span.setAttribute("messaging.message.id", String(result));
-    return result;
-  });
+  if (!sdk) {
+    const w3c = "traceparent" in given ? undefined : inherited();
+    const hasOwnContext = SENTRY_TRACE in given || "traceparent" in given;
+    return ifItFits({ ...w3c, ...(!hasOwnContext && sentry?.traceAttributes()), ...given }, given, send);
+  }
+  // A spawned child has no id yet.
+  const idOf = (result: T) => (method === "request" || result === undefined ? undefined : String(result));
+  return inSendSpan(sdk, topic, given, (withContext) => ifItFits(withContext, given, send), idOf);
 }
 
 /** Leaves out the trace context if the message is too large with it. */

@@ -3,6 +3,7 @@
 import type { Context } from "../context.js";
 import { currentTask } from "../current.js";
 import { LeaseLost } from "../errors.js";
+import { sentry, SENTRY_TRACE } from "../sentry.js";
 import { VERSION } from "../transport/identity.js";
 import { baseName } from "../values/names.js";
 import type { Attributes } from "../values/options.js";
@@ -20,54 +21,100 @@ import {
   STATUS_ERROR,
   type TraceContext,
 } from "./opentelemetry.js";
+import { TelemetryGuard } from "./telemetry-guard.js";
 
 const W3C_FIELDS = ["traceparent", "tracestate"];
+/** The trace id of a tracer that is switched off. */
+const NO_TRACE = "0".repeat(32);
 
+interface AttemptSpan {
+  span: Span;
+  context: TraceContext;
+  traceId: string | undefined;
+}
+
+const guard = new TelemetryGuard("OpenTelemetry");
 const attemptContexts = new WeakMap<Context, TraceContext>();
 
-/** Calls `send` with the span of a send, and the attributes with its context. A context that the caller has set stays. */
+/** Calls `send` within the span of a send, with its context in the attributes. A context that the caller has set stays. */
 export async function inSendSpan<T>(
   sdk: Sdk,
   topic: string,
   attributes: Attributes,
-  send: (span: Span, traced: Attributes) => Promise<T>,
+  send: (traced: Attributes) => Promise<T>,
+  idOf: (result: T) => string | undefined,
 ): Promise<T> {
   const fresh = withoutInherited(attributes);
-  const links = linksTo(sdk.propagation.extract(ROOT_CONTEXT, fresh, CARRIER));
+  const links = guard.call(() => linksTo(sdk.propagation.extract(ROOT_CONTEXT, fresh, CARRIER))) ?? [];
   const kind = links.length ? SpanKind.CLIENT : SpanKind.PRODUCER;
-  const active = activeContext(sdk);
-  const span = tracerOf(sdk).startSpan(`send ${topic}`, { kind, attributes: described("send", topic), links }, active);
+  const span = guard.call(() => {
+    const active = activeContext(sdk);
+    const root = !active.getValue(SPAN_KEY) && !!sentry?.isOutsideOfTraces;
+    return tracerOf(sdk).startSpan(
+      `send ${topic}`,
+      { kind, attributes: described("send", topic), links, root },
+      active,
+    );
+  });
+  if (!span) return send(attributes);
   try {
-    const injected: Attributes = {};
-    // Sentry's propagator injects only the active context.
-    const inject = () => sdk.propagation.inject(sdk.context.active(), injected, CARRIER);
-    if (!links.length) sdk.context.with(active.setValue(SPAN_KEY, span), inject);
+    const injected = (links.length ? undefined : guard.call(() => attributesFor(sdk, span))) ?? {};
     // The span is not active here, because the request may carry the messages of other callers too.
-    return await send(span, Object.keys(injected).length ? { ...injected, ...fresh } : attributes);
+    const result = await send(Object.keys(injected).length ? { ...injected, ...fresh } : attributes);
+    const id = idOf(result);
+    if (id !== undefined) guard.call(() => span.setAttribute("messaging.message.id", id));
+    return result;
   } catch (error) {
-    fail(span, error);
+    guard.call(() => fail(span, error));
     throw error;
   } finally {
-    span.end();
+    guard.call(() => span.end());
   }
 }
 
+function attributesFor(sdk: Sdk, span: Span): Attributes {
+  const injected: Attributes = {};
+  // Sentry's propagator injects only the active context.
+  const inject = () => sdk.propagation.inject(sdk.context.active(), injected, CARRIER);
+  sdk.context.with(activeContext(sdk).setValue(SPAN_KEY, span), inject);
+  // If Sentry 8 records no spans, it injects the trace of its scope, which may be that of the whole process.
+  const isOfScope = injected[SENTRY_TRACE]?.startsWith(span.spanContext().traceId) === false;
+  return isOfScope && !injected.traceparent && sentry?.isOutsideOfTraces ? {} : injected;
+}
+
 /** Makes the span of an attempt the active one. Its parent is the span of the send. */
-export async function inProcessSpan<T>(sdk: Sdk, worker: Worker, ctx: Context, work: () => Promise<T>): Promise<T> {
-  const parent = sdk.propagation.extract(ROOT_CONTEXT, ctx.attributes, CARRIER);
-  const options = { kind: SpanKind.CONSUMER, attributes: ofAttempt(worker, ctx), links: linksTo(parent) };
-  const span = tracerOf(sdk).startSpan(`process ${worker.topic}`, options, parent);
-  const context = parent.setValue(SPAN_KEY, span);
+export async function inProcessSpan<T>(
+  sdk: Sdk,
+  worker: Worker,
+  ctx: Context,
+  work: (traceId?: string) => Promise<T>,
+): Promise<T> {
+  const started = guard.call(() => startAttempt(sdk, worker, ctx));
+  if (!started) return work();
+  const { span, context, traceId } = started;
   attemptContexts.set(ctx, context);
   try {
-    return await sdk.context.with(context, work);
+    return await guard.around(
+      (inner) => sdk.context.with(context, inner),
+      () => work(traceId),
+    );
   } catch (error) {
-    if (!ctx.cancelled && !ctx.parked) fail(span, error);
+    if (!ctx.cancelled && !ctx.parked) guard.call(() => fail(span, error));
     throw error;
   } finally {
-    if (ctx.cancelled && !(ctx.signal.reason instanceof LeaseLost)) fail(span, ctx.signal.reason);
-    span.end();
+    if (ctx.cancelled && !(ctx.signal.reason instanceof LeaseLost)) guard.call(() => fail(span, ctx.signal.reason));
+    guard.call(() => span.end());
   }
+}
+
+function startAttempt(sdk: Sdk, worker: Worker, ctx: Context): AttemptSpan {
+  const parent = sdk.propagation.extract(ROOT_CONTEXT, ctx.attributes, CARRIER);
+  const links = linksTo(parent);
+  // Without `root`, Sentry's tracer puts all spans that have no parent into one trace.
+  const options = { kind: SpanKind.CONSUMER, attributes: ofAttempt(worker, ctx), links, root: !links.length };
+  const span = tracerOf(sdk).startSpan(`process ${worker.topic}`, options, parent);
+  const { traceId } = span.spanContext();
+  return { span, context: parent.setValue(SPAN_KEY, span), traceId: traceId === NO_TRACE ? undefined : traceId };
 }
 
 /** Returns the W3C trace context of the current task. A process without an SDK passes it on unchanged. */
@@ -81,7 +128,8 @@ export function inherited(): Attributes | undefined {
 export function withoutInherited(attributes: Attributes): Attributes {
   const own = currentTask()?.attributes;
   if (!own) return attributes;
-  const fields = [...W3C_FIELDS, ...(registeredSdk()?.propagation.fields() ?? [])];
+  const fields = [...W3C_FIELDS, ...(guard.call(() => registeredSdk()?.propagation.fields()) ?? [])];
+  if (sentry) fields.push(SENTRY_TRACE);
   return Object.fromEntries(
     Object.entries(attributes).filter(([name, value]) => !fields.includes(name) || value !== own[name]),
   );
@@ -100,7 +148,8 @@ function tracerOf(sdk: Sdk) {
 
 function linksTo(context: TraceContext): { context: object }[] {
   const remote = context.getValue(SPAN_KEY) as Span | undefined;
-  return remote ? [{ context: remote.spanContext() }] : [];
+  // Where there is no context, the propagator of Sentry 8 extracts a span without an id.
+  return remote?.spanContext().spanId ? [{ context: remote.spanContext() }] : [];
 }
 
 function fail(span: Span, thrown: unknown): void {
