@@ -29,7 +29,12 @@ OUTPUT_SHOWN = 3_000
 # These wait for leases to expire, so they start first.
 SLOWEST_MODULES = ("soak", "steps", "isolation", "slots", "shutdown")
 # These do nothing but wait, so they run beside the others and take no turn.
-IDLE_SCENARIOS = ("output.an_idle_stream_gets_comments_which_a_reader_skips",)
+IDLE_SCENARIOS = (
+    "lifecycle.a_child_that_hangs_in_its_import_is_reported_and_replaced",
+    "lifecycle.a_child_that_takes_no_task_is_reported_and_replaced",
+    "lifecycle.reload_kills_a_worker_that_ignores_its_signal",
+    "output.an_idle_stream_gets_comments_which_a_reader_skips",
+)
 SCENARIO_LIMIT_S = 3 * PATIENCE_S + 10 * ROUNDS
 RUNS_IN_STALLS = 3
 

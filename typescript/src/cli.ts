@@ -4,6 +4,7 @@
 import { runCheck } from "./check/command.js";
 import { DanubeError } from "./errors.js";
 import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./processes/command.js";
+import { runExitHooks } from "./processes/exit-hooks.js";
 import { exitProcess } from "./processes/exit.js";
 import { currentLaunch, findLauncher, isReloaded } from "./processes/launch.js";
 import { loadWorkers } from "./processes/load.js";
@@ -13,6 +14,8 @@ import { findSignalPipes } from "./processes/signal-pipes.js";
 import { startWatchdog } from "./processes/watchdog.js";
 import { runUntilSignal, SIGNALS } from "./run.js";
 import { VERSION } from "./transport/identity.js";
+import { millis } from "./values/duration.js";
+import { escapeControls } from "./values/escaping.js";
 import { worker, type Worker } from "./worker.js";
 import { Working } from "./workers/group.js";
 
@@ -34,12 +37,12 @@ async function work(command: Command): Promise<void> {
   }
   const logger = loggerOf(command);
   const client = clientOf(command, logger);
-  const pool = command.pool && new Pool(command.pool, launch, workers, logger);
+  const pool = command.pool && new Pool(command.pool, launch, workers, logger, millis(command.grace));
   const working = new Working(client, client.backend, workers, command.grace, pool);
   const watchdog = startWatchdog({ command, launcher, signalPipes }, working, client.backend);
   const running = runUntilSignal(client, working, watchdog);
   for (const signal of SIGNALS) process.off(signal, exitEarly);
-  await running;
+  await running.finally(() => runExitHooks(logger, () => working.hasGrace));
 }
 
 async function main(): Promise<void> {
@@ -55,7 +58,7 @@ try {
   await main();
 } catch (error) {
   if (!(error instanceof UsageError || error instanceof DanubeError)) throw error;
-  console.error(`error: ${error.message}`);
+  console.error(`error: ${escapeControls(error.message)}`);
   process.exitCode = error instanceof UsageError ? 2 : 1;
 }
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.

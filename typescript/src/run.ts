@@ -37,6 +37,7 @@ export async function runUntilSignal(
   working: Working,
   starting: Watchdog | Promise<Watchdog | undefined>,
 ): Promise<void> {
+  const { logger } = client.backend.transport;
   let watchdog: Watchdog | undefined;
   let first: { signal: string; at: number } | undefined;
   const stop = (signal: string) => {
@@ -54,6 +55,6 @@ export async function runUntilSignal(
     watchdog?.onStopped();
     for (const signal of SIGNALS) process.off(signal, stop);
     await client.close();
-    await flushReports();
+    await flushReports(logger);
   }
 }

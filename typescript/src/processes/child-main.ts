@@ -20,6 +20,7 @@ import {
   unpackError,
 } from "./channel.js";
 import { clientOf, type Command, loggerOf, parseCommand } from "./command.js";
+import { runExitHooks } from "./exit-hooks.js";
 import { killGroup, type Launcher } from "./launch.js";
 import { loadWorkers } from "./load.js";
 import { startThread } from "./thread.js";
@@ -97,7 +98,9 @@ function finishCall({ call, value, error }: Message<"return">): void {
 }
 
 async function exit(): Promise<void> {
-  await Promise.allSettled([client.close(), flushReports()]);
+  await Promise.allSettled([client.close(), flushReports(logger)]);
+  // The supervisor limits the time.
+  await runExitHooks(logger, () => true);
   process.exit();
 }
 

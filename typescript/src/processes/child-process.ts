@@ -5,22 +5,24 @@ import { once } from "node:events";
 import type { Duplex } from "node:stream";
 import { asError } from "../errors.js";
 import { after, afterReading, Deferred, onAbort } from "../transport/async.js";
+import type { Logger } from "../transport/transport.js";
 import type { Failure } from "../transport/wire.js";
 import type { Verdict } from "../workers/attempt.js";
 import type { Job } from "../workers/executor.js";
 import { Channel, CHANNEL_DESCRIPTOR, type FromChild, packError, type ToChild, unpackVerdict } from "./channel.js";
 import type { PoolLimits } from "./command.js";
-import { killGroup, type Launch, residentBytes, spawnModule } from "./launch.js";
+import { KILLED_MS, killGroup, type Launch, residentBytes, spawnModule } from "./launch.js";
 
 /** How long an interrupted handler has before its process is killed. */
 const INTERRUPT_MS = 2_000;
-/** How long a child has to send its reports and exit. */
+/** How long a child has to send its reports and exit, even without a grace period. */
 const EXIT_MS = 3_000;
 /** How long a child has to take a task. What an earlier task has left running may block it. */
 const TAKE_MS = 30_000;
 /** How long the last messages of a dead child are awaited, if another process keeps its socket open. */
 const DRAIN_MS = 1_000;
 const MEMORY_CHECK_MS = 200;
+const GRACE_CHECK_MS = 100;
 
 type Message<Type> = Extract<FromChild, { type: Type }>;
 
@@ -47,25 +49,28 @@ export class Subprocess {
   readonly #channel: Channel<ToChild, FromChild>;
   #assignment: Assignment | undefined;
   #hasExited = false;
+  #isKilled = false;
+  #wasInterrupted = false;
   #bytesAtStart = 0;
   #leakedBytes = 0;
   /** Why the supervisor has killed the child, if that decides the task's failure. */
   #killedFor: Failure | undefined;
 
   /** Rejects if the system cannot create the process. */
-  static async start(launch: Launch, limits: PoolLimits): Promise<Subprocess> {
+  static async start(launch: Launch, limits: PoolLimits, logger: Logger): Promise<Subprocess> {
     // The supervisor has the debugger's port.
     const isInspected = [...launch.nodeOptions, launch.env.NODE_OPTIONS].join(" ").includes("--inspect");
     const nodeOptions = isInspected ? [...launch.nodeOptions, "--inspect-port=0"] : launch.nodeOptions;
     const child = spawnModule("child-main.js", { ...launch, nodeOptions }, ["ignore", "inherit", "inherit", "pipe"]);
     if (child.pid === undefined) throw asError((await once(child, "error"))[0]);
-    return new Subprocess(child, child.pid, limits);
+    return new Subprocess(child, child.pid, limits, logger);
   }
 
   private constructor(
     child: ChildProcess,
     readonly pid: number,
     private readonly limits: PoolLimits,
+    private readonly logger: Logger,
   ) {
     const socket = child.stdio[CHANNEL_DESCRIPTOR] as Duplex;
     this.#channel = new Channel(socket, (message) => this.#receive(message));
@@ -82,7 +87,9 @@ export class Subprocess {
   run(job: Job, worker: number): Promise<Ending> {
     const { message } = job.lease;
     const ending = new Deferred<Ending>();
-    const cancelTakeLimit = afterReading(TAKE_MS, () => this.kill());
+    const cancelTakeLimit = afterReading(TAKE_MS, () =>
+      this.#killOverdue(`it has not taken a task within ${TAKE_MS / 1000} s`),
+    );
     this.#assignment = { job, ending, isTaken: false, cancelTakeLimit };
     const error = message.decoded?.error;
     this.#channel.send({ type: "run", worker, message, schemaError: error && packError(error) });
@@ -91,12 +98,18 @@ export class Subprocess {
     return ending.promise;
   }
 
-  /** Lets an idle child exit. */
-  async retire(): Promise<void> {
+  /** Lets an idle child exit. It may take longer while `hasGrace` holds, unless a handler may still be running in it. */
+  async retire(hasGrace: () => boolean = () => false): Promise<void> {
     this.isUsable = false;
     this.#channel.send({ type: "exit" });
-    this.#ended.onEnd(after(EXIT_MS, () => this.kill()));
+    const check = () => {
+      if (this.#wasInterrupted) this.#killOverdue("it has not exited after its task was interrupted");
+      else if (hasGrace()) cancelCheck = after(GRACE_CHECK_MS, check);
+      else this.#killOverdue("its exit hooks have not finished; to allow more time, raise --grace");
+    };
+    let cancelCheck = after(EXIT_MS, check);
     await this.ended;
+    cancelCheck();
   }
 
   /** Tells the running workflow that the grace period has begun. */
@@ -108,12 +121,29 @@ export class Subprocess {
     this.isUsable = false;
     // The id may belong to another process by now.
     if (!this.#hasExited) killGroup(this.pid);
+    if (!this.#isKilled) this.#ended.onEnd(afterReading(KILLED_MS, () => this.#abandon()));
+    this.#isKilled = true;
+  }
+
+  #killOverdue(cause: string): void {
+    if (!this.#isKilled) this.logger.warn(`killing child process ${this.pid}, because ${cause}`);
+    this.kill();
+  }
+
+  /** Frees the slot. With a SIGKILL pending, the process runs no more code of its task. */
+  #abandon(): void {
+    if (this.#hasExited) return;
+    this.logger.error(
+      `child process ${this.pid} still exists ${KILLED_MS / 1000} s after it was killed; continuing without it`,
+    );
+    this.#end("was killed by SIGKILL");
   }
 
   #interrupt(reason: Error, ending: Deferred<Ending>): void {
     this.isUsable = false;
+    this.#wasInterrupted = true;
     this.#channel.send({ type: "abort", reason: packError(reason) });
-    ending.onEnd(after(INTERRUPT_MS, () => this.kill()));
+    ending.onEnd(after(INTERRUPT_MS, () => this.#killOverdue("its handler has not ended after an interruption")));
   }
 
   #receive(message: FromChild): void {
@@ -153,6 +183,7 @@ export class Subprocess {
     if (done.wasInterrupted || this.tasksTaken >= tasksPerChild || done.residentBytes > bytesPerChild) {
       this.isUsable = false;
     }
+    this.#wasInterrupted ||= done.wasInterrupted;
     this.#leakedBytes = Math.max(0, done.residentBytes - this.#bytesAtStart);
     this.#assignment = undefined;
     ending.resolve({ type: "done", verdict: done.verdict && unpackVerdict(done.verdict) });

@@ -6,6 +6,7 @@ import { Client } from "../client.js";
 import { asError } from "../errors.js";
 import type { Logger } from "../transport/transport.js";
 import { millis } from "../values/duration.js";
+import { escapeControls } from "../values/escaping.js";
 import { checkWhole } from "../values/options.js";
 
 export const HELP = `Usage: danube-tasks worker [OPTIONS] FILE...
@@ -23,7 +24,7 @@ Runs the workers that the modules export. FILE may lack its extension, or name a
       --max-memory-per-child SIZE
                          replace a child process above this resident memory, such as 512MiB;
                          on Linux, also stop its task
-      --grace DURATION   how long a shutdown waits for running tasks (default: 10s)
+      --grace DURATION   how long a shutdown waits for running tasks and beforeExit listeners (default: 10s)
       --bigints          read a JSON integer that a number would round as a bigint
       --reload           restart when a source file changes, for development
   -l, --log-level LEVEL  info (default), warning or error
@@ -134,7 +135,7 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
 export function loggerOf(command: Pick<Command, "logLevel">, write = (line: string) => console.error(line)): Logger {
   const at = (level: string) => (message: string) => {
     if (LEVELS.indexOf(level) >= command.logLevel)
-      write(`${new Date().toISOString()} ${level.toUpperCase()} ${message}`);
+      write(`${new Date().toISOString()} ${level.toUpperCase()} ${escapeControls(message)}`);
   };
   return { info: at("info"), warn: at("warning"), error: at("error") };
 }

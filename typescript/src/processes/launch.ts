@@ -7,6 +7,9 @@ import { type ChildProcess, spawn, type StdioOptions } from "node:child_process"
 /** Windows has no process groups. Node.js ends its children there when it exits, unless they are detached. */
 export const HAS_GROUPS = process.platform !== "win32";
 
+/** How long a killed process has to disappear. A system call that hangs, as on a lost mount, keeps it. */
+export const KILLED_MS = 10_000;
+
 /** Whether the process of `--reload` has started this one. What a handler starts must not inherit the variable. */
 export const isReloaded = process.env.DANUBE_TASKS_RELOADED !== undefined;
 delete process.env.DANUBE_TASKS_RELOADED;

@@ -12,10 +12,14 @@ import type { Executor, Job } from "../workers/executor.js";
 import { describeWorkers } from "./channel.js";
 import { type Ending, exceedsMemory, Subprocess } from "./child-process.js";
 import type { PoolLimits } from "./command.js";
+import { endsWithin } from "./deadline.js";
 import type { Launch } from "./launch.js";
 
 const FIRST_BACKOFF_MS = 250;
 const BACKOFF_MS_MAX = 10_000;
+/** A child has this long to import the modules, or this many times as long as the supervisor took. */
+const START_MS = 30_000;
+const START_FACTOR = 5;
 /** If this many children die before they take a task, the task itself is the likely cause. */
 const HANDOVERS_MAX = 5;
 /** For this long after their start, tasks wait for each other, so that they share a settlement and the next pull. */
@@ -25,6 +29,11 @@ interface Entry {
   job: Job;
   verdict: Deferred<Verdict | undefined>;
   handovers: number;
+}
+
+interface Slot {
+  /** How long its last child took to start, or to fail. */
+  startMs: number;
 }
 
 export class Pool implements Executor {
@@ -37,6 +46,8 @@ export class Pool implements Executor {
   readonly #slots: Promise<void>[];
   readonly #running = new Set<{ startedAt: number }>();
   readonly #taskEnded = new Condition();
+  readonly #startLimitMs = Math.max(START_MS, START_FACTOR * performance.now());
+  #hasGrace = () => true;
   #readyChildren = 0;
   #onIdle: ((count: number) => void) | undefined;
 
@@ -45,6 +56,7 @@ export class Pool implements Executor {
     private readonly launch: Launch,
     private readonly workers: readonly Worker[],
     private readonly logger: Logger,
+    private readonly graceMs: number,
   ) {
     this.size = limits.processes;
     this.#slots = Array.from({ length: this.size }, () => this.#keepSlot());
@@ -65,7 +77,8 @@ export class Pool implements Executor {
     return entry.verdict.promise;
   }
 
-  stop(): void {
+  stop(hasGrace: () => boolean): void {
+    this.#hasGrace = hasGrace;
     this.#stopping.abort();
     for (const next of this.#idle) next.resolve(undefined);
     for (const { job } of this.#waiting) job.lease.release();
@@ -88,17 +101,29 @@ export class Pool implements Executor {
 
   /** Runs one child after another. It waits longer after each one that ends without having taken a task. */
   async #keepSlot(): Promise<void> {
+    const slot: Slot = { startMs: 0 };
     for (let failures = 0; !this.#isStopped;) {
-      const child = await this.#startChild().catch((error: unknown) => this.#failToStart(asError(error)));
+      const child = await this.#startChild(slot).catch((error: unknown) => this.#failToStart(asError(error)));
       if (child) await this.#serve(child);
       if (child?.tasksTaken) failures = 0;
       else await sleep(Math.min(BACKOFF_MS_MAX, FIRST_BACKOFF_MS * 2 ** failures++), this.#stopping.signal);
     }
   }
 
-  async #startChild(): Promise<Subprocess> {
-    const child = await Subprocess.start(this.launch, this.limits);
-    const ready = await child.ready.finally(onAbort(this.#stopping.signal, () => child.kill()));
+  async #startChild(slot: Slot): Promise<Subprocess> {
+    const child = await Subprocess.start(this.launch, this.limits, this.logger);
+    const startedAt = performance.now();
+    // An import that is only slow thus gets enough time in the end.
+    const limitMs = Math.max(this.#startLimitMs, 2 * slot.startMs);
+    const starting = child.ready.finally(onAbort(this.#stopping.signal, () => child.kill()));
+    const isInTime = await endsWithin(starting, limitMs);
+    slot.startMs = performance.now() - startedAt;
+    if (!isInTime) {
+      child.kill();
+      await child.ended;
+      throw new Error(`process ${child.pid} has not imported the modules within ${Math.round(limitMs / 1000)} s`);
+    }
+    const ready = await starting;
     if (!ready) throw new Error(`it ${await child.ended}`);
     const hasSameWorkers = ready.workers === describeWorkers(this.workers);
     if (hasSameWorkers && ready.residentBytes <= this.limits.bytesPerChild) return child;
@@ -128,7 +153,8 @@ export class Pool implements Executor {
       if (entry) await this.#runIn(child, entry);
     }
     this.#readyChildren--;
-    await child.retire();
+    const graceEndsAt = performance.now() + this.graceMs;
+    await child.retire(() => this.#hasGrace() && performance.now() < graceEndsAt);
   }
 
   /** Takes the task that has waited longest, or else offers a slot to the workers. */

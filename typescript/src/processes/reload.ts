@@ -5,8 +5,10 @@ import type { ChildProcess } from "node:child_process";
 import { dirname, join, resolve } from "node:path";
 import { SIGNALS } from "../run.js";
 import { sleep } from "../transport/async.js";
+import { millis } from "../values/duration.js";
 import { type Command, loggerOf } from "./command.js";
-import { currentLaunch, findLauncher, HAS_GROUPS, hasEnded, spawnModule } from "./launch.js";
+import { endsWithin } from "./deadline.js";
+import { currentLaunch, findLauncher, HAS_GROUPS, hasEnded, KILLED_MS, killGroup, spawnModule } from "./launch.js";
 import { parseTarget } from "./load.js";
 
 const SOURCE = /\.([cm]?[jt]s|[jt]sx)$/;
@@ -16,6 +18,8 @@ const POLL_MS = 300;
 /** In a large tree, polling takes at most one part in this many of the time. */
 const IDLE_FACTOR = 20;
 const ENTRIES_MAX = 50_000;
+/** How long after its grace period a worker is killed. It has no watchdog while it imports the modules. */
+const OVERRUN_MS = 15_000;
 
 /** The size and modification time of each source file. */
 type Snapshot = Map<string, string>;
@@ -56,7 +60,11 @@ export async function runAndReload(command: Command): Promise<void> {
       logger.info(`restarting, because ${changed} has changed`);
       started.kill("SIGTERM");
     }
-    await ended;
+    if (await endsWithin(ended, millis(command.grace) + OVERRUN_MS)) continue;
+    logger.warn("killing the worker, which has not exited in time; to allow more time, raise --grace");
+    if (started.pid !== undefined) killGroup(started.pid);
+    await endsWithin(ended, KILLED_MS);
+    if (isStopping()) process.exitCode = 1;
   }
 }
 

@@ -2,11 +2,11 @@
 
 import type { Context } from "../context.js";
 import { endCurrentTask, logFields, runAsTask } from "../current.js";
-import { registeredSdk } from "../messaging/opentelemetry.js";
+import { flushLogs, flushMetrics, flushSpans, registeredSdk } from "../messaging/opentelemetry.js";
 import { inProcessSpan } from "../messaging/tracing.js";
 import { handlerMiddleware } from "../middleware.js";
 import { sentry } from "../sentry.js";
-import { afterReading } from "../transport/async.js";
+import { afterReading, Deferred } from "../transport/async.js";
 import type { Logger } from "../transport/transport.js";
 import type { Failure } from "../transport/wire.js";
 import type { Worker } from "../worker.js";
@@ -20,7 +20,7 @@ export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
   ctx.workflow = worker.policy;
   const inMiddleware = () => handlerMiddleware.run(ctx, () => ctx.leavable(() => worker(ctx)));
   const handle = () => ctx.drive(worker.subscription, handlerMiddleware.isEmpty ? () => worker(ctx) : inMiddleware);
-  const inScope = () => (sentry ? sentry.inScope(ctx, handle) : handle());
+  const inScope = (traceId?: string) => (sentry ? sentry.inScope(ctx, handle, traceId) : handle());
   return runAsTask(ctx, async () => {
     const sdk = registeredSdk();
     try {
@@ -42,7 +42,7 @@ export function reportFailure(logger: Logger, ctx: Context, failure: Failure, th
   try {
     runAsTask(ctx, () => (reporter ? reporter.inScope(ctx, report) : log()));
   } catch {
-    // A logger or an SDK that throws must not keep the attempt from ending.
+    // A logger that throws must not keep the attempt from ending.
   }
 }
 
@@ -55,17 +55,14 @@ function logFailure(logger: Logger, ctx: Context, failure: Failure): void {
   logger[level](`task ${ctx.id} failed at attempt ${ctx.attempt}${suffix}: ${reason}${frames}`, logFields(ctx));
 }
 
-/** Waits a few seconds at most, until reports and spans are sent. Call it before the process exits. */
-export function flushReports(): Promise<void> {
-  const flushes = [
-    async () => sentry?.sdk.flush(FLUSH_MS),
-    async () => registeredSdk()?.trace.getDelegate?.().forceFlush?.(),
-  ];
-  return new Promise((resolve) => {
-    const cancelTimer = afterReading(FLUSH_MS, resolve);
-    void Promise.allSettled(flushes.map((flush) => flush())).then(() => {
-      cancelTimer();
-      resolve();
-    });
-  });
+/** Waits a few seconds at most, until reports, spans, metrics and logs are sent. Call it before the process exits. */
+export async function flushReports(logger: Logger): Promise<void> {
+  const flushEvents = async () => sentry?.sdk.flush(FLUSH_MS);
+  const isInTime = new Deferred<boolean>();
+  isInTime.onEnd(afterReading(FLUSH_MS, () => isInTime.resolve(false)));
+  void Promise.allSettled([flushEvents(), flushSpans(), flushMetrics(), flushLogs()]).then(() =>
+    isInTime.resolve(true),
+  );
+  if (await isInTime.promise) return;
+  logger.warn(`telemetry was not sent within ${FLUSH_MS / 1000} s; to wait longer, flush it in a beforeExit listener`);
 }

@@ -21,8 +21,8 @@ export interface Executor {
   onIdle(listener: (count: number) => void): void;
   /** Resolves when the handler has ended for certain, to nothing if the job's signal was aborted. */
   run(job: Job): Promise<Verdict | undefined>;
-  /** Starts no more jobs, and returns those that wait to their queue. */
-  stop(): void;
+  /** Starts no more jobs, and returns those that wait to their queue. Exit hooks may run while `hasGrace` holds. */
+  stop(hasGrace: () => boolean): void;
   /** Resolves when the processes have ended. */
   close(): Promise<void>;
 }

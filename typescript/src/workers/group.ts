@@ -25,6 +25,7 @@ export class Working implements AsyncDisposable {
   readonly #graceMs: number;
   readonly #executor: Executor | undefined;
   #closing: Promise<void> | undefined;
+  #graceEndsAt = Infinity;
   #error: Error | undefined;
 
   /** @internal */
@@ -62,6 +63,11 @@ export class Working implements AsyncDisposable {
     return this.#graceMs;
   }
 
+  /** @internal Whether the grace period has not ended yet. */
+  get hasGrace(): boolean {
+    return performance.now() < this.#graceEndsAt;
+  }
+
   /** @internal */
   get sources(): Source[] {
     return this.#runners.map(({ source }) => source);
@@ -74,6 +80,7 @@ export class Working implements AsyncDisposable {
 
   /** Closes without a grace period, or ends the one that has begun. */
   interrupt(): Promise<void> {
+    this.#graceEndsAt = 0;
     for (const runner of this.#runners) runner.interrupt();
     return this.close();
   }
@@ -88,8 +95,9 @@ export class Working implements AsyncDisposable {
 
   async #close(): Promise<void> {
     this.#backend.transport.logger.info(`shutting down: running tasks have ${this.#graceMs / 1000} s to finish`);
+    this.#graceEndsAt = Math.min(this.#graceEndsAt, performance.now() + this.#graceMs);
     const closing = this.#runners.map((runner) => runner.close(this.#graceMs));
-    this.#executor?.stop();
+    this.#executor?.stop(() => this.hasGrace);
     await Promise.all(closing);
     await this.#executor?.close();
     this.#backend.consumers.delete(this);

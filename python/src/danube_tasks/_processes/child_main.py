@@ -68,7 +68,7 @@ class ChildProgram:
         else:
             self._serve_with_event_loop()
         flush_reports()
-        exit_soon(0)
+        exit_soon(0, is_supervised=True)
 
     def _serve_with_event_loop(self) -> None:
         """Keeps one loop running between tasks, for connection pools and background tasks. A `def` handler runs outside of it."""
@@ -79,7 +79,7 @@ class ChildProgram:
             while start := runner.run(self._serve_coroutines()):
                 self._run_blocking(start)
             # Closing the loop waits for the handlers' background tasks and threads.
-            exit_unless(loop.is_closed, 0)
+            exit_unless(loop.is_closed, 0, is_supervised=True)
 
     async def _serve_coroutines(self) -> Start | None:
         """Returns the first task that is for a `def` handler."""

@@ -2,8 +2,10 @@
 
 import asyncio
 import os
+import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,14 +17,16 @@ from .._workers.call import report_failure
 from .._workers.executor import CLEANUP_S, Job
 from .._workers.outcome import Failure, Outcome
 from .channel import Answer, Call, Channel, Ended, Interrupt, Ready, ShuttingDown, Start
-from .launch import Launcher, Reaper, describe_exit, kill_group
+from .launch import KILLED_S, Launcher, Reaper, describe_exit, kill_group
 from .memory import format_size, resident_of
 from .remote_lease import perform, snapshot
 
 # Tells the program that it is a child, and names the descriptors of its two sockets.
 CHILD_VARIABLE = "DANUBE_TASKS_CHILD"
-# How long an idle child has to flush its reports and exit, in seconds.
+# How long an idle child has to flush its reports and exit, in seconds, even without a grace period.
 RETIRE_S = 5.0
+# How long a child has to take a task. What an earlier task has left running may block it.
+_TAKE_S = 30.0
 _MEMORY_POLL_S = 0.1
 
 
@@ -30,6 +34,7 @@ _MEMORY_POLL_S = 0.1
 class ChildLimits:
     tasks: int | None = None
     memory: int | None = None
+    grace_s: float = 0.0
 
 
 class JobOwner(Protocol):
@@ -44,6 +49,7 @@ class JobOwner(Protocol):
 class _Assignment:
     job: Job
     owner: JobOwner
+    sent_at: float
 
 
 class Child:
@@ -53,20 +59,27 @@ class Child:
         self._workers, self._limits, self._on_change = workers, limits, on_change
         self.is_idle = self.was_ready = False
         self.tasks_taken = 0
+        # How long it took to become ready, or its time limit if it has exceeded that.
+        self.start_s: float | None = None
+        self._created_at = time.monotonic()
+        self._abandoned: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._assignment: _Assignment | None = None
         self._is_stopping = self._has_exited = False
         # Why the supervisor has killed it.
         self._start_error: str | None = None
         self._failure: Failure | None = None
         self._resident_at_ready = self._resident_before_job = 0
-        self._kill_timer: asyncio.TimerHandle | None = None
+        # The deadline of its start, of its exit or of its disappearance after a kill.
+        self._deadline: asyncio.TimerHandle | None = None
+        self._is_killed = False
+        self._take_timer: asyncio.TimerHandle | None = None
         self._memory_timer: asyncio.TimerHandle | None = None
 
     @property
     def is_slot(self) -> bool:
         return self.is_idle or self._assignment is not None
 
-    async def run(self, launcher: Launcher, reaper: Reaper) -> str | None:
+    async def run(self, launcher: Launcher, reaper: Reaper, start_limit_s: float) -> str | None:
         """Starts the process, and waits until it and its group are gone. Returns what went wrong outside of a job."""
         sockets: list[socket.socket] = []
         channels: list[Channel] = []
@@ -83,7 +96,8 @@ class Child:
             self._process = launcher.start(variables, pass_fds=theirs, stdin=subprocess.DEVNULL)
             try:
                 reaper.add(self._process.pid)
-                code = await in_thread(self._wait)
+                self._set_deadline(start_limit_s, lambda: self._end_slow_start(start_limit_s))
+                code = await self._exit_code()
             finally:
                 self.kill()
                 self._has_exited = True
@@ -93,7 +107,7 @@ class Child:
             return str(error)
         finally:
             self._has_exited = True
-            for timer in filter(None, (self._kill_timer, self._memory_timer)):
+            for timer in filter(None, (self._deadline, self._take_timer, self._memory_timer)):
                 timer.cancel()
             for channel in channels:
                 channel.close()
@@ -104,9 +118,11 @@ class Child:
     def start(self, worker: str, job: Job, owner: JobOwner) -> None:
         self.is_idle = False
         self.tasks_taken += 1
-        self._assignment = _Assignment(job, owner)
+        self._assignment = _Assignment(job, owner, time.monotonic())
         lease = snapshot(job.ctx._lease)
         self._tasks.send(Start(self.tasks_taken, worker, job.is_request, job.store_result, job.ctx.is_last_attempt, lease))
+        if not self._take_timer:
+            self._watch_taking(_TAKE_S)
         if self._limits.memory and not self._memory_timer:
             self._watch_memory()
 
@@ -118,23 +134,77 @@ class Child:
         """Stops the job if this child has it. Even a handler that ends may leave threads or processes, so the child exits too."""
         if self._assignment and self._assignment.job is job and not self._is_stopping:
             self._control.send(Interrupt(self.tasks_taken, job.ctx._has_timed_out))
-            self._stop_within(CLEANUP_S)
+            self._stop_within(CLEANUP_S, self._end_slow_cleanup)
 
     def retire(self) -> None:
         if not self._is_stopping and not self._has_exited:
-            self._stop_within(RETIRE_S if self.was_ready else 0)
+            if self.was_ready:
+                self._stop_within(max(RETIRE_S, self._limits.grace_s), self.end_slow_exit)
+            else:
+                self._stop_within(0, self.kill)
             self._on_change()
 
     def kill(self) -> None:
         if not self._has_exited:
             kill_group(self._process.pid)
+            self._set_deadline(KILLED_S, self._abandon)
+            self._is_killed = True
 
-    def _stop_within(self, limit_s: float) -> None:
+    def end_slow_exit(self) -> None:
+        self._kill_overdue("its atexit functions have not finished; to allow more time, raise --grace")
+
+    def _end_slow_cleanup(self) -> None:
+        self._kill_overdue(f"it has not exited within {CLEANUP_S:g} s after its task was interrupted")
+
+    def _kill_overdue(self, cause: str) -> None:
+        if not self._is_killed and not self._has_exited:
+            log.warning("killing child process %d, because %s", self._process.pid, cause)
+            self.kill()
+
+    def _end_slow_start(self, limit_s: float) -> None:
+        self.start_s = limit_s
+        self._start_error = f"process {self._process.pid} has not imported the modules within {limit_s:.0f} s"
+        self.kill()
+
+    def _abandon(self) -> None:
+        """Frees the slot. With a SIGKILL pending, the process runs no more code of its task."""
+        log.error("child process %d still exists %g s after it was killed; continuing without it", self._process.pid, KILLED_S)
+        self._abandoned.set_result(-signal.SIGKILL)
+
+    def _set_deadline(self, limit_s: float, on_expiry: Callable[[], None]) -> None:
+        if self._is_killed:
+            return
+        if self._deadline:
+            self._deadline.cancel()
+        self._deadline = asyncio.get_running_loop().call_later(limit_s, on_expiry)
+
+    def _watch_taking(self, delay_s: float) -> None:
+        """Checks whichever task the child has by then, so that a series of short ones needs no timer for each."""
+        self._take_timer = asyncio.get_running_loop().call_later(delay_s, self._check_taken)
+
+    def _check_taken(self) -> None:
+        self._take_timer = None
+        if not self._assignment or self._has_read_task():
+            return
+        if (left_s := self._assignment.sent_at + _TAKE_S - time.monotonic()) > 0:
+            return self._watch_taking(left_s)
+        self._start_error = f"process {self._process.pid} was killed, because it has not taken a task within {_TAKE_S:g} s"
+        self.kill()
+
+    def _stop_within(self, limit_s: float, on_expiry: Callable[[], None]) -> None:
         self._is_stopping, self.is_idle = True, False
         # A busy child gets the end of the stream after its outcome, because a readable socket would keep its event loop spinning.
         if not self._assignment:
             self._tasks.end_stream()
-        self._kill_timer = asyncio.get_running_loop().call_later(limit_s, self.kill)
+        self._set_deadline(limit_s, on_expiry)
+
+    async def _exit_code(self) -> int:
+        waiting = asyncio.ensure_future(in_thread(self._wait))
+        try:
+            ended, _ = await asyncio.wait([waiting, self._abandoned], return_when=asyncio.FIRST_COMPLETED)
+            return ended.pop().result()
+        finally:
+            waiting.cancel()
 
     def _wait(self) -> int:
         code = self._process.wait()
@@ -165,6 +235,9 @@ class Child:
             self._start_error = f"it uses {format_size(ready.resident)} before its first task; raise --max-memory-per-child"
         if self._start_error:
             return self.kill()
+        if self._deadline:
+            self._deadline.cancel()
+        self.start_s = time.monotonic() - self._created_at
         self.was_ready, self.is_idle = True, not self._has_exited
         self._resident_at_ready = ready.resident
         self._on_change()

@@ -75,7 +75,7 @@ def add_worker_options(parser: argparse.ArgumentParser) -> None:
     add("--max-tasks-per-child", type=_positive, metavar="N", help="replace a child process after N tasks")
     add("--max-memory-per-child", type=_size, metavar="SIZE", help="limit a child's resident memory, such as 512MiB")
     add("--reload", action="store_true", help="restart when a source file changes, for development")
-    add("--grace", default="10s", metavar="DURATION", help="how long a shutdown waits for running tasks (default: 10s)")
+    add("--grace", default="10s", metavar="DURATION", help="how long a shutdown waits for tasks and atexit (default: 10s)")
 
 
 @contextmanager
@@ -108,7 +108,7 @@ def _work(application: Application, options: argparse.Namespace, launcher: Launc
             override = partial(dataclasses.replace, concurrency=options.concurrency, _declares_concurrency=True)
             workers = {name: override(worker) for name, worker in workers.items()}
     client = application.client()
-    limits = ChildLimits(options.max_tasks_per_child, options.max_memory_per_child)
+    limits = ChildLimits(options.max_tasks_per_child, options.max_memory_per_child, grace_s)
     pool = Pool(options.processes, limits, launcher, workers) if options.processes else None
     with as_usage_error():
         outbox = application.outbox()

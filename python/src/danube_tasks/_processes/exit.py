@@ -15,24 +15,34 @@ from .._workers.call import flush_reports
 EXIT_S = 2.0
 # The time passes in steps, so that a pause of the whole process uses up only one.
 _STEPS = 20
+_REPORT_STEPS = 10
+_GRACE_REMEDY = "; to allow more time, raise --grace, or `grace` of `run`"
 
 
 def exit_unless(
     is_done: Callable[[], bool],
     code: int,
-    has_grace: Callable[[], bool] = lambda: False,
+    has_grace: Callable[[], bool] | None = None,
     after: Callable[[], object] = lambda: None,
+    *,
+    is_supervised: bool = False,
 ) -> None:
-    """Ends the process unless `is_done` becomes true in time. The time starts when `after` has returned and the grace is over."""
+    """Ends the process unless `is_done` becomes true in time. The time starts when `after` has returned and the grace is over.
+
+    With `is_supervised`, another process limits the time of the `atexit` functions.
+    """
     has_decided, is_forced, runs_atexit = threading.Event(), threading.Event(), threading.Event()
+    remedy = _GRACE_REMEDY if has_grace else ""
+    atexit_remedy = remedy
 
     def exit_now() -> None:
         # The interpreter sets this name when the program ends with an exception.
         os._exit(1 if hasattr(sys, "last_value") else code)
 
     def watch() -> None:
+        nonlocal atexit_remedy
         after()
-        while has_grace() and not is_done():
+        while has_grace and has_grace() and not is_done():
             time.sleep(EXIT_S / _STEPS)
         for _ in range(_STEPS):
             if is_done():
@@ -42,32 +52,51 @@ def exit_unless(
         is_forced.set()
         has_decided.set()
         if not runs_atexit.is_set():
-            log.warning("exiting without waiting for the handlers and threads that are still running")
+            atexit_remedy = ", because handlers or threads have used up their time" + remedy
+            log.warning("exiting without waiting for the handlers and threads that are still running%s", remedy)
             flush_reports()
             atexit._run_exitfuncs()
-            with suppress(Exception):
-                sys.stdout.flush()
-                sys.stderr.flush()
+            _flush_streams()
+            exit_now()
+
+    def is_overdue(steps: int) -> bool:
+        has_decided.wait()
+        if not is_forced.is_set():
+            return False
+        for _ in range(steps):
+            time.sleep(EXIT_S / _STEPS)
+        return True
+
+    def cut_off_atexit() -> None:
+        if is_overdue(_STEPS):
+            # Not through the log, whose handlers may be closed by now, or be the ones that hang.
+            with suppress(OSError):
+                os.write(2, f"danube-tasks: exiting before the atexit functions have finished{atexit_remedy}\n".encode())
+            _flush_streams()
             exit_now()
 
     def back_up() -> None:
-        has_decided.wait()
-        if is_forced.is_set():
-            for _ in range(_STEPS):
-                time.sleep(EXIT_S / _STEPS)
+        # A full pipe blocks the report.
+        if is_overdue(_STEPS + _REPORT_STEPS):
             exit_now()
 
     atexit.register(runs_atexit.set)
-    # Both start now, because an interpreter that is exiting may refuse new threads.
-    for function in (watch, back_up):
+    # All start now, because an interpreter that is exiting may refuse new threads.
+    for function in [watch] if is_supervised else [watch, cut_off_atexit, back_up]:
         threading.Thread(target=function, name="danube-exit", daemon=True).start()
 
 
-def exit_soon(code: int, has_grace: Callable[[], bool] = lambda: False) -> None:
+def _flush_streams() -> None:
+    with suppress(Exception):
+        sys.stdout.flush()
+        sys.stderr.flush()
+
+
+def exit_soon(code: int, has_grace: Callable[[], bool] | None = None, *, is_supervised: bool = False) -> None:
     """Limits the time that the interpreter's exit may take, whenever it begins."""
     is_exiting = threading.Event()
     _before_joining_threads(is_exiting.set)
-    exit_unless(lambda: False, code, has_grace, after=is_exiting.wait)
+    exit_unless(lambda: False, code, has_grace, after=is_exiting.wait, is_supervised=is_supervised)
 
 
 def exit_despite(threads: set[threading.Thread], code: int, has_grace: Callable[[], bool]) -> None:

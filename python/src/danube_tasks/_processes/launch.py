@@ -8,6 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 from .._transport.fork import private_files
+from .._transport.io import log
+
+# How long a killed process has to disappear, in seconds. A system call that hangs, as on a lost mount, keeps it.
+KILLED_S = 10.0
+_KILLED_REAPER_S = 1.0
 
 # The last line of its input lists the process groups to kill when the input ends.
 _REAPER = """# danube-tasks reaper
@@ -47,10 +52,7 @@ class Reaper:
 
     def add(self, group: int) -> None:
         if self._process is None or self._process.poll() is not None:
-            self.close()
-            command = [sys.executable, "-I", "-S", "-c", _REAPER]
-            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)
-            private_files.add(self._process.stdin)
+            self._restart()
         self._groups.add(group)
         self._send()
 
@@ -63,13 +65,25 @@ class Reaper:
         if process := self._process:
             self._process = None
             private_files.discard(process.stdin)
-            with process:
-                process.kill()
+            process.kill()
+            with suppress(subprocess.TimeoutExpired):
+                process.communicate(timeout=_KILLED_REAPER_S)
+
+    def _restart(self) -> None:
+        self.close()
+        command = [sys.executable, "-I", "-S", "-c", _REAPER]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)
+        assert self._process.stdin
+        os.set_blocking(self._process.stdin.fileno(), False)
+        private_files.add(self._process.stdin)
 
     def _send(self) -> None:
-        if self._process and self._process.stdin:
-            with suppress(OSError):
-                self._process.stdin.write(" ".join(map(str, self._groups)).encode() + b"\n")
+        line = " ".join(map(str, self._groups)).encode() + b"\n"
+        with suppress(OSError):
+            if self._process and self._process.stdin and self._process.stdin.write(line) != len(line):
+                log.warning("replacing the reaper process %d, which does not read its input", self._process.pid)
+                self._restart()
+                self._process.stdin.write(line)
 
 
 def kill_group(leader: int) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from .._transport.io import log, spawn
@@ -16,6 +16,11 @@ from .launch import Launcher, Reaper
 # The delays before a child that has failed outside of a task is replaced, in seconds.
 _FIRST_BACKOFF_S = 0.1
 _LAST_BACKOFF_S = 10.0
+# A child has this many seconds to import the modules, or this many times as long as the supervisor took.
+_START_S = 30.0
+_START_FACTOR = 5
+_IMPORTED_AT = time.monotonic()
+_POLL_S = 0.1
 
 
 class Pool:
@@ -24,6 +29,7 @@ class Pool:
     def __init__(self, size: int, limits: ChildLimits, launcher: Launcher, workers: Mapping[str, Worker]) -> None:
         self.size, self._limits, self._launcher = size, limits, launcher
         self._names = {id(worker): name for name, worker in workers.items()}
+        self._start_limit_s = max(_START_S, _START_FACTOR * (time.monotonic() - _IMPORTED_AT))
         self._reaper = Reaper()
         self._children: list[Child] = []
         self._keepers: list[asyncio.Task[None]] = []
@@ -53,10 +59,15 @@ class Pool:
         for child in self._children:
             child.retire()
 
-    async def close(self, kill_s: float) -> None:
-        """Waits for the stopped children, each of which is killed when its time is over."""
+    async def close(self, kill_s: float, has_grace: Callable[[], bool]) -> None:
+        """Waits for the stopped children, which may use the rest of the grace period, and then kills them."""
         if self._keepers:
-            await asyncio.wait(self._keepers, timeout=RETIRE_S + kill_s)
+            await asyncio.wait(self._keepers, timeout=RETIRE_S)
+            while self._children and has_grace():
+                await asyncio.wait(self._keepers, timeout=_POLL_S)
+            for child in self._children:
+                child.end_slow_exit()
+            await asyncio.wait(self._keepers, timeout=kill_s)
         self._reaper.close()
 
     def _count_slots(self) -> None:
@@ -67,13 +78,17 @@ class Pool:
 
     async def _keep_slot(self) -> None:
         backoff_s = _FIRST_BACKOFF_S
+        start_limit_s = self._start_limit_s
         while not self._is_stopped.is_set():
             child, began = Child(list(self._names.values()), self._limits, self._count_slots), time.monotonic()
             self._children.append(child)
             try:
-                problem = await child.run(self._launcher, self._reaper)
+                problem = await child.run(self._launcher, self._reaper, start_limit_s)
             finally:
                 self._children.remove(child)
+            if child.start_s is not None:
+                # An import that is only slow thus gets enough time in the end.
+                start_limit_s = max(self._start_limit_s, 2 * child.start_s)
             if child.tasks_taken or (child.was_ready and time.monotonic() - began > _LAST_BACKOFF_S):
                 backoff_s = _FIRST_BACKOFF_S
             if problem and not self._is_stopped.is_set():

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from .._transport.io import log
-from .launch import Launcher, describe_exit, kill_group
+from .launch import KILLED_S, Launcher, describe_exit, kill_group
 
 # Tells the program that it is the subprocess, and holds the id of the watching process.
 RELOADED_VARIABLE = "DANUBE_TASKS_RELOADED"
@@ -109,8 +109,10 @@ class Reloader:
             # A worker that is still importing its modules has no signal handler yet.
             return max(0, worker.wait(self._grace_s + _OVERRUN_S))
         except subprocess.TimeoutExpired:
+            log.warning("killing the worker, which has not exited in time; to allow more time, raise --grace")
             kill_group(worker.pid)
-            worker.wait()
+            with suppress(subprocess.TimeoutExpired):
+                worker.wait(KILLED_S)
             return 1
         finally:
             self._stopping_worker = None

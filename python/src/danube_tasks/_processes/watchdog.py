@@ -16,6 +16,7 @@ from .watchdog_main import GRACE_OVER, STOPPING
 
 # The real-time signal that ends the first process of a container, counted from SIGRTMIN. Libraries take those at either end.
 _SPARE_SIGNAL = 9
+_START_S = 30.0
 
 
 class Watchdog:
@@ -38,7 +39,7 @@ class Watchdog:
         try:
             with theirs:
                 self._launch([theirs, wakeup], [os.getpid(), _fatal_signal(), self._grace_s, *map(int, numbers)])
-        except (OSError, subprocess.CalledProcessError) as error:
+        except (OSError, subprocess.SubprocessError) as error:
             log.warning("native code that holds the GIL can delay a shutdown, because the watchdog has not started: %s", error)
         finally:
             io_thread().post(io_thread().loop.add_reader, ours, self._read, ours)
@@ -75,7 +76,9 @@ class Watchdog:
         else:
             descriptors = [each.fileno() for each in sockets]
             lines = "\n".join(map(str, descriptors)).encode()
-            subprocess.run(command, input=lines, stdout=null, pass_fds=descriptors, start_new_session=True, check=True)
+            subprocess.run(
+                command, input=lines, stdout=null, pass_fds=descriptors, start_new_session=True, check=True, timeout=_START_S
+            )
 
     def _read(self, control: socket.socket) -> None:
         try:

@@ -5,6 +5,7 @@ Only a caller whose process goes on then waits for the handlers that still clean
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, NoReturn
@@ -65,6 +66,7 @@ class RunnerGroup:
 
     async def _shut_down(self) -> None:
         runners = self._runners
+        grace_ends = time.monotonic() + self._grace_s
         for runner in runners:
             runner.stop_starting(self._grace_s)
         if self._pool:
@@ -80,7 +82,7 @@ class RunnerGroup:
             log.warning("interrupted handlers have not ended within %g s; their tasks return to the queue anyway", CLEANUP_S)
         await asyncio.gather(*(runner.close() for runner in runners))
         if self._pool:
-            await self._pool.close(_KILL_S)
+            await self._pool.close(_KILL_S, lambda: self._has_grace and time.monotonic() < grace_ends)
 
 
 @asynccontextmanager
