@@ -60,6 +60,32 @@ class Telemetry(Case):
         for attributes in ({"sentry-trace": f"{own}-{'1' * 16}"}, {"traceparent": f"00-{own}-{'1' * 16}-01"}):
             self.assertEqual(await result_of("trace", attributes=attributes), own)
 
+    async def test_the_attributes_of_sentry_make_no_message_too_large(self):
+        await self.broker.ctl("topics", "create", "/default/small", "--intent", "task_queue")
+        await self.broker.ctl("topics", "configure", "/default/small", "--limit", "max_message_size=600")
+
+        @worker("senders", retries=0)
+        async def send(ctx):
+            await ctx.submit("small")
+            await ctx.spawn("child", "small")
+            await ctx.submit_with_ack("small")
+
+        report_to_sentry()
+        self.enterContext(mock.patch.object(sentry_sdk, "get_baggage", return_value="b" * 600))
+        async with self.client.working(send):
+            await soon(self.client.result(await self.client.submit("senders")))
+
+    async def test_a_sentry_trace_that_a_handler_passes_on_stays_beside_opentelemetry(self):
+        @worker("senders")
+        async def send(ctx):
+            return ctx.attributes if ctx.data else await ctx.submit("senders", True, attributes=ctx.attributes)
+
+        report_to_sentry()
+        self.enterContext(mock.patch.object(trace, "get_tracer_provider", return_value=TracerProvider(shutdown_on_exit=False)))
+        async with self.client.working(send):
+            child = await soon(self.client.result(await self.client.submit("senders", attributes={"sentry-trace": "own"})))
+            self.assertEqual((await soon(self.client.result(child))).get("sentry-trace"), "own")
+
     async def test_an_error_of_sentry_fails_no_task(self):
         report_to_sentry()
         for owner, name in ((sentry_sdk.Scope, "fork"), (sentry_sdk, "new_scope"), (sentry_sdk, "capture_exception")):

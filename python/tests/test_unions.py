@@ -2,13 +2,15 @@
 
 import unittest
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 from typing import Any, TypedDict
 
-from danube_tasks import Context, InvalidPayload, StepFailed, SyncClient, worker
+from danube_tasks import Context, InvalidPayload, StepFailed, SyncClient, worker, workflow
 from danube_tasks._values.codec import decode, encode
 from danube_tasks.testing import TestContext, sync_local_broker
 from pydantic import BaseModel
+from support import JOBS, Case, soon
 
 
 @dataclass
@@ -84,16 +86,54 @@ class Unions(unittest.IsolatedAsyncioTestCase):
         self.check({"amount": 1, "later": 2}, Ping | Charge, Charge(1))
         self.check({"to": "a", "text": "b", "later": 2}, Email | Sms, Sms("a", "b"))
 
-    async def test_a_typed_submit_and_a_step_refuse_the_second_of_two_lookalikes(self):
+    async def test_a_typed_submit_and_a_step_of_a_workflow_refuse_the_second_of_two_lookalikes(self):
         def book(entry: Any) -> Ledger:
             return Ledger({1: [entry]})
 
-        ctx = TestContext()
+        @workflow("books")
+        async def keep(ctx: Context[Charge | Refund]):
+            return await ctx.step("book", book, ctx.data)
+
         with self.assertRaises(InvalidPayload):
-            await ctx.submit(show, Refund(5))
-        self.assertEqual(await ctx.step("charge", book, Charge(5)), book(Charge(5)))
+            await TestContext().submit(show, Refund(5))
+        self.assertEqual(await keep(TestContext(Charge(5))), book(Charge(5)))
         with self.assertRaisesRegex(StepFailed, "a Refund would arrive as a Charge"):
-            await ctx.step("refund", book, Refund(5))
+            await keep(TestContext(Refund(5)))
+
+    async def test_a_step_of_a_plain_worker_completes_with_a_warning(self):
+        @dataclass
+        class Credit:
+            amount: int
+
+        def book() -> Charge | Credit:
+            return Credit(5)
+
+        with self.assertLogs("danube_tasks") as logs:
+            self.assertEqual(await TestContext().step("book", book), Charge(5))
+        self.assertIn("could be a Credit", logs.output[0])
+
+    async def test_a_step_log_is_read_as_by_version_0_2(self):
+        for stored, kind, expected in (
+            (1, Decimal | float, 1.0),
+            (1, Decimal | timedelta, timedelta(seconds=1)),
+            ({"to": "a"}, Email | Sms, Sms("a")),
+        ):
+
+            def load(value: Any) -> kind:
+                return value
+
+            self.assertEqual(repr(await TestContext().step("load", load, stored)), repr(expected))
+
+    def test_a_copied_label_does_not_count_for_the_same_json(self):
+        copied = TestContext(Refund(5)).attributes
+        self.assertEqual(show(TestContext({"amount": 5}, attributes=copied)), "Charge(amount=5)")
+        # What `ctx.submit` sends in TypeScript and in version 0.2.
+        below = {**copied, "x-danube-parent-msg-id": "/default/events@0"}
+        self.assertEqual(show(TestContext(encode(Charge(5))[0], attributes=below)), "Charge(amount=5)")
+
+    def test_an_attribute_of_the_application_stays(self):
+        for data in (Refund(5), Sms("a")):
+            self.assertEqual(TestContext(data, attributes={"x-payload-classes": "own"}).attributes["x-payload-classes"], "own")
 
     def test_only_lookalikes_get_a_label_and_it_counts_only_for_its_payload(self):
         self.assertNotIn("x-payload-classes", TestContext(Sms("a")).attributes)
@@ -110,6 +150,35 @@ class Unions(unittest.IsolatedAsyncioTestCase):
         with self.assertLogs("danube_tasks") as logs:
             self.check([{"amount": 1}] * 2, list[Fee | Refund], [Fee(1)] * 2)
         self.assertRegex("\n".join(logs.output), "^.*read as a Fee, but could be a Refund.*$")
+
+
+class Labels(Case):
+    async def test_a_label_makes_no_message_too_large(self):
+        await self.broker.ctl("topics", "create", "/default/events", "--intent", "task_queue")
+        await self.broker.ctl("topics", "configure", "/default/events", "--limit", "max_message_size=900")
+        ledger = Ledger({1: [Charge(5)] * 30})
+
+        @worker(JOBS, retries=0)
+        async def send(ctx):
+            await ctx.submit("events", ledger)
+            await ctx.submit("events", ledger, task_name="named")
+            await ctx.client.publish("events", ledger)
+            await ctx.client.schedule("events", "daily", ledger, every="1d")
+            await ctx.spawn("child", "events", ledger)
+            await ctx.submit_with_ack("events", ledger)
+            return await ctx.request("events", ledger, timeout=90)
+
+        async with self.client.working(send, show):
+            self.assertEqual(await soon(self.client.result(await self.client.submit(JOBS))), repr(ledger))
+
+    async def test_the_subtasks_of_a_workflow_keep_their_class(self):
+        @workflow(JOBS)
+        async def send(ctx):
+            spawned = await ctx.join(await ctx.spawn("child", "events", Refund(5)))
+            return [spawned, await ctx.request("events", Refund(5), timeout=90)]
+
+        async with self.client.working(send, show):
+            self.assertEqual(await soon(self.client.result(await self.client.submit(JOBS))), [repr(Refund(5))] * 2)
 
 
 class WithBroker(unittest.TestCase):

@@ -40,14 +40,14 @@ from ._messaging.names import Start
 from ._messaging.output import OutputReader
 from ._queue import Data, NamedTarget, Target, expected_from, name_of, resolve
 from ._messaging.results import Source
-from ._messaging.sending import sending
+from ._messaging.sending import send_encoded, sending
 from ._messaging.signatures import D, R, RequestOptions, ScheduleOptions, StartOptions, TaskRef
 from ._messaging.trees import Trees
 from ._step_types import OutputEvent, StepEntry, entry_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, TaskPage, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
-from ._task_name import NO_SESSIONS, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
+from ._task_name import NO_SESSIONS, Naming, SubmitOptions, TaskName, address_of, as_name, check_task_name, split_options
 from ._workers.waiting import waiting_for_task
 from ._values.sizes import VALUE_LEN_MAX, check_signal
 from ._worker import Worker
@@ -111,9 +111,20 @@ class Client:
         task: str = expecting(await sending("submit", name, data, options, partial(self._submit, name, data)), expected)
         return task
 
-    async def _submit(self, topic: str, data: Any, options: Options, signal: dict[str, Any] | None = None) -> str:
+    def _submit(self, topic: str, data: Any, options: Options, signal: dict[str, Any] | None = None) -> Awaitable[str]:
         naming, attributes = split_options(options)
-        payload = encode_labelled(data, attributes)
+        return send_encoded(data, attributes, partial(self._submit_payload, topic, data, options, naming, signal))
+
+    async def _submit_payload(
+        self,
+        topic: str,
+        data: Any,
+        options: Options,
+        naming: Naming | None,
+        signal: dict[str, Any] | None,
+        payload: bytes,
+        attributes: dict[str, str],
+    ) -> str:
         if naming:
             start = Start(topic, naming, new_message(payload, attributes), data, options.get("schema"), signal)
             return await self._within("StartTask", on_io(self._backend().names.start(start), self._timeout_s))
@@ -180,9 +191,12 @@ class Client:
 
     def _publish_message(self, topic: str, data: Any, options: Options) -> Awaitable[str]:
         key = options.pop("key", None)
-        labelled = attributes_of(options)
-        entry = new_entry(Purpose.MESSAGE, data, encode_labelled(data, labelled), labelled, key if isinstance(key, bytes | None) else str(key))
-        return self._publish(topic, options.get("schema"), entry)
+
+        def send(payload: bytes, labelled: dict[str, str]) -> Awaitable[str]:
+            entry = new_entry(Purpose.MESSAGE, data, payload, labelled, key if isinstance(key, bytes | None) else str(key))
+            return self._publish(topic, options.get("schema"), entry)
+
+        return send_encoded(data, attributes_of(options), send)
 
     def subscribe(self, topic: str, subscription: str, **options: Unpack[SubscribeOptions]) -> Subscription:
         """Returns a consumer of a topic or a pattern, for `async with` and `async for`."""
@@ -220,8 +234,12 @@ class Client:
         attributes = attributes_of(options)
         attributes[PREFIX + "reply-to"] = topic_name(reply_topic or f"{topic}-replies")
         attributes[PREFIX + "deadline-ms"] = str(millis(time.time()) + millis(timeout))
-        exchange = self._backend().exchange(topic, options.get("schema"), data, encode_labelled(data, attributes), attributes)
-        reply = await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
+
+        async def send(payload: bytes, labelled: dict[str, str]) -> Any:
+            exchange = self._backend().exchange(topic, options.get("schema"), data, payload, labelled)
+            return await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
+
+        reply = await send_encoded(data, attributes, send)
         return decode(reply.payload, content_type_of(reply.attributes), result_type)
 
     async def cancel(self, root: TaskRef, *topics: str, reason: str = "") -> int:

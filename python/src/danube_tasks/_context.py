@@ -39,7 +39,7 @@ from ._steps.calls import NO_DEFAULT, Steps
 from ._steps.children import checked_endings, child_message
 from ._steps.continuing import CONTINUE
 from ._steps.fingerprint import hash_in
-from ._steps.function import call_typed, call_untyped, fingerprint_for, policy_for, return_type
+from ._steps.function import call_step_function, call_typed, call_untyped, fingerprint_for, policy_for, return_type
 from ._steps.policy import StepPolicy
 from ._steps.store import BrokerStore, StepStore
 from ._task_id import TaskId
@@ -286,7 +286,12 @@ class Context(Generic[T]):
         `StepFailed`. In a workflow, so is any error once the step's retries are used up. A plain `def` runs on a thread."""
         steps = self._durable()
         kind = return_type(fn)
-        call = partial(call_untyped, name, fn, args, kwargs) if kind is Any else partial(call_typed, kind, fn, args, kwargs)
+        if kind is Any:
+            call = partial(call_untyped, name, fn, args, kwargs)
+        elif steps.is_workflow:
+            call = partial(call_typed, kind, fn, args, kwargs)
+        else:
+            call = partial(call_step_function, fn, args, kwargs)
         fingerprint = fingerprint_for(fn, args, kwargs)
         if (args or kwargs) and not hash_in(fingerprint):
             steps.note_opaque_arguments(name)
@@ -442,7 +447,7 @@ class Context(Generic[T]):
         async def build() -> Any:
             setting = await self._durable().schema(topic, None)
             with CurrentTask(self):
-                return await child_message(topic, data, {}, setting)
+                return await child_message(topic, data, {}, setting, self._policy is not None)
 
         await self._durable().continue_with(topic, build)
         return cast(R, None)
@@ -520,7 +525,7 @@ class Context(Generic[T]):
         with CurrentTask(self):
             for data in items:
                 resolve(target, data, options)
-                messages.append(await child_message(topic, data, self._below(data, options), setting))
+                messages.append(await child_message(topic, data, self._below(data, options), setting, self._policy is not None))
         return messages
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:

@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from ._errors import InvalidPayload
 from ._task import TaskError, error_of
 from ._task_id import UNTYPED, Expected, R_co
-from ._values.codec import decode
+from ._values.codec import decode_logged
 from ._values.conversion import convert
 from ._values.json import loads
 
@@ -104,7 +104,7 @@ class OutputEvent:
 
 def decode_value(payload: bytes, content_type: str, kind: Any) -> Any:
     """Decodes the value of an entry. A signal without a value and a child without a result give None."""
-    return decode(payload, content_type, kind) if payload or content_type else convert(None, kind)
+    return decode_logged(payload, content_type, kind) if payload or content_type else convert(None, kind)
 
 
 def entry_of(entry: Any) -> StepEntry:

@@ -23,7 +23,7 @@ from ._steps.test_store import MemoryStore, Spawned
 from ._task_id import expected_of, expecting
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions, check_task_name, split_options
 from ._transport.io import block, is_blocking, unblocked
-from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled
+from ._values.codec import CONTENT_TYPE, PAYLOAD_TYPE, decode, encode, encode_labelled, encode_with_classes
 from ._values.duration import Duration, millis
 from ._values.sizes import ALLOW_LARGE_RESULT, check_signal, result_len_max
 from ._wire import Message, Settle
@@ -96,7 +96,7 @@ class TestContext(Context[Any]):
         self.id, self.attempt, self.client = id, attempt, client
         self.is_last_attempt = is_last_attempt
         self.idempotency_key = f"test:{id}" if idempotency_key is None else idempotency_key
-        self.payload, self.attributes = encode_labelled(data, labelled), labelled
+        self.payload, self.attributes = encode_with_classes(data, labelled)
         self.statuses: list[str] = []
         self.submitted: list[Submitted] = []
         self._is_cancelled = cancelled

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from .._current import current_task
 from .._message import PARTITION
-from .._sentry import SENTRY_TRACE, sentry
 from .._transport.identity import VERSION
 from .._transport.io import log
 from .._workers.outcome import Failure, of_exception
@@ -148,8 +147,6 @@ def without_inherited(attributes: dict[str, str]) -> dict[str, str]:
     if (ctx := current_task()) is None:
         return attributes
     fields = {*_W3C_FIELDS, *(active.fields() if (active := tracing()) else ())}
-    if sentry():
-        fields.add(SENTRY_TRACE)
     return {name: value for name, value in attributes.items() if name not in fields or value != ctx.attributes.get(name)}
 
 

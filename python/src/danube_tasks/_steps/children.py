@@ -11,7 +11,7 @@ from .._messaging.registry import TopicSchema
 from .._messaging.sending import sending
 from .._step_errors import ChildFailed
 from .._step_types import Child, decode_value
-from .._values.codec import REFUSALS, encode_labelled
+from .._values.codec import REFUSALS, encode_with_classes
 from .._wire import Step
 from .log import ENTRY_LEN_MAX
 from .replay import CHILDREN_PER_ENTRY_MAX
@@ -22,17 +22,22 @@ _MESSAGE_COST = 16
 _ENDINGS = ("done", "failed", "cancelled", "expired", "purged")
 
 
-async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None) -> Any:
-    """Returns what a submit would send, after the middleware and with the trace context."""
+async def child_message(topic: str, data: Any, options: Options, setting: TopicSchema | None, is_workflow: bool) -> Any:
+    """Returns what a submit would send, after the middleware and with the trace context.
+
+    A plain worker's child gets no class label and no attributes of Sentry. They count towards the limits of the topic, the ack
+    and the step log, which the children of existing programs must still meet.
+    """
     built = []
 
     async def build(final: Options) -> None:
         attributes = attributes_of(final)
-        message = new_message(encode_labelled(data, attributes), attributes)
+        payload, with_classes = encode_with_classes(data, attributes)
+        message = new_message(payload, with_classes if is_workflow else attributes)
         enforce_schema(topic, message, data, setting)
         built.append(message)
 
-    await sending("submit", topic, data, options, build)
+    await sending("submit", topic, data, options, build, may_grow=is_workflow)
     return built[-1]
 
 

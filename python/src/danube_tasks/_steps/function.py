@@ -139,7 +139,7 @@ def warn_of_opaque_arguments(name: str) -> None:
 
 
 async def call_typed(kind: Any, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-    """Calls a function with a return type. Raises `InvalidPayload` if the handler would get another member of a union."""
+    """Calls a typed step of a workflow. Raises `InvalidPayload` if the handler would get another member of a union."""
     value = await call_step_function(function, arguments, named)
     check_classes(value, kind)
     return value

@@ -1,7 +1,8 @@
 """Names the classes in a payload that its JSON cannot tell apart, so that a union reads each value as what was sent.
 
 A label is a JSON object. Each item of its `classes` is a class's name, followed by the keys and indexes that lead to the value.
-Its `crc32` is that of the payload, because a handler may pass its attributes on with other data.
+A handler that knows no labels may pass its attributes on with other data, or with another class that has the same JSON.
+So a label also has the `crc32` of its payload and the `parent` of its task.
 """
 
 import dataclasses
@@ -13,11 +14,16 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from itertools import islice
+from types import NoneType
 from typing import Any
 
+from .attributes import PREFIX
 from .unions import field_names, is_record_class
 
 CLASS_LABEL = "x-payload-classes"
+_LABEL_START = '{"crc32":'
+_PARENT = PREFIX + "parent-msg-id"
+_SCALARS = frozenset((str, int, float, bool, NoneType))
 _LABEL_LEN_MAX = 1_024
 # More than fit into a label.
 _ENTRIES_MAX = 256
@@ -56,23 +62,34 @@ def records_in(value: Any, path: Path = ()) -> abc.Iterator[tuple[Path, type]]:
         if dataclasses.is_dataclass(value) and not hasattr(value, "__pydantic_serializer__"):
             parts = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
     for key, part in parts:
-        yield from records_in(part, (*path, key))
+        if type(part) not in _SCALARS:
+            yield from records_in(part, (*path, key))
 
 
-def label_of(value: Any, payload: bytes) -> str | None:
+def drop_copied_label(attributes: dict[str, str]) -> None:
+    """Keeps an application's own attribute of the same name."""
+    if str(attributes.get(CLASS_LABEL)).startswith(_LABEL_START):
+        del attributes[CLASS_LABEL]
+
+
+def label_of(value: Any, payload: bytes, attributes: abc.Mapping[str, str]) -> str | None:
     """Returns None if the value needs no label, or one that is too long."""
     entries = ([kind.__name__, *path] for path, kind in records_in(value) if has_lookalike(kind))
-    classes = list(islice(entries, _ENTRIES_MAX))
-    label = json.dumps({"crc32": zlib.crc32(payload), "classes": classes}, separators=(",", ":"), default=str)
+    try:
+        classes = list(islice(entries, _ENTRIES_MAX))
+    except RecursionError:
+        return None
+    members = {"crc32": zlib.crc32(payload), "parent": attributes.get(_PARENT), "classes": classes}
+    label = json.dumps(members, separators=(",", ":"), default=str)
     return label if classes and len(label) <= _LABEL_LEN_MAX else None
 
 
-def read_label(label: str, payload: bytes, value: Any) -> dict[int, str]:
+def read_label(attributes: abc.Mapping[str, str], payload: bytes, value: Any) -> dict[int, str]:
     """Returns the entry for `sent_classes`. It ignores a label that does not describe the payload."""
     names = {}
     with suppress(ValueError, LookupError, TypeError, RecursionError):
-        parsed = json.loads(label)
-        if parsed["crc32"] == zlib.crc32(payload):
+        parsed = json.loads(attributes[CLASS_LABEL])
+        if parsed["crc32"] == zlib.crc32(payload) and attributes.get(_PARENT) in (None, parsed["parent"]):
             for name, *path in parsed["classes"]:
                 part = value
                 for key in path:

@@ -11,10 +11,11 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from .._errors import DanubeError, InvalidPayload
 from .._message import decode as decode_unlabelled
-from .class_labels import CLASS_LABEL, has_lookalike, label_of, read_label, sent_classes, written_classes
+from .class_labels import CLASS_LABEL, drop_copied_label, has_lookalike, label_of, read_label, sent_classes, written_classes
 from .conversion import convert, to_json
 from .json import loads
 from .schema import Schema
+from .unions import reads_step_log
 
 CONTENT_TYPE = "content-type"
 # Holds the real content type if the application uses `content-type` for something else than the payload's encoding.
@@ -44,21 +45,27 @@ def encode(value: Any, merges_keys: bool = False) -> tuple[bytes, str]:
 
 def encode_labelled(value: Any, attributes: dict[str, str]) -> bytes:
     """Returns a payload, and records its content type in `attributes`. The application may label bytes itself."""
-    classes: set[type] = set()
-    token = written_classes.set(classes)
-    try:
-        payload, content_type = encode(value)
-    finally:
-        written_classes.reset(token)
-    if classes:
-        attributes.pop(CLASS_LABEL, None)
-        if any(map(has_lookalike, classes)) and (label := label_of(value, payload)):
-            attributes[CLASS_LABEL] = label
+    payload, content_type = encode(value)
+    if CLASS_LABEL in attributes and not isinstance(value, bytes):
+        drop_copied_label(attributes)
     if attributes:
         drop_stale_label(value, attributes, received.get()[1])
     if content_type and attributes.setdefault(CONTENT_TYPE, content_type) != content_type and content_type == JSON:
         attributes[PAYLOAD_TYPE] = JSON
     return payload
+
+
+def encode_with_classes(value: Any, attributes: dict[str, str]) -> tuple[bytes, dict[str, str]]:
+    """Does what `encode_labelled` does. It also returns `attributes`, or a copy with a class label if the value needs one."""
+    classes: set[type] = set()
+    token = written_classes.set(classes)
+    try:
+        payload = encode_labelled(value, attributes)
+    finally:
+        written_classes.reset(token)
+    if classes and any(map(has_lookalike, classes)) and (label := label_of(value, payload, attributes)):
+        return payload, {CLASS_LABEL: label, **attributes}
+    return payload, attributes
 
 
 def drop_stale_label(value: Any, attributes: dict[str, str], own_type: str) -> None:
@@ -76,10 +83,21 @@ def content_type_of(attributes: Mapping[str, str]) -> str:
 
 
 def decode_labelled(payload: bytes, attributes: Mapping[str, str], kind: Any, schema: Schema | None) -> Any:
-    return decode(payload, content_type_of(attributes), kind, schema, attributes.get(CLASS_LABEL))
+    return decode(payload, content_type_of(attributes), kind, schema, attributes)
 
 
-def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | None = None, label: str | None = None) -> Any:
+def decode_logged(payload: bytes, content_type: str, kind: Any) -> Any:
+    """Decodes a value of a step log."""
+    token = reads_step_log.set(True)
+    try:
+        return decode(payload, content_type, kind)
+    finally:
+        reads_step_log.reset(token)
+
+
+def decode(
+    payload: bytes, content_type: str, kind: Any = Any, schema: Schema | None = None, attributes: Mapping[str, str] | None = None
+) -> Any:
     """Returns a payload's value as the type `kind`. Raises `InvalidPayload`."""
     if kind is bytes:
         return payload
@@ -96,7 +114,7 @@ def decode(payload: bytes, content_type: str, kind: Any = Any, schema: Schema | 
                 value = payload.decode()
     except (ValueError, LookupError, RecursionError, DecodeError) as error:
         raise InvalidPayload(f"the payload is not valid {content_type or 'data'}: {error}") from None
-    token = sent_classes.set(read_label(label, payload, value)) if label else None
+    token = sent_classes.set(read_label(attributes, payload, value)) if attributes and CLASS_LABEL in attributes else None
     try:
         return convert(value, kind)
     except RecursionError:

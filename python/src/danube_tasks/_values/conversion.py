@@ -21,7 +21,7 @@ from .class_labels import sent_classes, written_classes
 from .floats import with_non_finite
 from .hints import choices_of, entry_types, field_types, is_record, is_typed_dict, item_types, required_keys, unwrap
 from .json import check_keys, distinct, writer
-from .unions import by_fit, class_of, is_record_class, warn_if_ambiguous
+from .unions import by_fit, class_of, is_record_class, reads_step_log, warn_if_ambiguous
 
 # What Pydantic writes in place of a secret.
 _MASK = "**********"
@@ -231,6 +231,8 @@ def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:
 def _is_exact(converted: Any, value: Any) -> bool:
     """A `datetime` also reads the text of a `date`, and a `float` an integer, but they would have been written differently."""
     if not isinstance(converted, date | time | timedelta | UUID | Decimal | int | float):
+        return True
+    if isinstance(converted, timedelta | int | float) and reads_step_log.get():
         return True
     written = plain(converted)
     if isinstance(written, float):

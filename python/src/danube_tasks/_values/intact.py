@@ -8,7 +8,7 @@ from typing import Any, get_origin
 
 from .._errors import InvalidPayload
 from .class_labels import records_in
-from .codec import decode, encode
+from .codec import decode_logged, encode
 from .hints import choices_of, entry_types, field_types, is_typed_dict, item_types, unwrap
 from .unions import rival_classes
 
@@ -52,7 +52,7 @@ def check_classes(value: Any, kind: Any) -> None:
     try:
         if not (rivals := rival_classes(kind)):
             return
-        arrived = dict(records_in(decode(*encode(value), kind)))
+        arrived = dict(records_in(decode_logged(*encode(value), kind)))
     except Exception:
         # The caller reports such a value when it encodes and decodes it.
         return

@@ -3,6 +3,7 @@
 import dataclasses
 from collections.abc import Set
 from contextlib import suppress
+from contextvars import ContextVar
 from enum import IntEnum
 from functools import lru_cache
 from itertools import islice
@@ -13,6 +14,10 @@ from .hints import choices_of, field_types, is_record, is_typed_dict, unwrap
 
 # A generic record can refer to ever new types.
 _SEARCHED_TYPES_MAX = 256
+
+# A replay must get the member that the first run got, which may have been in version 0.2. A step log therefore keeps that
+# version's rules: a record that needs fewer defaults comes first, and an integer is an exact `float` or `timedelta`.
+reads_step_log: ContextVar[bool] = ContextVar("reads_step_log", default=False)
 
 
 class _Fit(IntEnum):
@@ -55,13 +60,18 @@ def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) ->
     return ordered
 
 
-def _rank(value: dict[str, Any], member: Any) -> tuple[int, _Fit] | None:
+def _rank(value: dict[str, Any], member: Any) -> tuple[int, int] | None:
     """Returns the number of fields that a record would drop, and how it fits."""
     names = field_names(member)
     if names is None:
         return None
-    if dropped := len(value.keys() - names):
+    dropped = len(value.keys() - names)
+    if reads_step_log.get():
+        return dropped, len(names - value.keys())
+    if dropped:
         return dropped, _Fit.NEEDS_DEFAULTS
+    if len(names) == len(value):
+        return 0, _Fit.SAME_FIELDS
     origin = class_of(member)
     unwritten = {name for name, field in getattr(origin, "model_fields", {}).items() if field.exclude}
     if names - unwritten <= value.keys():

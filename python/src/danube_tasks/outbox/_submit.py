@@ -79,7 +79,7 @@ def _submit(insert: Callable[[NewRow], Awaitable[None]], target: Any, data: Any,
             _raise_explained(error)
         return row.ticket
 
-    return sending("submit", topic, data, options, send)
+    return sending("submit", topic, data, options, send, may_grow=False)
 
 
 def task_id(connection: object, ticket: str | UUID, *, strict: bool = False) -> str | None:
