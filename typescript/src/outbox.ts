@@ -57,7 +57,7 @@ export async function submit(db: Database, target: Named, data?: unknown, given:
   checkNames(given, [...SUBMIT_OPTION_NAMES, "track"]);
   const { track, ...options } = given;
   const topic = topicName(resolve(target, data, options));
-  return sending("submit", topic, data, options, (final) => insert(db, topic, data, final, Boolean(track)));
+  return sending("submit", topic, data, options, (final) => insert(db, topic, data, final, Boolean(track)), false);
 }
 
 async function insert(db: Database, topic: string, data: unknown, given: Options, track: boolean): Promise<string> {

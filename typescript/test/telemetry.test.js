@@ -10,7 +10,7 @@ const broker = await sharedBroker();
 const PRELUDE = `
   import assert from "node:assert/strict";
   import { createRequire } from "node:module";
-  import { Client, reportToSentry, worker } from "danube-tasks";
+  import { Client, reportToSentry, worker, workflow } from "danube-tasks";
   const requireFrom = (project = process.env.PACKAGE_SOURCE) => createRequire(project + "/package.json");
   const logged = [];
   const logger = { info() {}, warn() {}, error: (line) => logged.push(line) };
@@ -69,6 +69,40 @@ for (const [name, options] of Object.entries({
       assert.equal(new Set(traces).size, 5, String(traces));`,
     ));
 }
+
+test("Sentry's attributes make no message too large", async (t) => {
+  await broker.ctl("topics", "create", "/default/small", "--intent", "task_queue");
+  await broker.ctl("topics", "configure", "/default/small", "--limit", "max_message_size=600");
+  await runProgram(
+    t,
+    "limited",
+    // Versions before 11 propagate through OpenTelemetry instead.
+    `const Sentry = requireFrom()("@sentry/node");
+    const outbox = await import("danube-tasks/outbox");
+    Sentry.init({
+      dsn: "http://key@${new URL(broker.url).host}/1",
+      transport: () => ({ send: async () => ({}), flush: async () => true }),
+      defaultIntegrations: false,
+    });
+    reportToSentry({ ...Sentry, getTraceData: () => ({ "sentry-trace": "a", baggage: "b".repeat(600) }) });
+    const direct = fetch;
+    globalThis.fetch = async (url, init) =>
+      init.body?.length > 100_600 ? new Response("", { status: 413 }) : direct(url, init);
+    await client.working(worker(queue, { retries: 0 }, async (ctx) => {
+      await ctx.submit("proxied", "x".repeat(100_000));
+      await ctx.submit("small");
+      await ctx.spawn("child", "small");
+      await ctx.submitWithAck("small");
+      const query = async (_text, values) => (assert.doesNotMatch(String(values), /baggage/), { rows: [] });
+      await outbox.submit({ query }, "small");
+      return "done";
+    }));
+    assert.equal(await outcomeOf(await client.submit(queue)), "done");
+    await client.working(workflow("traced", async (ctx) =>
+      ctx.data ? ctx.attributes["sentry-trace"] : ctx.join(await ctx.spawn("child", "traced", true))));
+    assert.equal(await outcomeOf(await client.submit("traced")), "a");`,
+  );
+});
 
 test("OpenTelemetry carries the trace, and no error of an SDK changes the outcome of a task", async (t) => {
   const output = await runProgram(

@@ -1,37 +1,49 @@
 // Takes whatever a client sends through the middleware, and adds the trace context.
 
+import { currentTask } from "../current.js";
 import { Refused } from "../errors.js";
 import { type Submission, submitMiddleware } from "../middleware.js";
 import { sentry, SENTRY_TRACE } from "../sentry.js";
+import { TooLarge } from "../transport/answers.js";
 import type { Attributes, Options } from "../values/options.js";
 import { registeredSdk } from "./opentelemetry.js";
 import { inherited, inSendSpan, withoutInherited } from "./tracing.js";
 
 type Send<T> = (attributes: Attributes) => Promise<T>;
 
-/** Calls `send` with the final options. It does so at once, unless a middleware waits, so that calls keep their order. */
+/**
+ * Calls `send` with the final options. It does so at once, unless a middleware waits, so that calls keep their order.
+ * Sentry's attributes are added only if the message `mayGrow`. Pass false if its size is checked after `send` has ended.
+ */
 export function sending<T>(
   method: Submission["method"],
   topic: string,
   data: unknown,
   given: Options,
   send: (options: Options) => Promise<T>,
+  mayGrow = true,
 ): Promise<T> {
   if (submitMiddleware.isEmpty && !registeredSdk() && !sentry && !inherited()) return send(given);
   const { attributes, ...options } = given;
   const submission: Submission = Object.freeze({ method, topic, data, options, attributes: { ...attributes } });
-  return submitMiddleware.run(submission, () => traced(submission, (final) => send({ ...options, attributes: final })));
+  return submitMiddleware.run(submission, () =>
+    traced(submission, (final) => send({ ...options, attributes: final }), mayGrow),
+  );
 }
 
-function traced<T>({ method, topic, options, attributes }: Submission, send: Send<T>): Promise<T> {
+function traced<T>({ method, topic, options, attributes }: Submission, send: Send<T>, mayGrow: boolean): Promise<T> {
   const given = { ...attributes, ...options.attributes };
   // Each firing begins a trace of its own.
-  if (method === "schedule") return send(withoutInherited(given));
+  if (method === "schedule") {
+    const { [SENTRY_TRACE]: trace, ...others } = given;
+    const isCopied = sentry && trace === currentTask()?.attributes[SENTRY_TRACE];
+    return send(withoutInherited(isCopied ? others : given));
+  }
   const sdk = registeredSdk();
   if (!sdk) {
     const w3c = "traceparent" in given ? undefined : inherited();
     const hasOwnContext = SENTRY_TRACE in given || "traceparent" in given;
-    return ifItFits({ ...w3c, ...(!hasOwnContext && sentry?.traceAttributes()), ...given }, given, send);
+    return ifItFits({ ...w3c, ...(mayGrow && !hasOwnContext && sentry?.traceAttributes()), ...given }, given, send);
   }
   // A spawned child has no id yet.
   const idOf = (result: T) => (method === "request" || result === undefined ? undefined : String(result));
@@ -43,7 +55,9 @@ async function ifItFits<T>(withContext: Attributes, given: Attributes, send: Sen
   try {
     return await send(withContext);
   } catch (error) {
-    const isTooLarge = error instanceof Refused && /max_message_size| attributes; at most /.test(error.message);
+    const isTooLarge =
+      error instanceof TooLarge ||
+      (error instanceof Refused && /max_message_size| attributes; at most /.test(error.message));
     if (!isTooLarge || Object.entries(withContext).every(([name, value]) => given[name] === value)) throw error;
     return send(given);
   }

@@ -129,7 +129,6 @@ export function withoutInherited(attributes: Attributes): Attributes {
   const own = currentTask()?.attributes;
   if (!own) return attributes;
   const fields = [...W3C_FIELDS, ...(guard.call(() => registeredSdk()?.propagation.fields()) ?? [])];
-  if (sentry) fields.push(SENTRY_TRACE);
   return Object.fromEntries(
     Object.entries(attributes).filter(([name, value]) => !fields.includes(name) || value !== own[name]),
   );

@@ -2,7 +2,7 @@
 
 import type { Client } from "../client.js";
 import type { Delivery } from "../context.js";
-import { logFields } from "../current.js";
+import { currentTask, logFields } from "../current.js";
 import type { Parked } from "../errors.js";
 import { draftOfTask } from "../messaging/encoder.js";
 import { sending } from "../messaging/sending.js";
@@ -52,9 +52,12 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
     encodeChild: async ({ topic, data }, options) => {
       const name = topicName(topic);
       let encoded!: NewMessage;
-      await sending("submit", name, data, options, async (final) => {
+      const encode = async (final: Options) => {
         encoded = await encoder.encode(name, draftOfTask(data, final), final.schema);
-      });
+      };
+      // The children of existing plain workers must still meet the limits of the topic, the ack and the step log.
+      const mayGrow = !!currentTask()?.workflow;
+      await sending("submit", name, data, options, encode, mayGrow);
       return encoded;
     },
     warn: (text) => transport.logger.warn(text, logFields(message)),
