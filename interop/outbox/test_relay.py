@@ -12,7 +12,7 @@ from unittest import mock
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, ResultExpired, SyncClient, named, outbox, worker
-from danube_tasks.outbox import _loop, _plan, _store, _store_thread
+from danube_tasks.outbox import _loop, _plan, _relay, _store, _store_thread
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._progress import Failure, Progress
 from danube_tasks.outbox._psycopg import store_at
@@ -207,12 +207,24 @@ class Waking(Case):
 
     def test_a_busy_relay_finds_the_rows_of_other_processes_before_its_next_idle_poll(self) -> None:
         self.enterContext(mock.patch.multiple(_plan, _BUSY_S=LONG, _BUSY_SPEEDUP=100 * LONG))
+        self.enterContext(mock.patch.object(_relay, "_POLL_S", LONG))
         self.insert([1])
-        self.relay(poll=LONG)
+        self.relay(poll=None)
         self.drained()
         self.insert([2])
         self.drained()
         self.assertEqual(self.values(), [1, 2])
+
+    def test_a_given_interval_is_kept_after_a_row(self) -> None:
+        self.enterContext(mock.patch.multiple(_plan, _BUSY_S=LONG, _BUSY_SPEEDUP=1_000 * LONG))
+        self.enterContext(mock.patch.object(_loop, "_PURGE_S", 0.02))
+        store = Watched(self.store())
+        self.insert([1])
+        self.relay(store, poll=LONG)
+        self.drained()
+        purges = store.calls.count("purge")
+        wait_until(lambda: store.calls.count("purge") > purges + 10)
+        self.assertEqual(store.calls.count("waiting_topics"), 1)
 
     def test_an_application_runs_a_relay_beside_its_workers(self) -> None:
         async def main() -> None:
@@ -256,6 +268,19 @@ class Takeovers(Case):
                 self.assertEqual(self.values(topic), list(range(0, 300, 2)))
                 tasks = self.sql("SELECT task FROM danube_outbox WHERE error IS NULL ORDER BY id")
                 self.assertEqual(tasks, [(f"{topic}@{n}",) for n in range(150)])
+
+    def test_no_row_overtakes_the_divided_batches_of_a_relay_that_held_its_maximum(self) -> None:
+        self.enterContext(mock.patch.multiple(_loop, HELD_MAX=2, CLAIM_TOPICS=1))
+        self.create_queue()
+        self.broker.ctl("topics", "configure", self.topic, "--limit", "max_producers_per_topic=1")
+        topics = [f"{self.topic}-other", self.topic]
+        for topic in topics:
+            self.insert(range(301), topic)
+            self.store().claim("stopped", "", [Want(topic, 1, 300)], 1 << 20, 0)
+        self.relay()
+        self.drained()
+        for topic in topics:
+            self.assertEqual(self.values(topic), list(range(301)))
 
     def test_a_large_batch_of_an_earlier_release_is_repeated_under_its_one_name(self) -> None:
         self.create_queue("--partitions", 2)

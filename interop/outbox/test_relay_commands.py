@@ -8,9 +8,10 @@ from contextlib import redirect_stderr, redirect_stdout
 from unittest import mock
 
 import support
-from brokers import Process, free_address
+from brokers import Process, free_address, wait_until
 from danube_tasks import _cli, outbox
-from danube_tasks.outbox import _commands
+from danube_tasks.outbox import _command_call
+from danube_tasks.outbox._postgres import PostgresStore
 from postgres import PgBouncer
 from relay_case import RelayCase
 
@@ -105,11 +106,22 @@ class Commands(RelayCase):
         connect.assert_called_once()
 
     def test_a_command_does_not_wait_for_ever_for_a_frozen_database(self) -> None:
-        self.enterContext(mock.patch.multiple(_commands, _STATUS_S=0.2, _RETRY_S=0.2))
+        self.enterContext(mock.patch.multiple(_command_call, _PROBE_INTERVAL_S=0.01, _PROBE_S=0.2))
         # It accepts connections by itself, so `connect_timeout` does not apply.
         with PgBouncer(support.postgres()) as pooler, support.postgres().paused():
             for action in ("status", "retry"):
                 self.assertIn("has not answered for 0.2 s", self.command("outbox", action, "--database", pooler.url(), code=1))
+
+    def test_a_slow_command_continues_while_the_database_answers(self) -> None:
+        self.enterContext(mock.patch.object(_command_call, "_PROBE_INTERVAL_S", 0.01))
+        probe = self.enterContext(mock.patch.object(_command_call, "_probe", wraps=_command_call._probe))
+
+        def retry_slowly(*_: object) -> int:
+            wait_until(lambda: probe.call_count > 2)
+            return 7
+
+        with mock.patch.object(PostgresStore, "retry", retry_slowly):
+            self.assertIn("queued 7", self.command("outbox", "retry", "--database", self.url))
 
     def test_a_worker_runs_one_relay_with_child_processes_and_after_a_reload(self) -> None:
         worker = self.start("worker", "tasks", "--processes", "1", "--reload", "--outbox")

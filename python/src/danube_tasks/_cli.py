@@ -137,13 +137,14 @@ def _outbox(options: argparse.Namespace) -> int:
         print(SCHEMA, end="")
         return 0
     with as_usage_error():
-        store = store_at(_database(options.database))
+        new_store = partial(store_at, _database(options.database))
+        store = new_store()
     if options.action == "status":
         with as_usage_error():
             max_age_s = None if options.max_age is None else seconds(options.max_age)
-        return _commands.show_status(store, max_age_s, options.json)
+        return _commands.show_status(new_store, max_age_s, options.json)
     if options.action == "retry":
-        _commands.retry(store, options.topic, options.tickets)
+        _commands.retry(new_store, options.topic, options.tickets)
     else:
         log_to_stderr(options.log_level)
         _commands.run_relay(Relay(store, _client(options), force=options.force))

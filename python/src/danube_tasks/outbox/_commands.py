@@ -7,22 +7,15 @@ import signal
 import sys
 import uuid
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from time import sleep
-from typing import Any, TypeVar
+from typing import Any
 
-from .._errors import DanubeError
 from .._message import topic_name
-from .._transport.io import block, in_thread, on_io
+from ._command_call import call_store
 from ._progress import printable
 from ._relay import Relay
 from ._store import Status, Store
-
-T = TypeVar("T")
-
-# How long the commands wait for the database, in seconds. A retry may have to change millions of rows.
-_STATUS_S = 30.0
-_RETRY_S = 300.0
 
 
 def _ticket(text: str) -> str:
@@ -53,9 +46,9 @@ def run_relay(relay: Relay) -> None:
             sleep(0.2)
 
 
-def show_status(store: Store, max_age_s: float | None, as_json: bool) -> int:
+def show_status(new_store: Callable[[], Store], max_age_s: float | None, as_json: bool) -> int:
     """Returns the exit code."""
-    status = _call(store, store.status, _STATUS_S)
+    status = call_store(new_store, lambda store: store.status())
     print(json.dumps(dataclasses.asdict(status)) if as_json else _text_of(status))
     if max_age_s is not None and status.oldest_s is not None and status.oldest_s > max_age_s:
         print(f"error: a row has waited for over {max_age_s:g} s; check that a relay runs, and read its log", file=sys.stderr)
@@ -70,23 +63,6 @@ def _text_of(status: Status) -> str:
     return "\n".join(lines)
 
 
-def retry(store: Store, topic: str | None, tickets: Sequence[str]) -> None:
-    count = _call(store, lambda: store.retry([] if topic is None else [topic, topic_name(topic)], tickets), _RETRY_S)
+def retry(new_store: Callable[[], Store], topic: str | None, tickets: Sequence[str]) -> None:
+    count = call_store(new_store, lambda store: store.retry([] if topic is None else [topic, topic_name(topic)], tickets))
     print(f"queued {count} refused {'row' if count == 1 else 'rows'} again")
-
-
-def _call(store: Store, function: Callable[[], T], limit_s: float) -> T:
-    """Calls the store and closes it, on another thread, because a driver's wait cannot always be interrupted."""
-
-    def run() -> T:
-        with closing(store):
-            return function()
-
-    try:
-        return block(on_io(in_thread(run), limit_s))
-    except TimeoutError:
-        raise DanubeError(f"cannot use the outbox: the database has not answered for {limit_s:g} s") from None
-    except Exception as error:
-        raise DanubeError(f"cannot use the outbox: {' '.join(str(error).split())}") from None
-    finally:
-        store.interrupt()

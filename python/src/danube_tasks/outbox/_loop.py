@@ -14,7 +14,7 @@ from .._errors import DanubeError
 from .._messaging.backend import Backend
 from .._messaging.publisher import MESSAGE_LEN_MAX
 from .._transport.io import log, spawn
-from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, Numbering, Polls, backoff_s, is_full, pause_s
+from ._plan import BATCH_LEN, CLAIM_ROWS, CLAIM_TOPICS, PARTS_MAX, Numbering, Polls, backoff_s, is_full, pause_s
 from ._progress import Progress, printable
 from ._sender import Choice, Sender
 from ._store import Batch, Ending, Row, Store
@@ -45,6 +45,7 @@ class Settings:
     poll_s: float
     grace_s: float
     force: bool
+    allows_fast_polls: bool
 
 
 @dataclass(slots=True)
@@ -262,7 +263,8 @@ class RelayLoop:
 
     async def _take_over(self) -> None:
         former = list(self._numbering.former)
-        expired = await self._thread.call(self._store.expired, former, HELD_MAX)
+        # Each part is listed by itself. Waiting rows would overtake a batch that the list leaves out.
+        expired = await self._thread.call(self._store.expired, former, HELD_MAX * PARTS_MAX)
         self._take_over_at = time.monotonic() + self._settings.claim_s / 10
         principal = await self._sender.principal() if expired else ""
         chosen: dict[str, Batch] = {}
@@ -365,7 +367,7 @@ class RelayLoop:
 
     def _after_finish(self, held: _Held, ending: Ending) -> None:
         stamp, now = ending.stamp, time.monotonic()
-        if ending.stored and self._store.allows_fast_polls:
+        if ending.stored and self._settings.allows_fast_polls and self._store.allows_fast_polls:
             self._polls.relayed(now)
         if ending.refused:
             text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"

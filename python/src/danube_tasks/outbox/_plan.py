@@ -15,7 +15,7 @@ BATCH_LEN = 768 << 10
 # The topics that one producer name numbers.
 _NUMBERED_TOPICS = 10_000
 _FORMER_NAMES = 8
-_PARTS = math.ceil(CLAIM_ROWS / PART_ROWS)
+PARTS_MAX = math.ceil(CLAIM_ROWS / PART_ROWS)
 _FIRST_BACKOFF_S = 0.05
 _LAST_BACKOFF_S = 5.0
 # How many topics that store nothing are tried again in a second, all together.
@@ -49,12 +49,12 @@ class Numbering:
     def __init__(self) -> None:
         self.producer = _random_name()
         # The relay takes over batches with these names without waiting for their claims to expire.
-        self.former: deque[str] = deque(maxlen=_FORMER_NAMES * _PARTS)
+        self.former: deque[str] = deque(maxlen=_FORMER_NAMES * PARTS_MAX)
         self._next: dict[str, int] = {}
 
     def rename(self) -> None:
         """Must be called when a batch may exist that the relay does not hold. A later one must not overtake it."""
-        self.former.extend(part_producer(self.producer, part) for part in range(_PARTS))
+        self.former.extend(part_producer(self.producer, part) for part in range(PARTS_MAX))
         self.producer, self._next = _random_name(), {}
 
     def wants(self, topics: Sequence[str]) -> list[Want]:

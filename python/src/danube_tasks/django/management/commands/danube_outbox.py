@@ -1,4 +1,5 @@
 import sys
+from functools import partial
 from typing import Any
 
 from django.core.management import BaseCommand, CommandParser
@@ -19,10 +20,10 @@ class Command(BaseCommand):
 
     @as_command_error()
     def handle(self, *args: Any, **options: Any) -> None:
-        store = store_of(backend_of(options["backend"])._options.database_alias())
+        new_store = partial(store_of, backend_of(options["backend"])._options.database_alias())
         if options["action"] == "retry":
-            return retry(store, options["topic"], options["tickets"])
+            return retry(new_store, options["topic"], options["tickets"])
         with as_usage_error():
             max_age_s = None if options["max_age"] is None else seconds(options["max_age"])
-        if code := show_status(store, max_age_s, options["json"]):
+        if code := show_status(new_store, max_age_s, options["json"]):
             sys.exit(code)
