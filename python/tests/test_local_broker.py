@@ -34,5 +34,3 @@ class Deadlines(unittest.IsolatedAsyncioTestCase):
         with patch.object(testing, "_START_S", 0.01), self.assertRaisesRegex(DanubeError, "has not started within"):
             await broker.start()
         self.assertIsNotNone(broker._process.returncode)
-        with patch.object(testing, "_CTL_S", 0.01), self.assertRaisesRegex(DanubeError, "has not ended within"):
-            await broker.ctl("topics", "list")

@@ -9,12 +9,10 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { DanubeError } from "./errors.js";
 import { endsWithin } from "./processes/deadline.js";
-import { Deferred } from "./transport/async.js";
 
 const LOG_LEN_MAX = 16 << 10;
 const START_MS = 120_000;
 const KILL_MS = 60_000;
-const CTL_MS = 600_000;
 
 /** Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it. */
 async function reservePort(url: string): Promise<void> {
@@ -97,19 +95,15 @@ export class LocalBroker implements AsyncDisposable {
     await Promise.all([this.grpcUrl, this.url].map(reservePort));
   }
 
-  /** Returns what `danube ctl` prints. */
-  async ctl(...args: string[]): Promise<string> {
-    const printed = new Deferred<string>();
-    const options = { env: this.#env, maxBuffer: Infinity };
-    const command = ["ctl", ...args, "--endpoint", this.grpcUrl];
-    const child = execFile(this.#program, command, options, (error, stdout, stderr) => {
-      if (error) printed.reject(new DanubeError(stderr.trim() || error.message));
-      else printed.resolve(stdout);
+  /** Returns what `danube ctl` prints. The program limits its own waits, so a long run is not cut off. */
+  ctl(...args: string[]): Promise<string> {
+    return new Promise((resolve, reject) => {
+      const options = { env: this.#env, maxBuffer: Infinity };
+      execFile(this.#program, ["ctl", ...args, "--endpoint", this.grpcUrl], options, (error, stdout, stderr) => {
+        if (error) reject(new DanubeError(stderr.trim() || error.message));
+        else resolve(stdout);
+      }).stdin?.end();
     });
-    child.stdin?.end();
-    if (await endsWithin(printed.promise, CTL_MS)) return printed.promise;
-    child.kill("SIGKILL");
-    throw new DanubeError(`\`danube ctl\` has not ended within ${CTL_MS / 1000} s`);
   }
 
   /** Ends the broker, and deletes its directory. */

@@ -8,17 +8,16 @@ import { LocalBroker } from "danube-tasks/testing";
 
 const HOUR_MS = 3_600_000;
 
-test("a program that hangs is killed", async (t) => {
-  writeFileSync("hangs", "#!/bin/sh\nexec sleep 600\n", { mode: 0o755 });
+test("a broker that hangs in its start is killed, and a long command is not", async (t) => {
+  writeFileSync("hangs", "#!/bin/sh\n[ $1 = ctl ] || exec sleep 600\necho done\n", { mode: 0o755 });
   process.env.DANUBE_BIN = resolve("hangs");
   const broker = new LocalBroker(resolve("unused"), []);
   t.mock.timers.enable({ apis: ["setTimeout"] });
-  const refusals = [
-    assert.rejects(broker.start(), /has not started within/),
-    assert.rejects(broker.ctl("topics", "list"), /has not ended within/),
-  ];
+  const refusal = assert.rejects(broker.start(), /has not started within/);
+  const printed = broker.ctl("topics", "list");
   // A deadline is two timers in a row.
   t.mock.timers.tick(HOUR_MS);
   t.mock.timers.tick(HOUR_MS);
-  await Promise.all(refusals);
+  await refusal;
+  assert.equal(await printed, "done\n");
 });

@@ -22,7 +22,6 @@ __all__ = ["Held", "LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "Tes
 # The time limits of the programs that this module runs, in seconds.
 _START_S = 120.0
 _KILL_S = 60.0
-_CTL_S = 600.0
 _BUILD_S = 7_200.0
 
 
@@ -64,8 +63,8 @@ class LocalBroker:
         """What `danube ctl` prints."""
         command = (self._program, "ctl", *arguments, "--endpoint", self.url)
         process = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=self._environment)
-        async with _deadline(process, _CTL_S, "`danube ctl` has not ended"):
-            out, err = await process.communicate()
+        # The program limits its own waits, and its arguments may ask for a run of any length.
+        out, err = await process.communicate()
         if process.returncode:
             raise DanubeError(err.decode().strip())
         return out.decode()
