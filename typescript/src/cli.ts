@@ -42,7 +42,16 @@ async function work(command: Command): Promise<void> {
   const watchdog = startWatchdog({ command, launcher, signalPipes }, working, client.backend);
   const running = runUntilSignal(client, working, watchdog);
   for (const signal of SIGNALS) process.off(signal, exitEarly);
-  await running.finally(() => runExitHooks(logger, () => working.hasGrace));
+  await running.catch(reportError);
+  for (const signal of SIGNALS) process.on(signal, () => void working.interrupt());
+  await runExitHooks(logger, () => working.hasGrace);
+}
+
+/** Sets the exit code. An unexpected error is thrown again, so that Node.js prints its stack. */
+function reportError(error: unknown): void {
+  if (!(error instanceof UsageError || error instanceof DanubeError)) throw error;
+  console.error(`error: ${escapeControls(error.message)}`);
+  process.exitCode = error instanceof UsageError ? 2 : 1;
 }
 
 async function main(): Promise<void> {
@@ -54,12 +63,6 @@ async function main(): Promise<void> {
   else await work(command);
 }
 
-try {
-  await main();
-} catch (error) {
-  if (!(error instanceof UsageError || error instanceof DanubeError)) throw error;
-  console.error(`error: ${escapeControls(error.message)}`);
-  process.exitCode = error instanceof UsageError ? 2 : 1;
-}
+await main().catch(reportError);
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.
 await exitProcess();

@@ -10,6 +10,8 @@ if (existsSync(join(DIRECTORY, "hang"))) {
   await gate("never");
 }
 
+if (process.env.HOOK_EXIT_CODE) process.on("beforeExit", () => process.exit(Number(process.env.HOOK_EXIT_CODE)));
+
 const kill = process.kill.bind(process);
 process.kill = (group, signal) => existsSync(join(DIRECTORY, `unkillable-${-group}`)) || kill(group, signal);
 

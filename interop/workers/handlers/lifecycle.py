@@ -2,6 +2,7 @@ import atexit
 import logging
 import os
 import signal
+import sys
 import threading
 import time
 
@@ -12,6 +13,8 @@ if (DIRECTORY / "hang").exists():
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     record("hanging")
     gate("never")
+if "HOOK_EXIT_CODE" in os.environ:
+    atexit.register(sys.exit, int(os.environ["HOOK_EXIT_CODE"]))
 # With this, the command's own formatter is not used.
 logging.basicConfig()
 

@@ -4,10 +4,11 @@ import os
 import signal
 
 from danube_tasks import TaskFailed
-from lab import PATIENCE_S
+from lab import PATIENCE_S, until
 
 # Longer than any process has for its exit without a grace period.
 SLOW_FLUSH_S = 5.5
+ALMOST_DEFAULT_GRACE_S = 9.5
 FOREVER_S = 600
 
 
@@ -35,6 +36,25 @@ async def an_exit_hook_may_use_the_grace_period(lab):
 async def the_exit_hook_of_a_child_may_use_the_grace_period(lab):
     supervisor = await _exit_hook_has_the_grace_period(lab, "--processes", "1")
     lab.test.assertRegex(supervisor.output, "killing child process .* raise --grace")
+
+
+async def the_default_grace_period_does_not_delay_the_replacement_of_a_child(lab):
+    # A supervisor that stalls kills the child too late.
+    lab.is_repeated_after_stall = True
+    supervisor = await lab.worker("lifecycle", "--processes", "1", "--max-tasks-per-child", "1")
+    await _process_id(lab, flush_s=ALMOST_DEFAULT_GRACE_S)
+    await until(lambda: "raise --grace above 10s" in supervisor.output or lab.records("flushed"))
+    lab.test.assertEqual(lab.records("flushed"), [])
+
+
+async def an_exit_hook_neither_hides_an_error_nor_changes_the_exit_code(lab):
+    refused = await lab.worker("lifecycle", QUEUE="/missing/jobs", HOOK_EXIT_CODE="0")
+    lab.test.assertEqual(await refused.ended(), 1)
+    await refused.prints("error: ")
+    stopped = await lab.worker("lifecycle", HOOK_EXIT_CODE="7")
+    await _process_id(lab)
+    stopped.send(signal.SIGTERM)
+    lab.test.assertEqual(await stopped.ended(), 0)
 
 
 async def an_exit_hook_that_is_cut_off_is_reported(lab):

@@ -10,7 +10,7 @@ import type { Failure } from "../transport/wire.js";
 import type { Verdict } from "../workers/attempt.js";
 import type { Job } from "../workers/executor.js";
 import { Channel, CHANNEL_DESCRIPTOR, type FromChild, packError, type ToChild, unpackVerdict } from "./channel.js";
-import type { PoolLimits } from "./command.js";
+import { DEFAULT_GRACE, type PoolLimits } from "./command.js";
 import { KILLED_MS, killGroup, type Launch, residentBytes, spawnModule } from "./launch.js";
 
 /** How long an interrupted handler has before its process is killed. */
@@ -105,7 +105,8 @@ export class Subprocess {
     const check = () => {
       if (this.#wasInterrupted) this.#killOverdue("it has not exited after its task was interrupted");
       else if (hasGrace()) cancelCheck = after(GRACE_CHECK_MS, check);
-      else this.#killOverdue("its exit hooks have not finished; to allow more time, raise --grace");
+      else
+        this.#killOverdue(`its exit hooks have not finished; to allow more time, raise --grace above ${DEFAULT_GRACE}`);
     };
     let cancelCheck = after(EXIT_MS, check);
     await this.ended;

@@ -64,6 +64,7 @@ const FOREIGN_FLAGS = {
 };
 const LEVELS = ["debug", "info", "warning", "error"];
 const SIZE = /^(\d+(?:\.\d+)?|\.\d+)\s*(?:([kmgtp]|kilo|mega|giga|tera|peta)(i)?)?(b|bytes?)?$/;
+export const DEFAULT_GRACE = "10s";
 const PROCESSES_MAX = 1_024;
 const CHECK_CONCURRENCY_MAX = 1_024;
 
@@ -115,7 +116,7 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
     throw new UsageError("write `danube-tasks worker FILE` or `danube-tasks check FILE`, or see --help");
   const foreign = FOREIGN_FLAGS[verb].find((flag) => flag in values);
   if (foreign) throw new UsageError(`\`danube-tasks ${verb}\` has no option --${foreign}`);
-  const { grace = "10s" } = values;
+  const { grace = DEFAULT_GRACE } = values;
   checkUsage(() => millis(grace));
   return {
     check: verb === "check" ? checkLimits(values.concurrency, values.timeout) : undefined,

@@ -5,13 +5,14 @@
 import { asError } from "../errors.js";
 import { Condition, Deferred, onAbort, sleep } from "../transport/async.js";
 import type { Logger } from "../transport/transport.js";
+import { millis } from "../values/duration.js";
 import type { Worker } from "../worker.js";
 import type { Verdict } from "../workers/attempt.js";
 import { reportFailure } from "../workers/call.js";
 import type { Executor, Job } from "../workers/executor.js";
 import { describeWorkers } from "./channel.js";
 import { type Ending, exceedsMemory, Subprocess } from "./child-process.js";
-import type { PoolLimits } from "./command.js";
+import { DEFAULT_GRACE, type PoolLimits } from "./command.js";
 import { endsWithin } from "./deadline.js";
 import type { Launch } from "./launch.js";
 
@@ -46,7 +47,7 @@ export class Pool implements Executor {
   readonly #slots: Promise<void>[];
   readonly #running = new Set<{ startedAt: number }>();
   readonly #taskEnded = new Condition();
-  readonly #startLimitMs = Math.max(START_MS, START_FACTOR * performance.now());
+  readonly #startLimitMs: number;
   #hasGrace = () => true;
   #readyChildren = 0;
   #onIdle: ((count: number) => void) | undefined;
@@ -59,6 +60,8 @@ export class Pool implements Executor {
     private readonly graceMs: number,
   ) {
     this.size = limits.processes;
+    // The children start together, and may have to share one core.
+    this.#startLimitMs = Math.max(START_MS, Math.max(START_FACTOR, 2 * this.size) * performance.now());
     this.#slots = Array.from({ length: this.size }, () => this.#keepSlot());
   }
 
@@ -153,7 +156,8 @@ export class Pool implements Executor {
       if (entry) await this.#runIn(child, entry);
     }
     this.#readyChildren--;
-    const graceEndsAt = performance.now() + this.graceMs;
+    // An exiting child occupies its slot, so it gets the grace period only if the user has chosen a longer one.
+    const graceEndsAt = this.graceMs > millis(DEFAULT_GRACE) ? performance.now() + this.graceMs : 0;
     await child.retire(() => this.#hasGrace() && performance.now() < graceEndsAt);
   }
 

@@ -23,8 +23,9 @@ from .remote_lease import perform, snapshot
 
 # Tells the program that it is a child, and names the descriptors of its two sockets.
 CHILD_VARIABLE = "DANUBE_TASKS_CHILD"
-# How long an idle child has to flush its reports and exit, in seconds, even without a grace period.
+# How long an idle child has to flush its reports and exit, in seconds. A grace period above the default replaces it.
 RETIRE_S = 5.0
+DEFAULT_GRACE_S = 10
 # How long a child has to take a task. What an earlier task has left running may block it.
 _TAKE_S = 30.0
 _MEMORY_POLL_S = 0.1
@@ -34,7 +35,11 @@ _MEMORY_POLL_S = 0.1
 class ChildLimits:
     tasks: int | None = None
     memory: int | None = None
-    grace_s: float = 0.0
+    grace_s: float = DEFAULT_GRACE_S
+
+    @property
+    def exit_s(self) -> float:
+        return self.grace_s if self.grace_s > DEFAULT_GRACE_S else RETIRE_S
 
 
 class JobOwner(Protocol):
@@ -139,7 +144,7 @@ class Child:
     def retire(self) -> None:
         if not self._is_stopping and not self._has_exited:
             if self.was_ready:
-                self._stop_within(max(RETIRE_S, self._limits.grace_s), self.end_slow_exit)
+                self._stop_within(self._limits.exit_s, self.end_slow_exit)
             else:
                 self._stop_within(0, self.kill)
             self._on_change()
@@ -151,7 +156,8 @@ class Child:
             self._is_killed = True
 
     def end_slow_exit(self) -> None:
-        self._kill_overdue("its atexit functions have not finished; to allow more time, raise --grace")
+        grace_s = max(DEFAULT_GRACE_S, self._limits.grace_s)
+        self._kill_overdue(f"its atexit functions have not finished; to allow more time, raise --grace above {grace_s:g}s")
 
     def _end_slow_cleanup(self) -> None:
         self._kill_overdue(f"it has not exited within {CLEANUP_S:g} s after its task was interrupted")

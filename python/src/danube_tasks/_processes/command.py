@@ -18,7 +18,7 @@ from .._workers.logs import log_to_stderr
 from ..outbox import Relay
 from ..outbox._store import Store
 from .child_main import ChildProgram
-from .child_process import CHILD_VARIABLE, ChildLimits
+from .child_process import CHILD_VARIABLE, DEFAULT_GRACE_S, ChildLimits
 from .exit import exit_soon
 from .launch import Launcher
 from .memory import parse_size
@@ -75,7 +75,12 @@ def add_worker_options(parser: argparse.ArgumentParser) -> None:
     add("--max-tasks-per-child", type=_positive, metavar="N", help="replace a child process after N tasks")
     add("--max-memory-per-child", type=_size, metavar="SIZE", help="limit a child's resident memory, such as 512MiB")
     add("--reload", action="store_true", help="restart when a source file changes, for development")
-    add("--grace", default="10s", metavar="DURATION", help="how long a shutdown waits for tasks and atexit (default: 10s)")
+    add(
+        "--grace",
+        default=f"{DEFAULT_GRACE_S}s",
+        metavar="DURATION",
+        help="how long a shutdown waits for tasks and atexit (default: %(default)s)",
+    )
 
 
 @contextmanager

@@ -14,8 +14,9 @@ from .._workers.call import flush_reports
 # How long a process has to exit by itself, and how long its `atexit` functions have after that, in seconds.
 EXIT_S = 2.0
 # The time passes in steps, so that a pause of the whole process uses up only one.
-_STEPS = 20
-_REPORT_STEPS = 10
+# A step is as long as the watchdog's tick. Late wake-ups then delay both alike, and the watchdog stays the last to act.
+_STEPS = 8
+_REPORT_STEPS = 4
 _GRACE_REMEDY = "; to allow more time, raise --grace, or `grace` of `run`"
 
 

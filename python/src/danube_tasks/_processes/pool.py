@@ -29,7 +29,8 @@ class Pool:
     def __init__(self, size: int, limits: ChildLimits, launcher: Launcher, workers: Mapping[str, Worker]) -> None:
         self.size, self._limits, self._launcher = size, limits, launcher
         self._names = {id(worker): name for name, worker in workers.items()}
-        self._start_limit_s = max(_START_S, _START_FACTOR * (time.monotonic() - _IMPORTED_AT))
+        # The children start together, and may have to share one core.
+        self._start_limit_s = max(_START_S, max(_START_FACTOR, 2 * size) * (time.monotonic() - _IMPORTED_AT))
         self._reaper = Reaper()
         self._children: list[Child] = []
         self._keepers: list[asyncio.Task[None]] = []
