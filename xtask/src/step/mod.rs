@@ -19,6 +19,7 @@ mod soak;
 mod test_command;
 mod tools;
 mod typescript;
+mod versions;
 mod workers;
 
 use crate::runner::Phase::{Build, Check, Solo, Test};
@@ -202,6 +203,12 @@ pub const SOAK: Suite = Suite {
             released::older_upgrades,
         )
         .needs(BINARY),
+        Step::new(Test, "versions", "the lowest dependencies and the newest Python", versions::run)
+            .setup(typescript::setup)
+            .needs(BINARY),
+        Step::new(Test, "typescript", "the TypeScript package over TLS", typescript::run_over_tls)
+            .setup(typescript::setup)
+            .needs(BINARY),
         Step::new(Test, "properties", "property tests with new seeds", soak::properties)
             .needs(BINARY),
         Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),

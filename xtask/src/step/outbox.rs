@@ -19,7 +19,7 @@ fn django6_python(workspace: &Workspace) -> Result<PathBuf> {
 }
 
 /// Returns a shell in `interop/outbox` whose tests can start brokers and PostgreSQL.
-fn server_shell(workspace: &Workspace) -> Result<Shell> {
+pub fn server_shell(workspace: &Workspace) -> Result<Shell> {
     let shell = workspace.shell()?;
     shell.change_dir("interop/outbox");
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));

@@ -8,7 +8,7 @@ use crate::runner::TestFilter;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
 use std::path::PathBuf;
-use xshell::cmd;
+use xshell::{Shell, cmd};
 
 /// The pages of the user guide. The tests run the code of some.
 const GUIDE: &str = "*.md";
@@ -37,14 +37,31 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
 
 pub fn run(workspace: &Workspace) -> Result<()> {
     let node = tools::node(workspace)?;
-    let shell = package_shell(workspace, &node)?;
+    run_all(&test_shell(workspace, &node)?, &node)
+}
+
+/// Runs the same tests against secured brokers. With `ca`, the client has another transport.
+pub fn run_over_tls(workspace: &Workspace) -> Result<()> {
+    let node = tools::node(workspace)?;
+    let shell = test_shell(workspace, &node)?;
+    shell.set_var("DANUBE_TEST_TLS", "1");
+    run_all(&shell, &node)
+}
+
+/// Returns a shell in which `npm test` tests the package that [`setup`] has packed.
+pub fn test_shell(workspace: &Workspace, node: &Node) -> Result<Shell> {
+    let shell = package_shell(workspace, node)?;
     let package = shell.read_dir(packed_dir(workspace))?.pop();
     shell.set_var("PACKAGE_FILE", package.context("`npm pack` produced no file")?);
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
     shell.set_var("PYTHON", interop::tasks_python(workspace)?);
     shell.set_var("PYTHONPATH", workspace.root.join("python/src"));
+    Ok(shell)
+}
+
+fn run_all(shell: &Shell, node: &Node) -> Result<()> {
     let paths = shell.read_dir("test")?;
     let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
     let files: Vec<&str> = names.filter(|name| name.ends_with(TYPESCRIPT_SUFFIX)).collect();
-    test_command::typescript(&shell, &node, &files, &[])
+    test_command::typescript(shell, node, &files, &[])
 }
