@@ -14,7 +14,6 @@ use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::in_process::{self, InProcessAccess};
 use crate::listeners::Listeners;
-use crate::log_end::LogEndRecorder;
 use crate::log_identity;
 use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
@@ -291,7 +290,7 @@ impl Broker {
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
             tracing::warn!("the log has not confirmed the last writes of some topics");
         }
-        let recorded = LogEndRecorder::new(&self.parts).record_before_stop();
+        let recorded = self.parts.transfers.log_end().record_before_stop();
         tokio::join!(tokio::time::sleep(STREAM_REOPEN_GRACE), recorded);
         self.stop.cancel();
         let drained = async { while self.servers.join_next().await.is_some() {} };

@@ -1,6 +1,5 @@
 //! Starts the background tasks of a cluster member.
 
-use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use danube_broker_cluster::gateway::pullers;
@@ -77,7 +76,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         recovery.run().boxed(),
         keep_member_file(catalog.clone(), options.data_dir.join("raft")).boxed(),
         Arc::clone(&parts.load).run().boxed(),
-        LogEndRecorder::new(parts).run().boxed(),
+        transfers.log_end().run().boxed(),
         replication::record_zone(catalog.clone(), cluster.zone.clone()).boxed(),
         reunion::run(catalog.clone()).boxed(),
         retired::run(catalog.clone()).boxed(),

@@ -17,7 +17,6 @@ mod edge;
 mod error;
 mod in_process;
 mod listeners;
-mod log_end;
 mod log_identity;
 mod open_log;
 mod options;

@@ -341,6 +341,7 @@ impl Attempt {
         if is_retry {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        self.failovers.transfers.log_end().record_import(true).await?;
         fault_points::reach("failover.before_commit").await;
         let count = change.topics.len();
         self.failovers.catalog.commit(change).await?;

@@ -5,8 +5,8 @@
 //!
 //! `danube_protocol::suffix` decides which suffixes are set aside instead.
 //!
-//! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside.
-//! A crash during recovery can publish duplicates.
+//! Invariant: a suffix stays on disk until the topic's new owner has stored and uploaded all of it,
+//! or it is set aside. A crash during recovery can publish duplicates.
 
 mod sessions;
 mod unconfirmed;
@@ -235,6 +235,8 @@ impl SuffixRecovery {
                 record::encode_trusted(record.producer_id(), &message)
             };
             let topic = left.log.id().0;
+            let copies_of =
+                |records| Copies { topic, records, waits_for_upload: true, ..Copies::default() };
             let mut records = Vec::new();
             for stored @ (offset, record) in &batch.records {
                 // A task that was replaced or continued here has finished.
@@ -242,7 +244,7 @@ impl SuffixRecovery {
                     continue;
                 }
                 if record.is_in_session() {
-                    let copy = Copies { topic, records: vec![mark(stored)], ..Copies::default() };
+                    let copy = copies_of(vec![mark(stored)]);
                     self.republish_in_session(left, *offset, record, copy).await?;
                 } else {
                     records.push(mark(stored));
@@ -251,7 +253,7 @@ impl SuffixRecovery {
             self.report_signals(left, batch.first, &records).await?;
             let count = records.len();
             if count > 0 {
-                let mut copies = Copies { topic, records, ..Copies::default() };
+                let mut copies = copies_of(records);
                 origins.add_to(&mut copies);
                 self.topics.publish_copies(copies).await?;
                 tracing::warn!(

@@ -13,6 +13,7 @@ mod stop;
 pub(crate) use frames::{read_frames, read_state};
 
 use crate::client::Peers;
+use crate::log_end::LogEndRecorder;
 use crate::snapshot_pause::SnapshotPause;
 use danube_broker_access::push::PushActivity;
 use danube_broker_node::CatalogClient;
@@ -98,6 +99,16 @@ impl Transfers {
             scheduled: Mutex::default(),
             has_scheduled: Notify::new(),
             import_permits: Arc::new(Semaphore::new(receive::IMPORT_PERMITS)),
+        }
+    }
+
+    /// Returns the recorder of the end of this broker's log.
+    pub fn log_end(&self) -> LogEndRecorder {
+        LogEndRecorder {
+            catalog: self.catalog.clone(),
+            store: Arc::clone(&self.store),
+            storage: Arc::clone(&self.storage),
+            incarnation: self.incarnation,
         }
     }
 

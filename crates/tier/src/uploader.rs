@@ -369,13 +369,14 @@ impl LogUploader {
             let pack_bytes = self.packer.add(number, &object.payload);
             self.reporter.record_object(&object, pack_bytes, wal_reader.bytes_journaled());
         }
+        // This comes first, so that a caller who has waited for the upload reads its end.
+        self.publish_progress();
         wal_reader.mark_uploaded(self.reporter.end());
         self.reporter.publish_journal_end();
         if self.is_restorable() {
             wal_reader.mark_restorable(self.reporter.end());
             self.reporter.publish_committed(self.objects.stored());
         }
-        self.publish_progress();
         Ok(())
     }
 

@@ -95,7 +95,9 @@ impl RemoteLog {
         if replacement.accepts_loss {
             StartMarker { incarnation, accepted: true }.write(&OsDisk, dir).map_err(interrupted)?;
         }
-        let is_complete = rebuilt.is_complete && !may_differ;
+        // A log that lacks its end may have dropped a topic that moved away, and lack its return.
+        // The older files then have the only copy of that topic.
+        let is_complete = rebuilt.is_complete && !may_differ && !replacement.accepts_loss;
         let outcome = if is_complete || !holds_messages(&view, meta.node()) {
             let outdated = dir.join(OUTDATED_DIR);
             remove_dir(&outdated)

@@ -290,7 +290,7 @@ impl Restore {
             if needs_upload && catalog.view().has_remote_logs() {
                 wait_while_uploading(store, storage).await?;
             }
-            Ok(())
+            self.restorer.transfers.log_end().record_import(needs_upload).await
         })
         .await
     }

@@ -93,6 +93,7 @@ impl Transfers {
             parts.iter().map(|part| incoming.begin_write(attempt_of(part), &view)).collect()
         };
         let waits_for_upload = writes.iter().flatten().any(|write| write.waits_for_upload);
+        let completes_copy = parts.iter().any(|part| part.is_last);
         let incoming = Arc::clone(&self.incoming);
         let store = Arc::clone(&self.store);
         // The closure ends the writes, because it continues even if the RPC is cancelled.
@@ -115,6 +116,9 @@ impl Transfers {
         if waits_for_upload {
             fault_points::reach("move.before_upload").await;
             wait_until_uploaded(&self.store).await?;
+        }
+        if completes_copy {
+            self.log_end().record_import(waits_for_upload).await?;
         }
         Ok(results)
     }

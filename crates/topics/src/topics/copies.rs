@@ -8,10 +8,18 @@ use super::{CopyKind, Topics};
 use crate::topic::{Candidate, check_target};
 use bytes::Bytes;
 use danube_broker_access::shares::Holder;
+use danube_broker_node::storage::{wait_until_uploaded, wait_while_uploading};
+use danube_core::intent::Persistence;
 use danube_core::name::ProducerName;
 use danube_core::{Fault, ProducerId, TopicId};
 use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::record::Record;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Copies that must wait for their upload are refused while it lags by more than this. Their call
+/// could time out after the write, and each retry would store them again.
+const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 
 impl Topics {
     /// Waits until the upload has room for `bytes` of a topic that is copied from another broker.
@@ -66,12 +74,22 @@ impl Topics {
         }
         let holder = Holder::Namespace(handle.identity().name.namespace());
         let Some(name) = copies.producer else {
+            let waits_for_upload = copies.waits_for_upload
+                && handle.identity().persistence() == Persistence::WalShipped;
+            if waits_for_upload {
+                let caught_up = timeout(UPLOAD_LAG_MAX, wait_until_uploaded(&self.deps.store));
+                caught_up.await.map_err(|_| Fault::retry("the new owner's upload is behind"))??;
+            }
             if let Some(copy) = of_session {
                 self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
                 // This only syncs, since the former owner discards its message next.
                 copies.records.clear();
             }
-            return handle.append_copies(copies).await.map(|()| CopiesStored::default());
+            handle.append_copies(copies).await?;
+            if waits_for_upload {
+                wait_while_uploading(&self.deps.store, &self.deps.storage).await?;
+            }
+            return Ok(CopiesStored::default());
         };
         let producer = ProducerId::derive(id, &name);
         let name = ProducerName::parse(&name)?;

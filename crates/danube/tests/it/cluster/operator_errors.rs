@@ -183,6 +183,70 @@ async fn a_disk_that_is_put_back_twice_loses_messages_only_with_consent() {
     assert_eq!(danube(&["doctor", "--accept-lost-log", log.to_str().unwrap()]).code, 0);
     cluster.nodes[owner].restart();
     assert_has(&cluster.nodes[owner], &uploaded);
+    assert!(cluster.nodes[owner].stderr().contains("and were set aside"));
+}
+
+/// Moves a `wal` topic, kills its new owner at once, and puts that broker's disk back to before
+/// the move. Returns the broker.
+fn put_back_after_move(cluster: &mut Cluster) -> usize {
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence wal"));
+    cluster.publish_jobs(1, &mut Vec::new());
+    let snapshots = [0, 1, 2].map(|at| cluster.snapshot(at));
+    cluster.until_healthy();
+    cluster.ok(&format!("topics unload {JOBS}"));
+    cluster.until_moves_finish();
+    let target = cluster.owner(JOBS);
+    cluster.nodes[target].kill();
+    put_back(&cluster.nodes[target], &snapshots[target]);
+    target
+}
+
+#[test]
+fn a_snapshot_from_just_before_a_topic_arrived_is_refused() {
+    let mut cluster = Cluster::start_without_replication();
+    let target = put_back_after_move(&mut cluster);
+    let refusal = cluster.nodes[target].refused_restart();
+    assert!(refusal.contains("is older than the one that this broker last wrote"), "{refusal}");
+}
+
+#[test]
+fn a_snapshot_from_just_before_a_topic_arrived_gets_it_from_the_replicas() {
+    let mut cluster = Cluster::start();
+    let target = put_back_after_move(&mut cluster);
+    cluster.nodes[target].restart();
+    assert_eq!(cluster.payloads(JOBS), ["job-0"]);
+}
+
+#[test]
+fn republished_messages_survive_the_loss_of_their_new_owner() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence wal_shipped"));
+    let former = cluster.owner(JOBS);
+    let mut acknowledged = Vec::new();
+    for _ in 0..3 {
+        cluster.publish_jobs(1, &mut acknowledged);
+        cluster.until_uploaded(former);
+    }
+    cluster.nodes[former].kill();
+    cluster.avoid(former);
+    let object = cluster.delete_chunk(former, 1);
+    cluster.until_status_says(&format!("{object}` is missing"));
+    cluster.ok(&format!("topics force-move {JOBS} --accept-loss"));
+    cluster.until_moves_finish();
+    assert_eq!(cluster.payloads(JOBS), acknowledged[..1]);
+
+    let successor = cluster.owner(JOBS);
+    cluster.nodes[former].restart();
+    let entry = format!("metadata get /cluster/register/{}", cluster.ids[former]);
+    cluster.until("the former owner has given up its messages", |cluster| {
+        cluster.nodes[former].stderr().contains("republished messages")
+            && !cluster.ok(&entry).contains("\"tails\"")
+    });
+    cluster.nodes[successor].kill();
+    cluster.avoid(successor);
+    cluster.until_declared_dead(successor);
+    assert_eq!(cluster.payloads(JOBS), acknowledged);
 }
 
 #[test]

@@ -5,8 +5,9 @@ use crate::cluster::Bug;
 use crate::cluster::disk::{Frame, MessageId, end_of, has_message, messages};
 use crate::cluster::ledger;
 use crate::cluster::remote::RemoteLog;
+use danube_catalog::Catalog;
 use danube_catalog::change::{ForgetTails, TakeOver};
-use danube_catalog::{Catalog, UnreplicatedSuffix};
+use danube_core::intent::Persistence;
 use danube_core::{Fault, Offset, TopicId};
 use danube_protocol::admission::UploadPhase;
 use danube_protocol::suffix::{Disposition, decide};
@@ -146,6 +147,7 @@ impl Broker {
         if self.world.has(Bug::TrustsOwnView) {
             change.log_end = Some(u64::MAX);
         }
+        self.record_import().await?;
         self.commit(change).await?;
         self.world.note("failed over", format_args!("to {}", self.name()));
         Ok(())
@@ -155,17 +157,19 @@ impl Broker {
         loop {
             self.world.sleep(self.world.below(RETRY_DELAY_MS)).await;
             let view = self.view();
-            for (id, suffix) in
-                view.broker(self.node).iter().flat_map(|me| &me.unreplicated_suffixes)
-            {
+            for (id, _) in view.broker(self.node).iter().flat_map(|me| &me.unreplicated_suffixes) {
                 self.fence_topics();
-                let _ = self.recover(*id, *suffix).await;
+                let _ = self.recover(*id).await;
             }
         }
     }
 
-    /// Returns the messages of the topic to republish, and sets the others of `suffix` aside.
-    fn dispose(&self, id: TopicId, suffix: UnreplicatedSuffix) -> Vec<MessageId> {
+    /// Returns the messages of the topic's suffix to republish, and sets the others aside.
+    fn dispose(&self, id: TopicId) -> Vec<MessageId> {
+        // Once the catalog has forgotten a suffix, the confirmed end no longer says anything of it.
+        let Some(suffix) = self.view().unreplicated_suffix(self.node, id) else {
+            return Vec::new();
+        };
         let world = &self.world;
         let from = |from: Offset| -> Vec<MessageId> {
             let held = self.messages(id).into_iter();
@@ -185,23 +189,22 @@ impl Broker {
                 from(first)
             }
             Disposition::SetAside(first) => {
-                for message in from(first) {
-                    world.note("set aside", format_args!("message {message} by {}", self.name()));
-                    ledger::excuse(world, |id, found| id == message && found.is_rolled_back);
-                }
+                from(first).into_iter().for_each(|message| self.set_aside(message));
                 Vec::new()
             }
             Disposition::Unknown => Vec::new(),
         }
     }
 
-    async fn recover(
-        self: &Rc<Self>,
-        id: TopicId,
-        suffix: UnreplicatedSuffix,
-    ) -> Result<(), Fault> {
+    /// Leaves a message to the operator, which suffices only if a remote log has lost it.
+    pub(super) fn set_aside(&self, message: MessageId) {
+        self.world.note("set aside", format_args!("message {message} by {}", self.name()));
+        ledger::excuse(&self.world, |id, found| id == message && found.is_rolled_back);
+    }
+
+    async fn recover(self: &Rc<Self>, id: TopicId) -> Result<(), Fault> {
         self.stop_topic(id).await;
-        for message in self.dispose(id, suffix) {
+        for message in self.dispose(id) {
             let owner = self.view().topic_by_id(id).map_or(self.node, |(_, topic)| topic.owner);
             self.call(owner, move |owner| owner.republish(id, message)).await?;
             self.world.note("republished", format_args!("message {message} by {}", self.name()));
@@ -216,6 +219,12 @@ impl Broker {
         let refused = || Fault::retry("the topic does not accept writes");
         let (_, topic) =
             view.topic_by_id(id).filter(|(_, topic)| self.accepts(topic)).ok_or_else(refused)?;
-        self.publish(topic, message).await.map(drop).ok_or_else(refused)
+        self.publish(topic, message).await.ok_or_else(refused)?;
+        if topic.persistence() == Persistence::WalShipped
+            && !self.wait_for_upload(CALL_TIMEOUT_MS, || false).await
+        {
+            return Err(Fault::retry("not uploaded"));
+        }
+        Ok(())
     }
 }

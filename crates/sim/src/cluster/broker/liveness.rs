@@ -85,15 +85,24 @@ impl Broker {
     pub(super) async fn record_log_end(self: Rc<Self>, end_at_open: u64) {
         loop {
             self.world.sleep(RECORD_INTERVAL_MS).await;
-            let end = self.synced_end() as u64;
-            let view = self.view();
-            let uploaded = Some(self.upload.end.get() as u64)
-                .filter(|uploaded| *uploaded > view.uploaded_end_of(self.node));
-            if end > view.log_end_of(self.node).max(end_at_open) || uploaded.is_some() {
-                let incarnation = self.incarnation();
-                let _ = self.commit(RecordLogEnd { incarnation, end, uploaded }).await;
-            }
+            let _ = self.record_end_beyond(end_at_open).await;
         }
+    }
+
+    /// Records the log's end before this broker becomes the owner of topics that it has copied.
+    pub(super) async fn record_import(self: &Rc<Self>) -> Result<(), Fault> {
+        self.record_end_beyond(0).await
+    }
+
+    async fn record_end_beyond(self: &Rc<Self>, known_end: u64) -> Result<(), Fault> {
+        let end = self.synced_end() as u64;
+        let view = self.view();
+        let uploaded = Some(self.upload.end.get() as u64)
+            .filter(|uploaded| *uploaded > view.uploaded_end_of(self.node));
+        if end > view.log_end_of(self.node).max(known_end) || uploaded.is_some() {
+            self.commit(RecordLogEnd { incarnation: self.incarnation(), end, uploaded }).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn record_confirmed_end(self: Rc<Self>) {

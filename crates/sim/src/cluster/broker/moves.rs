@@ -241,6 +241,9 @@ impl Broker {
         self.incoming.borrow_mut().end_write(attempt, is_written && !is_last);
         let waits = write.waits_for_upload && !self.world.has(Bug::ConfirmsPartsBeforeUpload);
         if is_written && (!waits || self.wait_for_upload(CALL_TIMEOUT_MS, || false).await) {
+            if is_last {
+                self.record_import().await?;
+            }
             Ok(end_of(&self.messages(id)))
         } else {
             Err(Fault::retry("the part was not stored"))

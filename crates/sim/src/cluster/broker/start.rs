@@ -3,7 +3,7 @@
 use super::Broker;
 use super::storage::StoreError;
 use crate::cluster::Bug;
-use crate::cluster::disk::{Disk, Frame, Ownership};
+use crate::cluster::disk::{Disk, Frame, Ownership, has_message, messages};
 use crate::cluster::remote::RemoteLog;
 use crate::cluster::world::{Machine, World};
 use danube_catalog::change::{AcceptLog, OpenLog, Outcome, StartIncarnation};
@@ -222,6 +222,16 @@ impl Broker {
             self.world.fail("an intact log is kept", format!("{} replaces its log", self.name()));
         }
         let last_start = end.last_start.max(evidence.recorded_start);
+        if disk.accepts_loss {
+            // The replaced log is kept and reported.
+            for (_, topic) in view.topics().filter(|(_, topic)| topic.owner == self.node) {
+                for (_, message) in messages(&disk.frames, topic.id) {
+                    if !has_message(&frames, topic.id, message) {
+                        self.set_aside(message);
+                    }
+                }
+            }
+        }
         disk.frames = frames;
         disk.unsynced = 0;
         disk.written_by = disk.written_by.max(Some(end.last_start));

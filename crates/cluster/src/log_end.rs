@@ -5,11 +5,10 @@
 //! Invariant: a recorded end is fsynced, so no crash or power loss leaves a log that ends before
 //! it.
 
-use crate::parts::Parts;
 use danube_broker_node::CatalogClient;
-use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::storage::{RemoteStorage, wait_until_uploaded};
 use danube_catalog::change::{LOG_END_LEVEL, RecordLogEnd, UPLOADED_END_LEVEL};
-use danube_core::Incarnation;
+use danube_core::{Fault, FaultKind, Incarnation};
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_store::Store;
 use std::sync::Arc;
@@ -21,44 +20,33 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(2);
 const STOP_RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Proposes [`RecordLogEnd`] for this broker.
-pub(crate) struct LogEndRecorder {
-    catalog: CatalogClient,
-    store: Arc<Store>,
-    storage: Arc<RemoteStorage>,
-    incarnation: Incarnation,
+pub struct LogEndRecorder {
+    pub(crate) catalog: CatalogClient,
+    pub(crate) store: Arc<Store>,
+    pub(crate) storage: Arc<RemoteStorage>,
+    pub(crate) incarnation: Incarnation,
 }
 
 impl LogEndRecorder {
-    pub(crate) fn new(parts: &Parts) -> LogEndRecorder {
-        let catalog = parts.catalog.clone();
-        let store = Arc::clone(&parts.store);
-        LogEndRecorder {
-            catalog,
-            store,
-            storage: Arc::clone(&parts.storage),
-            incarnation: parts.incarnation,
-        }
-    }
-
     /// Records the end periodically. It causes no fsync of the log, and no proposal while the log
     /// is idle.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         loop {
             tokio::time::sleep(RECORD_INTERVAL).await;
-            self.record(self.store.durable_end()).await;
+            self.record_if_possible(self.store.durable_end()).await;
         }
     }
 
     /// Syncs the log and records its end, waiting only briefly. Does nothing on a standalone
     /// broker.
-    pub(crate) async fn record_before_stop(self) {
+    pub async fn record_before_stop(self) {
         if !self.catalog.in_cluster() {
             return;
         }
         let store = Arc::clone(&self.store);
         let record = async {
             if let Ok(Ok(end)) = tokio::task::spawn_blocking(move || store.sync()).await {
-                self.record(end).await;
+                self.record_if_possible(end).await;
             }
         };
         if tokio::time::timeout(STOP_RECORD_TIMEOUT, record).await.is_err() {
@@ -66,13 +54,38 @@ impl LogEndRecorder {
         }
     }
 
-    async fn record(&self, end: u64) {
+    /// Records the end after an import, before this broker becomes the owner of its topics. An
+    /// older copy of the log lacks those topics whole, and not only their latest messages.
+    /// `is_uploaded` says whether the caller has waited for the import's upload.
+    pub(crate) async fn record_import(&self, is_uploaded: bool) -> Result<(), Fault> {
+        if !self.catalog.in_cluster() {
+            return Ok(());
+        }
+        if !is_uploaded && self.storage.phase().is_healthy() && self.catalog.view().replicates() {
+            // The record stops at the end of a healthy upload. One that fails here is not healthy.
+            let _ = wait_until_uploaded(&self.store).await;
+        }
+        let end = self.store.durable_end();
+        match self.record(end).await {
+            // The leader may just have changed, and an error costs the whole copy.
+            Err(fault) if fault.kind == FaultKind::Retry => self.record(end).await,
+            result => result,
+        }
+    }
+
+    async fn record_if_possible(&self, end: u64) {
+        if let Err(fault) = self.record(end).await {
+            tracing::debug!(%fault, "failed to record the end of the log in the catalog");
+        }
+    }
+
+    async fn record(&self, end: u64) -> Result<(), Fault> {
         let view = self.catalog.view();
         let node = self.catalog.node();
         let uploaded = self.storage.status().shipped.end;
         // Replicas can replace a damaged log only if they reach the recorded end.
         let end = match self.storage.phase() {
-            UploadPhase::Displaced(Displacement::DamagedDisk) => return,
+            UploadPhase::Displaced(Displacement::DamagedDisk) => return Ok(()),
             phase if phase.is_healthy() && view.replicates() => end.min(uploaded),
             _ => end,
         };
@@ -83,11 +96,9 @@ impl LogEndRecorder {
         let is_current =
             view.broker(node).is_some() && view.log_opened_by(node) == self.incarnation;
         if !(has_grown && is_current && view.level() >= LOG_END_LEVEL) {
-            return;
+            return Ok(());
         }
         let change = RecordLogEnd { incarnation: self.incarnation, end, uploaded };
-        if let Err(fault) = self.catalog.commit(change).await {
-            tracing::debug!(%fault, "failed to record the end of the log in the catalog");
-        }
+        self.catalog.commit(change).await.map(drop)
     }
 }
