@@ -158,7 +158,10 @@ async fn a_disk_that_is_put_back_twice_loses_messages_only_with_consent() {
     drop(producer);
     let shared = cluster.home.path().join("shared");
     cluster.until("the last message is uploaded", |_| {
-        let mut objects = files_below(&shared).into_iter().flat_map(std::fs::read);
+        // A file has `#` in its name until it is complete and synced.
+        let is_object = |path: &PathBuf| !path.to_string_lossy().contains('#');
+        let files = files_below(&shared).into_iter();
+        let mut objects = files.filter(is_object).flat_map(std::fs::read);
         objects.any(|bytes| String::from_utf8_lossy(&bytes).contains("uploaded-49"))
     });
     cluster.nodes[owner].kill();
