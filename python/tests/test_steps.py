@@ -559,6 +559,26 @@ class WithBroker(Case):
         self.assertEqual(ran[:3], [0, 1, 2])
         self.assertEqual((ran.count(0), ran.count(1)), (1, 1))
 
+    async def test_a_step_waits_while_the_broker_rewrites_its_progress(self) -> None:
+        settle, tries = SessionQueue.settle, itertools.count(1)
+        failure = "writing earlier acks to the journal failed; they are being written again, retry after 1000 ms"
+
+        def settle_later(joined: SessionQueue, size: int = 0, shared_size: int = 0) -> tuple[Any, Any]:
+            if not size or next(tries) > 5:
+                return settle(joined, size, shared_size)
+            answer = asyncio.get_running_loop().create_future()
+            answer.set_result(mock.Mock(failure=failure))
+            return mock.Mock(), answer
+
+        @worker("jobs", retries=0)
+        async def job(ctx: Context) -> int:
+            with mock.patch.object(SessionQueue, "settle", settle_later):
+                return await ctx.step("plan", lambda: 1)
+
+        async with self.client.working(job):
+            self.assertEqual(await soon(self.client.result(await self.client.submit(job))), 1)
+        self.assertGreater(next(tries), 6)
+
     async def test_a_busy_broker_delays_a_step_and_is_logged_once(self) -> None:
         ask, tries = Lease._ask, itertools.count(1)
 

@@ -20,6 +20,8 @@ AGAIN_S = 0.1
 STUCK_S = 1.0
 # The number of `Busy` answers in a row after which a task logs them, once.
 _BUSY_WARNING_AFTER = 3
+# In the failure of a settlement while the broker rewrites a queue's progress, which takes a second or more.
+_REWRITING = "they are being written again"
 NO_STEPS = "the broker is too old for steps and output; upgrade it"
 
 
@@ -194,7 +196,7 @@ class Lease:
                         answered = settled, queue.session.refusals.get(answer)
                         break
                     # One may be of a topic that has just stopped.
-                    if size and (refusals := refusals + 1) == 3:
+                    if size and _REWRITING not in settled.failure and (refusals := refusals + 1) == 3:
                         raise Refused(settled.failure)
             await asyncio.sleep(AGAIN_S)
         if self.is_lost:
