@@ -596,7 +596,8 @@ async fn attack_30_a_manifest_with_one_foreign_topic_writes_nothing() {
 /// withstand unauthenticated input.
 #[tokio::test]
 async fn attack_39_malformed_unauthenticated_requests_are_rejected_by_every_rpc() {
-    let fixture = Fixture::open().await;
+    let mut fixture = Fixture::open().await;
+    let url = format!("http://{}", fixture.broker.addresses().broker);
     let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
     let mut messages =
         vec![vec![0xff; 11], vec![0x7b; 10_000], [&[0x10][..], &[0xff; 9], &[1]].concat()];
@@ -605,6 +606,8 @@ async fn attack_39_malformed_unauthenticated_requests_are_rejected_by_every_rpc(
         messages.push(field(2, &field(2, text.as_bytes())));
     }
     for access in CALLS.iter() {
+        // The broker closes a connection that has shown no valid token for 30 s.
+        fixture.channel = Connector::default().connect(&url).await.expect("connects");
         for message in &messages {
             let code = fixture.call_with(access.call, None, message).await;
             assert!(
