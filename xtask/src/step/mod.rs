@@ -64,6 +64,9 @@ pub const VERIFY: Suite = Suite {
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
         Step::new(Test, "integration", "integration and process tests", build::integration_tests)
             .needs(&["test-binaries", "previous-release"]),
+        Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
+            .setup(interop::setup_http)
+            .needs(BINARY),
         Step::new(
             Test,
             "storage",
@@ -82,6 +85,9 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
             .setup(outbox::setup)
             .needs(BINARY),
+        Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
+            .setup(interop::setup_python_tasks)
+            .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
             .needs(BINARY),
@@ -89,24 +95,6 @@ pub const VERIFY: Suite = Suite {
             .needs(TEST_BINARIES),
         Step::new(Test, "test", "selects `doc-test`, `integration` and `unit-test`", |_| Ok(()))
             .needs(&["doc-test", "integration", "unit-test"]),
-        Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
-            .setup(interop::setup_lakehouse)
-            .needs(BOTH_BINARIES),
-        Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)
-            .setup(interop::setup_edge)
-            .needs(BINARY),
-        Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
-            .setup(interop::setup_python_client)
-            .needs(BINARY),
-        Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
-            .setup(interop::setup_rust_client)
-            .needs(BINARY),
-        Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
-            .setup(interop::setup_connectors)
-            .needs(BINARY),
-        Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
-            .setup(interop::setup_python_tasks)
-            .needs(BINARY),
         Step::new(Test, "typescript", "the danube-tasks TypeScript package", typescript::run)
             .setup(typescript::setup)
             .needs(BINARY),
@@ -118,15 +106,27 @@ pub const VERIFY: Suite = Suite {
         )
         .setup(released::setup_latest_tests)
         .needs(BINARY),
-        Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
-            .setup(interop::setup_http)
+        Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
+            .setup(interop::setup_sqs)
+            .needs(BINARY),
+        Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
+            .setup(interop::setup_python_client)
+            .needs(BINARY),
+        Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
+            .setup(interop::setup_lakehouse)
+            .needs(BOTH_BINARIES),
+        Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)
+            .setup(interop::setup_edge)
+            .needs(BINARY),
+        Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
+            .setup(interop::setup_rust_client)
+            .needs(BINARY),
+        Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
+            .setup(interop::setup_connectors)
             .needs(BINARY),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
             .setup(interop::setup_deploy)
             .needs(BOTH_BINARIES),
-        Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
-            .setup(interop::setup_sqs)
-            .needs(BINARY),
         Step::new(Test, "mcp-client", "the official MCP clients", interop::mcp_client)
             .setup(interop::setup_mcp_client)
             .needs(BINARY),
