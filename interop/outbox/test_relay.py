@@ -12,7 +12,7 @@ from unittest import mock
 import support
 from brokers import TIMEOUT_S, Broker, wait_until
 from danube_tasks import Client, ResultExpired, SyncClient, named, outbox, worker
-from danube_tasks.outbox import _loop, _plan, _relay, _store, _store_thread
+from danube_tasks.outbox import _loop, _plan, _store, _store_thread
 from danube_tasks.outbox._principal import principal_of
 from danube_tasks.outbox._progress import Failure, Progress
 from danube_tasks.outbox._psycopg import store_at
@@ -207,9 +207,8 @@ class Waking(Case):
 
     def test_a_busy_relay_finds_the_rows_of_other_processes_before_its_next_idle_poll(self) -> None:
         self.enterContext(mock.patch.multiple(_plan, _BUSY_S=LONG, _BUSY_SPEEDUP=100 * LONG))
-        self.enterContext(mock.patch.object(_relay, "_POLL_S", LONG))
         self.insert([1])
-        self.relay(poll=None)
+        self.relay(poll=LONG, quick_poll=True)
         self.drained()
         self.insert([2])
         self.drained()

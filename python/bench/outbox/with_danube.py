@@ -31,7 +31,7 @@ class Danube(System):
         return python("danube_tasks", "worker", __name__, "--url", self.broker.url, "--log-level", "warning")
 
     def relay(self) -> AbstractContextManager[None]:
-        return python("danube_tasks", "outbox", "relay", "--database", self.url, "--url", self.broker.url)
+        return python("danube_tasks", "outbox", "relay", "--quick-poll", "--database", self.url, "--url", self.broker.url)
 
     @contextmanager
     def relay_in_process(self) -> Iterator[None]:

@@ -51,6 +51,7 @@ def _add_outbox_commands(parser: argparse.ArgumentParser) -> None:
         command.add_argument("--database", default="", metavar="URL", help=f"PostgreSQL's URL (default: ${_DATABASE_VARIABLE})")
     _add_client_options(relay)
     relay.add_argument("--force", action="store_true", help="take over another principal's batches, which may store them twice")
+    relay.add_argument("--quick-poll", action="store_true", help="poll every 4 ms instead of 100 ms while rows arrive")
 
 
 def _outbox_url(text: str) -> str:
@@ -147,7 +148,7 @@ def _outbox(options: argparse.Namespace) -> int:
         _commands.retry(new_store, options.topic, options.tickets)
     else:
         log_to_stderr(options.log_level)
-        _commands.run_relay(Relay(store, _client(options), force=options.force))
+        _commands.run_relay(Relay(store, _client(options), force=options.force, quick_poll=options.quick_poll))
     return 0
 
 

@@ -13,8 +13,6 @@ from ._loop import RelayLoop, Settings
 from ._psycopg import store_at
 from ._store import Store
 
-_POLL_S = 0.1
-
 
 class _SqlAlchemyUrl(Protocol):
     def render_as_string(self, hide_password: bool = ...) -> str: ...
@@ -39,8 +37,8 @@ class Relay:
     `client` gives the broker's address and credentials; the relay has its own connections.
     It logs outages of either server and waits them out. With `force`, it also takes over the batches of another principal,
     which may store their tasks twice. `claim` is how long a dead relay's batches wait, `poll` is the interval between looks
-    at the table, and `grace` is how long a stop waits for the broker's answers. Without `poll`, the interval is 100 ms,
-    and shorter while rows arrive.
+    at the table, and `grace` is how long a stop waits for the broker's answers. With `quick_poll`, a relay on PostgreSQL
+    polls 25 times as often while rows arrive.
     """
 
     def __init__(
@@ -50,13 +48,13 @@ class Relay:
         *,
         force: bool = False,
         claim: Duration = 10,
-        poll: Duration | None = None,
+        poll: Duration = 0.1,
         grace: Duration = 5,
+        quick_poll: bool = False,
     ) -> None:
         if not isinstance(client, Client | SyncClient | None):
             raise TypeError(f"`client` is a Client or a SyncClient, not a {type(client).__name__}; pass Client(address)")
-        poll_s = _POLL_S if poll is None else seconds(poll)
-        self._settings = Settings(seconds(claim), poll_s, seconds(grace), force, allows_fast_polls=poll is None)
+        self._settings = Settings(seconds(claim), seconds(poll), seconds(grace), force, allows_fast_polls=quick_poll)
         if not (self._settings.claim_s > 0 and self._settings.poll_s > 0):
             raise ValueError("`claim` and `poll` must be longer than 0")
         self._store = _store_of(database)
