@@ -62,7 +62,8 @@ impl LogEndRecorder {
             return Ok(());
         }
         if !is_uploaded && self.storage.phase().is_healthy() && self.catalog.view().replicates() {
-            // The record stops at the end of a healthy upload. One that fails here is not healthy.
+            // While uploads are healthy, `record` caps the log end at the uploaded end. If this
+            // wait fails, uploads are unhealthy and the cap does not apply.
             let _ = wait_until_uploaded(&self.store).await;
         }
         let end = self.store.durable_end();

@@ -5,8 +5,9 @@
 //!
 //! `danube_protocol::suffix` decides which suffixes are set aside instead.
 //!
-//! Invariant: a suffix stays on disk until the topic's new owner has stored and uploaded all of it,
-//! or it is set aside. A crash during recovery can publish duplicates.
+//! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside.
+//! For a `wal_shipped` topic, that owner must also have uploaded it. A crash during recovery can
+//! publish duplicates.
 
 mod sessions;
 mod unconfirmed;

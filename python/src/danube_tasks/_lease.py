@@ -20,7 +20,7 @@ AGAIN_S = 0.1
 STUCK_S = 1.0
 # The number of `Busy` answers in a row after which a task logs them, once.
 _BUSY_WARNING_AFTER = 3
-# In the failure of a settlement while the broker rewrites a queue's progress, which takes a second or more.
+# Identifies the transient error that a broker returns, for a second or more, while it repeats a failed journal write.
 _REWRITING = "they are being written again"
 NO_STEPS = "the broker is too old for steps and output; upgrade it"
 

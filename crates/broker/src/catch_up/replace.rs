@@ -95,8 +95,8 @@ impl RemoteLog {
         if replacement.accepts_loss {
             StartMarker { incarnation, accepted: true }.write(&OsDisk, dir).map_err(interrupted)?;
         }
-        // A log that lacks its end may have dropped a topic that moved away, and lack its return.
-        // The older files then have the only copy of that topic.
+        // After an accepted loss, the remote log may end between a topic's move to another broker
+        // and its move back. The replaced files then have the only copy of that topic.
         let is_complete = rebuilt.is_complete && !may_differ && !replacement.accepts_loss;
         let outcome = if is_complete || !holds_messages(&view, meta.node()) {
             let outdated = dir.join(OUTDATED_DIR);

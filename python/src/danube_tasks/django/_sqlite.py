@@ -49,7 +49,7 @@ def _marks(values: Sequence[object]) -> str:
 class SqliteStore:
     """`connect` returns a Django connection in autocommit mode. Statements bypass it, since with `DEBUG` it logs each poll."""
 
-    allows_fast_polls = False
+    allows_quick_polls = False
 
     def __init__(self, connect: Callable[[], Any]) -> None:
         self._connect = connect

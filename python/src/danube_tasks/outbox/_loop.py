@@ -45,7 +45,7 @@ class Settings:
     poll_s: float
     grace_s: float
     force: bool
-    allows_fast_polls: bool
+    allows_quick_polls: bool
 
 
 @dataclass(slots=True)
@@ -367,7 +367,7 @@ class RelayLoop:
 
     def _after_finish(self, held: _Held, ending: Ending) -> None:
         stamp, now = ending.stamp, time.monotonic()
-        if ending.stored and self._settings.allows_fast_polls and self._store.allows_fast_polls:
+        if ending.stored and self._settings.allows_quick_polls and self._store.allows_quick_polls:
             self._polls.relayed(now)
         if ending.refused:
             text = "the outbox keeps %d refused rows for %r: %s; see `danube-tasks outbox status`"

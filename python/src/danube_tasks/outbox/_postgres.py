@@ -116,7 +116,7 @@ WITH given AS (SELECT %s::jsonb AS topics, %s::jsonb AS tickets), retried AS (
 class PostgresStore:
     """Implements `Store`. It calls `connect` at first, and after each failure."""
 
-    allows_fast_polls = True
+    allows_quick_polls = True
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect

@@ -54,7 +54,7 @@ class Relay:
     ) -> None:
         if not isinstance(client, Client | SyncClient | None):
             raise TypeError(f"`client` is a Client or a SyncClient, not a {type(client).__name__}; pass Client(address)")
-        self._settings = Settings(seconds(claim), seconds(poll), seconds(grace), force, allows_fast_polls=quick_poll)
+        self._settings = Settings(seconds(claim), seconds(poll), seconds(grace), force, allows_quick_polls=quick_poll)
         if not (self._settings.claim_s > 0 and self._settings.poll_s > 0):
             raise ValueError("`claim` and `poll` must be longer than 0")
         self._store = _store_of(database)

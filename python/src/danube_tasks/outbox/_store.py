@@ -121,7 +121,7 @@ class Store(Protocol):
     """
 
     # Whether a busy relay may poll, and so also write, every few milliseconds.
-    allows_fast_polls: bool
+    allows_quick_polls: bool
 
     def waiting_topics(self, start: str, limit: int) -> list[str]:
         """Returns the topics that have waiting rows, in ascending order from `start` on, inclusive."""
