@@ -5,14 +5,12 @@ use danube_core::task::attribute;
 use std::collections::BTreeMap;
 
 /// The state and the history of one task.
-const STATE: [&str; 13] = [
+const STATE: [&str; 11] = [
     attribute::PARENT,
     attribute::ANCESTORS,
     attribute::CHECKPOINT,
     attribute::ANSWER,
     attribute::STEPS,
-    attribute::REPLY_TO,
-    attribute::CORRELATION_ID,
     "x-danube-replayed-from-dlq",
     "x-danube-replayed-subscription",
     "x-original-idempotency-key",
@@ -20,6 +18,8 @@ const STATE: [&str; 13] = [
     "x-replay-count",
     "x-reply-as-result",
 ];
+/// Together they make a task a request. One alone is the application's own.
+const REPLY_ADDRESS: [&str; 2] = [attribute::REPLY_TO, attribute::CORRELATION_ID];
 /// The times of one task. A handler may also set the same values on purpose. A deduplication key is
 /// passed on, because it keeps a parent that is retried from submitting its subtask twice.
 const TIMES: [&str; 2] = [attribute::DELIVER_AT, attribute::EXPIRES_AT];
@@ -30,8 +30,11 @@ pub(super) fn remove_own(child: &mut Vec<(String, String)>, mut parent: BTreeMap
     let mut given = child.iter();
     let has_all = parent.keys().any(|name| name != attribute::EXPIRES_AT)
         && parent.iter().all(|own| given.any(|(name, value)| (name, value) == own));
+    let is_request = REPLY_ADDRESS.iter().all(|name| parent.contains_key(*name));
     child.retain(|(name, value)| {
-        let is_own = STATE.contains(&name.as_str()) || (has_all && TIMES.contains(&name.as_str()));
+        let is_own = STATE.contains(&name.as_str())
+            || (is_request && REPLY_ADDRESS.contains(&name.as_str()))
+            || (has_all && TIMES.contains(&name.as_str()));
         // Only the first is the copy. A later one was set on purpose.
         let is_copy = is_own && parent.get(name) == Some(value) && parent.remove(name).is_some();
         !is_copy
@@ -64,5 +67,19 @@ mod tests {
         check(&parent, copy.clone(), &expected);
         let delayed = |message: NewMessage| message.attribute(attribute::DELIVER_AT, "2");
         check(&parent, delayed(copy), &delayed(expected));
+    }
+
+    #[test]
+    fn only_a_request_keeps_its_reply_address_from_a_subtask() {
+        let count_passed_on = |names: &[&str]| {
+            let mut child: Vec<(String, String)> =
+                names.iter().map(|&name| (name.to_owned(), "value".to_owned())).collect();
+            let parent = child.iter().cloned().collect();
+            remove_own(&mut child, parent);
+            child.len()
+        };
+        assert_eq!(count_passed_on(&[attribute::CORRELATION_ID]), 1);
+        assert_eq!(count_passed_on(&[attribute::REPLY_TO]), 1);
+        assert_eq!(count_passed_on(&REPLY_ADDRESS), 0);
     }
 }
