@@ -1,6 +1,7 @@
 //! `tasks output`: reads the output of a task.
 
 mod parts;
+mod surrogates;
 mod transcript;
 
 pub use parts::TaskOutput;

@@ -1,10 +1,14 @@
 //! Combines the events of a task's output into the text of each part. It does no I/O.
 
+use super::surrogates::{self, Decoded, Halves};
 use crate::tasks::history::text;
 use danube_wire::proto::task::{OutputEvent, ReadOutputResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::HashMap;
+
+/// How many parts can carry half of a character into the next read, which bounds `last_event`.
+const CARRIED_HALVES: usize = 64;
 
 /// The output of a task, or what has changed since an event.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -69,14 +73,16 @@ pub(super) struct Collector {
     output: TaskOutput,
     /// The index of each part.
     indexes: HashMap<String, usize>,
+    halves: Halves,
 }
 
 impl Collector {
-    pub(super) fn new(task: String, after: String) -> Collector {
+    pub(super) fn new(task: String, mut after: String) -> Collector {
+        let halves = surrogates::take_from_id(&mut after);
         let is_continuation = !after.is_empty();
         let output =
             TaskOutput { task, last_event: after, is_continuation, ..TaskOutput::default() };
-        Collector { output, indexes: HashMap::new() }
+        Collector { output, indexes: HashMap::new(), halves }
     }
 
     pub(super) fn last_event(&self) -> &str {
@@ -99,18 +105,26 @@ impl Collector {
         self.output.last_event = event.id;
         match event.kind.as_str() {
             "begin" => {
+                self.halves.remove(&event.part);
                 let part = self.part(event.part);
                 part.begins = true;
                 part.text.clear();
             }
             "chunks" => {
-                let part = self.part(event.part);
-                event.chunks.iter().for_each(|chunk| append(&mut part.text, chunk));
+                let mut half = self.halves.remove(&event.part);
+                let part = self.part(event.part.clone());
+                for chunk in &event.chunks {
+                    half = append(&mut part.text, half, chunk);
+                }
+                if let Some(half) = half {
+                    self.halves.insert(event.part, half);
+                }
             }
             "gap" => {
                 self.output.has_gap = true;
                 self.output.parts.clear();
                 self.indexes.clear();
+                self.halves.clear();
             }
             "end" => {
                 self.output.has_ended = true;
@@ -131,6 +145,12 @@ impl Collector {
     }
 
     pub(super) fn finish(mut self, tail: Option<u32>) -> TaskOutput {
+        let carried = if self.output.has_ended { 0 } else { CARRIED_HALVES };
+        while self.halves.len() > carried {
+            let Some((name, half)) = self.halves.pop_first() else { break };
+            append_unpaired(&mut self.part(name).text, half);
+        }
+        surrogates::append_to_id(&mut self.output.last_event, &self.halves);
         if let Some(len) = tail {
             self.output.keep_last(len as usize);
         }
@@ -138,14 +158,86 @@ impl Collector {
     }
 }
 
-fn append(text: &mut String, chunk: &str) {
-    if let Ok(string) = serde_json::from_str::<String>(chunk) {
-        text.push_str(&string);
-        return;
+/// Appends a chunk that follows the first half of a surrogate pair, if `held` is one. Returns the
+/// half to hold for the next chunk.
+fn append(text: &mut String, held: Option<u16>, chunk: &str) -> Option<u16> {
+    if let Some(Decoded { text: decoded, half }) = surrogates::decode(held, chunk) {
+        text.push_str(&decoded);
+        return half;
     }
+    if let Some(half) = held {
+        append_unpaired(text, half);
+        return append(text, None, chunk);
+    }
+    append_line(text, chunk);
+    None
+}
+
+fn append_unpaired(text: &mut String, half: u16) {
+    append_line(text, &format!("\"\\u{half:04x}\""));
+}
+
+fn append_line(text: &mut String, chunk: &str) {
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
     text.push_str(chunk);
     text.push('\n');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(kind: &str, part: &str, chunks: &[&str]) -> OutputEvent {
+        OutputEvent {
+            id: "1-0".to_owned(),
+            kind: kind.to_owned(),
+            part: part.to_owned(),
+            chunks: chunks.iter().map(|&chunk| chunk.to_owned()).collect(),
+            ..OutputEvent::default()
+        }
+    }
+
+    fn read(after: &str, events: &[OutputEvent]) -> TaskOutput {
+        let mut collector = Collector::new("task".to_owned(), after.to_owned());
+        assert!(matches!(collector.last_event(), "" | "1-0"));
+        collector.add(ReadOutputResponse { events: events.to_vec(), ..Default::default() });
+        collector.finish(None)
+    }
+
+    #[test]
+    fn a_split_emoji_is_joined_within_its_part_wherever_a_read_ends() {
+        let events = [
+            event("chunks", "main", &[r#""a\ud83d""#, r#""""#]),
+            event("chunks", "é.-", &[r#""\uD83C""#]),
+            event("chunks", "main", &[r#""\ude00\ud83d""#, r#""\ude00\\ud83d""#]),
+            event("chunks", "é.-", &[r#""\uDF89""#]),
+        ];
+        for count in 0..=events.len() {
+            let first = read("", &events[..count]);
+            let idle = read(&first.last_event, &[]);
+            let last = read(&idle.last_event, &events[count..]);
+            for (name, expected) in [("main", "a😀😀\\ud83d"), ("é.-", "🎉")] {
+                let parts = first.parts.iter().chain(&last.parts).filter(|part| part.name == name);
+                assert_eq!(parts.map(|part| part.text.as_str()).collect::<String>(), expected);
+            }
+            assert_eq!(last.last_event, "1-0");
+        }
+    }
+
+    #[test]
+    fn an_unpaired_half_is_shown_unless_its_text_is_discarded() {
+        let half = event("chunks", "main", &[r#""\ud83d""#]);
+        for kind in ["begin", "gap"] {
+            let events = [
+                half.clone(),
+                event(kind, "main", &[]),
+                event("chunks", "main", &[r#""a\ud83d""#, "1"]),
+                half.clone(),
+                event("end", "", &[]),
+            ];
+            assert_eq!(read("", &events).parts[0].text, "a\n\"\\ud83d\"\n1\n\"\\ud83d\"\n");
+        }
+    }
 }
