@@ -253,6 +253,13 @@ class Console(Scene):
         await expect(kept).to_have_text("13")
         self.assertEqual(page.complaints, [])
 
+    async def test_live_updates_resume_after_an_error_status(self):
+        page = await self.open_page()
+        await page.route(lambda url: "/live/" in url, lambda route: route.fulfill(status=502), times=1)
+        async with page.expect_response(lambda response: response.status == 502):
+            await page.goto(f"/topics{JOBS}")
+        await expect(page.locator("#pulse")).to_have_text("Live", timeout=PATIENCE_MS)
+
     async def test_a_keyboard_reaches_everything(self):
         page = await self.open_page()
         await page.goto("/topics")

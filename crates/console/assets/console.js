@@ -1,6 +1,8 @@
 // Adds live updates and applies a theme as soon as it is selected. Every page works without it.
 "use strict";
 
+const RETRY_MS = 3000;
+
 (function theme() {
   const select = document.getElementById("theme");
   if (!select) return;
@@ -18,7 +20,6 @@
 
 // Follows the output of a task. Its section outlasts the updates of the live section around it.
 const output = (function () {
-  const RETRY_MS = 3000;
   let section = null;
   let source = null;
   let timer = null;
@@ -130,6 +131,7 @@ const output = (function () {
   const pulse = document.getElementById("pulse");
   if (!part || !window.EventSource) return;
   let source = null;
+  let timer = null;
   // The latest markup, until it is shown. The server does not send it again.
   let pending = null;
 
@@ -188,10 +190,17 @@ const output = (function () {
       stop();
       setStatus("Updates stopped: reload the page", "off");
     });
-    source.addEventListener("error", () => setStatus("Not connected", "off"));
+    source.addEventListener("error", () => {
+      setStatus("Not connected", "off");
+      // The browser gives up after an error status, such as a proxy's 502 during a restart.
+      if (source.readyState !== EventSource.CLOSED) return;
+      source = null;
+      timer = setTimeout(start, RETRY_MS);
+    });
   };
 
   const stop = () => {
+    clearTimeout(timer);
     output.stop();
     if (source) source.close();
     source = null;

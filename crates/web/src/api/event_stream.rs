@@ -9,12 +9,12 @@ use super::json::error::ErrorResponse;
 use super::response::{EVENT_STREAM, is_transient, json_line, response};
 use crate::backend::with_token;
 use axum::body::Body;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use bytes::Bytes;
 use danube_broker_access::budget::{CallBudget, Reservation, Unread, is_dropped_response};
 use danube_broker_access::shares::Permit;
-use danube_core::Fault;
+use danube_core::{Fault, FaultKind};
 use futures::{StreamExt as _, stream};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -72,10 +72,39 @@ pub(super) fn last_event_id(call: &Call) -> Option<String> {
     Some(String::from_utf8_lossy(id.as_bytes()).into_owned())
 }
 
-/// Answers a request whose stream could not be opened. A client that resumes gets a transient error
-/// as an event, because an `EventSource` never reconnects after an error status.
-pub(super) fn refuse(fault: Fault, is_resuming: bool) -> Result<Response, Fault> {
-    if is_resuming && is_transient(&fault) {
+/// What the headers of a request show about its client.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StreamClient {
+    /// It has sent `Last-Event-ID`.
+    Resuming,
+    /// An `EventSource` that has had no event yet.
+    EventSource,
+    Other,
+}
+
+impl StreamClient {
+    pub(super) fn of(headers: &HeaderMap) -> StreamClient {
+        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        if headers.get("last-event-id").is_some_and(|id| !id.is_empty()) {
+            return StreamClient::Resuming;
+        }
+        // An `EventSource` always sends the first two, and cannot send the third.
+        let is_event_source = text("accept") == Some("text/event-stream")
+            && text("cache-control") == Some("no-cache")
+            && !headers.contains_key(header::AUTHORIZATION);
+        if is_event_source { StreamClient::EventSource } else { StreamClient::Other }
+    }
+}
+
+/// Answers a request whose stream could not be opened. An `EventSource` never reconnects after an
+/// error status, so it gets a transient error as an event. A new reader beyond a limit gets 429.
+pub(super) fn refuse(fault: Fault, client: StreamClient) -> Result<Response, Fault> {
+    let should_reconnect = match client {
+        StreamClient::Resuming => is_transient(&fault),
+        StreamClient::EventSource => fault.kind == FaultKind::Retry,
+        StreamClient::Other => false,
+    };
+    if should_reconnect {
         return Ok(event_response(error_event(fault).into()));
     }
     Err(fault)
@@ -216,5 +245,27 @@ impl<C: Cursor> Follower<C> {
         let backend = &self.call.backend;
         let reserving = backend.unless_stopping(self.budget.reserve(&backend.access, len));
         timeout(Duration::from_millis(KEEPALIVE_MS), reserving).await.ok().transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_source_outlasts_an_outage_before_its_first_event() {
+        let mut headers = HeaderMap::new();
+        // Each row adds a header.
+        for (name, value, expected) in [
+            ("accept", "text/event-stream", [false, false, false]),
+            ("cache-control", "no-cache", [true, false, false]),
+            ("authorization", "Bearer token", [false, false, false]),
+            ("last-event-id", "1", [true, true, false]),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+            let faults = [Fault::retry("down"), Fault::exhausted("full"), Fault::invalid("bad")];
+            let is_event = faults.map(|fault| refuse(fault, StreamClient::of(&headers)).is_ok());
+            assert_eq!(is_event, expected, "{name}");
+        }
     }
 }

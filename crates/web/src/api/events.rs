@@ -3,7 +3,7 @@
 //! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
 
 use super::call::Call;
-use super::event_stream::{self, Cursor, Events, Follower, KEEPALIVE};
+use super::event_stream::{self, Cursor, Events, Follower, KEEPALIVE, StreamClient};
 use super::json::messages::Message;
 use super::response::json_line;
 use axum::response::Response;
@@ -16,7 +16,8 @@ pub(super) async fn follow(call: Call) -> Result<Response, Fault> {
     let call = event_stream::with_access_token(call)?;
     let last_id = event_stream::last_event_id(&call);
     let from = start(call.query.get("from"), last_id.as_deref())?;
-    open(call, from).await.or_else(|fault| event_stream::refuse(fault, last_id.is_some()))
+    let client = StreamClient::of(&call.headers);
+    open(call, from).await.or_else(|fault| event_stream::refuse(fault, client))
 }
 
 pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Position, Fault> {

@@ -2,7 +2,7 @@
 //! `:token`, which issues a token for it.
 
 use super::call::Call;
-use super::event_stream::{self, Cursor, Events, Follower, KEEPALIVE};
+use super::event_stream::{self, Cursor, Events, Follower, KEEPALIVE, StreamClient};
 use super::json::output::{EventData, TokenRequest, TokenResponse};
 use super::response::{json_line, json_response};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -28,9 +28,9 @@ pub(super) async fn issue_token(call: Call) -> Result<Response, Fault> {
 pub(super) async fn follow(call: Call) -> Result<Response, Fault> {
     let call = event_stream::with_access_token(call)?;
     let last_id = event_stream::last_event_id(&call);
-    let is_resuming = last_id.is_some();
+    let client = StreamClient::of(&call.headers);
     let after = After(last_id.unwrap_or_else(|| call.query.text("after")));
-    open(call, after).await.or_else(|fault| event_stream::refuse(fault, is_resuming))
+    open(call, after).await.or_else(|fault| event_stream::refuse(fault, client))
 }
 
 async fn open(call: Call, after: After) -> Result<Response, Fault> {
