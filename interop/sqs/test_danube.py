@@ -124,6 +124,23 @@ class DanubeBehaviour:
         with self.refused("QueueAlreadyExists"):
             self.queue(Policy="{}")
 
+    def test_a_fifo_batch_fails_whole_if_an_entry_lacks_an_id(self) -> None:
+        url = self.queue(".fifo")
+        for missing in ("MessageDeduplicationId", "MessageGroupId"):
+            entries = [{"Id": name, "MessageBody": name, "MessageGroupId": "g", "MessageDeduplicationId": name} for name in "abc"]
+            del entries[1][missing]
+            with self.refused("InvalidParameterValue"):
+                self.sqs.send_message_batch(QueueUrl=url, Entries=entries)
+        self.assertEqual(self.poll(url), [])
+
+    def test_an_attribute_name_may_have_any_letters(self) -> None:
+        url = self.queue()
+        attributes = {"größe": {"DataType": "Number", "StringValue": "7"}}
+        self.send(url, MessageAttributes=attributes)
+        self.assertEqual(self.receive(url)[0]["MessageAttributes"], attributes)
+        with self.refused("InvalidParameterValue"):
+            self.send(url, MessageAttributes={"a§b": text("1")})
+
     def test_each_entry_of_a_batch_has_its_own_outcome(self) -> None:
         url = self.queue()
         entries = [
@@ -186,6 +203,11 @@ class OnStandalone(DanubeBehaviour, Standalone):
         self.assertEqual(self.attributes(url), before)
         self.assertNotIn(f"{self.name}-bad", self.deployment.ctl("topics", "list"))
 
+    def test_a_queue_cannot_be_its_own_dead_letter_queue(self) -> None:
+        url = self.queue()
+        with self.refused("InvalidParameterValue"):
+            self.sqs.set_queue_attributes(QueueUrl=url, Attributes=redrive_to(self.name))
+
     def test_malformed_requests_get_sqs_errors(self) -> None:
         for code, body, headers in [
             ("InvalidParameterValue", b"{", {}),
@@ -198,6 +220,7 @@ class OnStandalone(DanubeBehaviour, Standalone):
                 urlopen(request, timeout=TIMEOUT_S)
             with caught.exception as response:
                 self.assertEqual(response.headers["x-amzn-query-error"], f"{code};Sender")
+                self.assertEqual(json.load(response)["__type"], f"com.amazonaws.sqs#{code}")
 
     def test_a_binary_payload_arrives_as_base64(self) -> None:
         url = self.queue()

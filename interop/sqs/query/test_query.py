@@ -59,7 +59,7 @@ class OnStandalone(SqsBehaviour, test_danube.DanubeBehaviour, Standalone):
             ("MissingParameter", {"Action": "DeleteQueue"}),
             (NO_QUEUE, {"Action": "GetQueueUrl", "QueueName": self.name}),
         ]:
-            reply = fetch(self.deployment.endpoints[0], form)
+            reply = fetch(self.deployment.endpoints[0], form, {"Accept": "application/json"})
             self.assertEqual((reply.status, reply.find("Error/Code"), reply.find("Error/Type")), (400, code, "Sender"))
 
     def test_a_payload_that_xml_cannot_carry_arrives_as_base64(self) -> None:

@@ -28,8 +28,7 @@ fn is_internal(name: &str) -> bool {
 
 fn is_valid_name(name: &str) -> bool {
     let is_word = |word: &str| {
-        !word.is_empty()
-            && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_'))
     };
     name.len() <= SQS_ATTRIBUTE_NAME_LEN_MAX && name.split('.').all(is_word)
 }

@@ -29,6 +29,11 @@ impl Params {
         }
     }
 
+    /// Returns whether a parameter is present, and is not an empty string.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|value| !value.is_null() && value.as_str() != Some(""))
+    }
+
     fn take(&mut self, name: &str) -> Option<Value> {
         // Search linearly: a request object has few fields, and comparing their names is cheaper
         // than hashing one.

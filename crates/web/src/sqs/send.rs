@@ -42,7 +42,8 @@ pub(super) struct SentMessage {
 
 pub(super) async fn one(call: &Call<'_>, mut params: Params) -> Result<SentMessage, SqsError> {
     let queue = call.queue(PUBLISH, &mut params).await?;
-    publish(call, &queue, vec![params]).await?.remove(0)
+    let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
+    publish(call, &queue, &rules, vec![params]).await?.remove(0)
 }
 
 pub(super) async fn batch(
@@ -51,16 +52,20 @@ pub(super) async fn batch(
 ) -> Result<BatchResponse<SentMessage>, SqsError> {
     let queue = call.queue(PUBLISH, &mut params).await?;
     let (ids, entries) = batch::entries(&mut params)?;
-    Ok(batch::response(ids, publish(call, &queue, entries).await?))
+    let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
+    for (id, entry) in ids.iter().zip(&entries) {
+        rules.check_fifo_ids(id, entry)?;
+    }
+    Ok(batch::response(ids, publish(call, &queue, &rules, entries).await?))
 }
 
 /// Validates the entries and publishes the valid ones. Returns one outcome for each entry.
 async fn publish(
     call: &Call<'_>,
     queue: &Queue,
+    rules: &SendRules,
     entries: Vec<Params>,
 ) -> Result<Vec<Outcome<SentMessage>>, SqsError> {
-    let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
     let mut messages = Vec::with_capacity(entries.len());
     let mut outcomes = Vec::with_capacity(entries.len());
     let mut size = 0;
@@ -146,6 +151,24 @@ impl SendRules {
             size_max: MESSAGE_SIZE.number(labels),
             now,
         }
+    }
+
+    /// Checks that the batch entry `id` has the ids that a FIFO queue needs. As in SQS, an error
+    /// fails the whole batch, so that the other entries are not stored around a gap.
+    fn check_fifo_ids(&self, id: &str, entry: &Params) -> Result<(), SqsError> {
+        if !self.is_fifo {
+            return Ok(());
+        }
+        if !entry.has("MessageGroupId") {
+            return Err(invalid(format!("entry `{id}` needs a `MessageGroupId`")));
+        }
+        if !self.dedups_by_content && !entry.has("MessageDeduplicationId") {
+            return Err(invalid(format!(
+                "entry `{id}` needs a `MessageDeduplicationId`, or the queue \
+                 `ContentBasedDeduplication`"
+            )));
+        }
+        Ok(())
     }
 
     pub(super) fn parse(&self, mut entry: Params) -> Result<ParsedMessage, SqsError> {
