@@ -49,9 +49,9 @@ class AcrossBrokers:
         self.hide(url, batch[4], 0)
         for message in batch[:2] + batch[5:]:
             self.delete(url, message)
-        self.hide(url, batch[2], 0)
+        self.hide(url, batch[3], 0)
         self.assertEqual(self.poll(url), [])
-        self.hide(url, batch[3], 1)
+        self.hide(url, batch[2], 1)
         self.assertEqual(in_order(self.receive(url)), list("234a"))
 
     def test_the_latest_receipt_changes_the_visibility_after_its_timeout(self) -> None:
@@ -66,8 +66,48 @@ class AcrossBrokers:
             self.hide(url, message, 0)
             [again] = self.receive(url)
             self.assertEqual(again["Attributes"]["ApproximateReceiveCount"], "2")
+
+    def test_an_earlier_receipt_changes_the_visibility_in_a_standard_queue(self) -> None:
+        url = self.queue()
+        self.send(url)
+        [first] = self.receive(url, VisibilityTimeout=0)
+        self.receive(url)
+        self.hide(url, first, 0)
+        self.receive(url, VisibilityTimeout=0)
+        self.hide(url, first, 600)
+        self.assertEqual(self.poll(url), [])
+        self.delete(url, first)
+        for seconds in (0, 600):
             with self.refused(NOT_IN_FLIGHT):
-                self.hide(url, message, 600)
+                self.hide(url, first, seconds)
+
+    def test_failing_messages_do_not_starve_the_others(self) -> None:
+        for suffix, groups in [(".fifo", "abc"), ("-standard", ""), ("-fair", "ggg")]:
+            with self.subTest(suffix):
+                url = self.queue(suffix, **({"ContentBasedDeduplication": "true"} if suffix == ".fifo" else {}))
+                entries = [{"Id": body, "MessageBody": body} for body in "abc"]
+                for entry, group in zip(entries, groups, strict=False):
+                    entry["MessageGroupId"] = group
+                self.sqs.send_message_batch(QueueUrl=url, Entries=entries)
+                received: list[Message] = []
+                for _ in range(5):
+                    received += self.receive(url, MaxNumberOfMessages=1)
+                    self.hide(url, received[-1], 0)
+                self.assertEqual(in_order(received), list("abcab"))
+
+    def test_a_fifo_message_returns_while_a_later_one_is_in_flight(self) -> None:
+        url = self.queue(".fifo")
+        self.send_group(url, "abc")
+        first, second = self.receive(url, MaxNumberOfMessages=2)
+        for seconds in (0, 1):
+            self.hide(url, first, seconds)
+            again = self.poll(url, WaitTimeSeconds=20)
+            self.assertEqual(in_order(again), ["a"])
+            [first] = again
+        self.delete(url, first)
+        self.assertEqual(self.poll(url), [])
+        self.delete(url, second)
+        self.assertEqual(in_order(self.receive(url)), ["c"])
 
     def test_the_first_delete_ends_a_message_of_a_standard_queue(self) -> None:
         url = self.queue()

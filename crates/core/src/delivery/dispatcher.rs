@@ -12,7 +12,7 @@ use super::fair::{FairDispatcher, KeyLimit};
 use super::list::SlotList;
 use super::members::{ConsumerPick, ConsumerSet};
 use super::per_key::PerKeyDispatcher;
-use super::slot::{KeyId, SlotId, Slots, StreamId};
+use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
 use super::stream::{ConsumerStream, ConsumerStreams};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::SubscriptionType;
@@ -55,11 +55,22 @@ impl Dispatcher {
             SubscriptionType::KeyShared => Dispatcher::PerKey(Box::default()),
             _ => Dispatcher::InOrder(InOrderDispatcher {
                 kind,
+                has_sqs_order: false,
                 fresh: SlotList::EMPTY,
                 returned: BTreeMap::new(),
                 due: BTreeMap::new(),
                 blocked: BTreeSet::new(),
             }),
+        }
+    }
+
+    /// Makes a failed message go behind the waiting ones from now on. SQS retries have no backoff,
+    /// so one that keeps failing would otherwise be the only message that a lone consumer gets.
+    pub fn use_sqs_order(&mut self, slots: &mut Slots) {
+        match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher.use_sqs_order(slots),
+            Dispatcher::PerKey(dispatcher) => dispatcher.use_sqs_order(slots),
+            Dispatcher::Fair(dispatcher) => dispatcher.use_sqs_order(),
         }
     }
 
@@ -95,6 +106,9 @@ impl Dispatcher {
     /// Adds a newly fetched message as ready for delivery.
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId, task: Option<&TaskOptions>) {
         match self {
+            Dispatcher::InOrder(dispatcher) if dispatcher.has_sqs_order => {
+                dispatcher.fresh.insert_before(slots, id, NIL)
+            }
             Dispatcher::InOrder(dispatcher) => dispatcher.fresh.insert(slots, id),
             Dispatcher::PerKey(dispatcher) => dispatcher.insert(slots, id),
             Dispatcher::Fair(dispatcher) => dispatcher.insert(slots, id, task),
@@ -105,6 +119,9 @@ impl Dispatcher {
     /// its redelivery delay ended.
     pub fn requeue(&mut self, slots: &mut Slots, id: SlotId, was_delayed: bool) {
         match self {
+            Dispatcher::InOrder(dispatcher) if dispatcher.has_sqs_order => {
+                dispatcher.fresh.insert_before(slots, id, NIL)
+            }
             Dispatcher::InOrder(dispatcher) => {
                 let slot = slots.get(id);
                 let is_read_first = was_delayed && !slot.has_body;
@@ -174,6 +191,10 @@ impl Dispatcher {
             Dispatcher::Fair(dispatcher) if !is_full => return dispatcher.upcoming(slots, id),
             Dispatcher::Fair(_) | Dispatcher::PerKey(_) => return vec![id],
         };
+        if dispatcher.has_sqs_order {
+            let next = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
+            return std::iter::successors(Some(id), next).take(READ_LEN_MAX as usize).collect();
+        }
         let offset = slots.get(id).offset;
         let ready = if dispatcher.due.contains_key(&offset) {
             &dispatcher.due
@@ -278,6 +299,15 @@ impl Dispatcher {
         }
     }
 
+    /// Returns whether another delivery has a message between two of the same key, so that a batch
+    /// must end at the earlier one.
+    pub fn has_out_between(&self, slots: &Slots, earlier: SlotId, later: SlotId) -> bool {
+        match self {
+            Dispatcher::InOrder(_) | Dispatcher::Fair(_) => false,
+            Dispatcher::PerKey(dispatcher) => dispatcher.has_out_between(slots, earlier, later),
+        }
+    }
+
     /// Records that a message is the last of the latest delivery of its key. [`next`](Self::next)
     /// does so for the message that it picks.
     pub fn mark_sent(&mut self, slots: &Slots, id: SlotId) {
@@ -329,6 +359,8 @@ pub(super) enum FetchDemand {
 #[derive(Debug, Clone)]
 pub(super) struct InOrderDispatcher {
     kind: SubscriptionType,
+    /// Whether `fresh` has all ready messages, in the order in which they became ready.
+    has_sqs_order: bool,
     /// Messages that have been read from the log and wait for their first dispatch.
     fresh: SlotList,
     /// Messages that are ready for redelivery.
@@ -340,6 +372,19 @@ pub(super) struct InOrderDispatcher {
 }
 
 impl InOrderDispatcher {
+    fn use_sqs_order(&mut self, slots: &mut Slots) {
+        // The other subscription types guarantee offset order.
+        if self.has_sqs_order || self.kind != SubscriptionType::Shared {
+            return;
+        }
+        self.has_sqs_order = true;
+        self.returned.append(&mut self.due);
+        let first_fresh = self.fresh.first;
+        for id in std::mem::take(&mut self.returned).into_values() {
+            self.fresh.insert_before(slots, id, first_fresh);
+        }
+    }
+
     fn first(&self, slots: &Slots) -> Option<SlotId> {
         let fresh = (!self.fresh.is_empty()).then_some(self.fresh.first);
         let first = match (fresh, self.returned.first_key_value()) {

@@ -54,6 +54,8 @@ pub(super) struct FairDispatcher {
     now: Tick,
     /// Whether dispatching is paused for all keys.
     is_paused: bool,
+    /// Whether a requeued message goes behind the waiting ones.
+    has_sqs_order: bool,
 }
 
 /// What decides a message's turn among those of its key.
@@ -100,6 +102,10 @@ struct FairKeyQueue {
 }
 
 impl FairDispatcher {
+    pub fn use_sqs_order(&mut self) {
+        self.has_sqs_order = true;
+    }
+
     pub fn set_policy(&mut self, policy: &Arc<QueuePolicy>) {
         let rate_changed = self.policy.per_key.rate != policy.per_key.rate;
         self.policy = Arc::clone(policy);
@@ -195,9 +201,10 @@ impl FairDispatcher {
     }
 
     /// Requeues a previously dispatched message ahead of the others with the same key and priority.
+    /// In an SQS queue, it goes behind them.
     pub fn requeue(&mut self, slots: &mut Slots, id: SlotId) {
-        let list = self.list(slots, id);
-        list.insert_before(slots, id, list.first);
+        let next = if self.has_sqs_order { NIL } else { self.list(slots, id).first };
+        self.list(slots, id).insert_before(slots, id, next);
         self.refresh(slots.get(id).key);
     }
 

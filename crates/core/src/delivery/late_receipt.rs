@@ -6,7 +6,8 @@
 //! alone decides.
 //!
 //! Invariant: a late receipt never affects a message that is parked or being dead-lettered. Only
-//! [`AckedAny`](super::EngineEvent::AckedAny) affects one that has been dispatched again.
+//! [`AckedAny`](super::EngineEvent::AckedAny), and an extension in a standard SQS queue, affect one
+//! that has been dispatched again.
 
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
@@ -17,6 +18,7 @@ use super::{DeliveryEngine, EngineEffect};
 use crate::chunk_map::ChunkMap;
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::lazy_box::LazyBox;
+use crate::policy::SubscriptionType;
 use std::sync::Arc;
 
 /// What the engine must remember of pulls to judge their late receipts.
@@ -97,6 +99,7 @@ impl DeliveryEngine {
         by_ms: u64,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
+        let attempt = self.superseding_pull(offset, attempt).unwrap_or(attempt);
         // The lease may have expired just before its `Deadline` event.
         let has_expired = |id: SlotId| {
             let until = self.slots.get(id).state().timer();
@@ -116,6 +119,23 @@ impl DeliveryEngine {
         self.transition(id, SlotState::InFlight { stream: PULLED, until });
         self.record_lease(id, attempt, self.clock.wall_at(now), self.clock.wall_at(until), out);
         EventOutcome::Extended { for_ms }
+    }
+
+    /// Returns the message's latest pull, if the receipt of `attempt` may act for it. Only a
+    /// standard SQS queue allows that.
+    fn superseding_pull(&self, offset: Offset, attempt: AttemptId) -> Option<AttemptId> {
+        let is_standard_queue = self.config.is_sqs && self.config.kind == SubscriptionType::Shared;
+        if !is_standard_queue || !self.was_pulled(offset, attempt) {
+            return None;
+        }
+        if let Some(holder) = self.slots.find(offset).and_then(|id| self.holder(id)) {
+            return (holder.consumer == ConsumerId::PULL).then_some(holder);
+        }
+        match self.late_receipts.ended_pulls.get(&offset) {
+            Some(ended) => *ended,
+            // It ended before a restart.
+            None => Some(AttemptId { number: self.progress.attempts(offset)?.count, ..attempt }),
+        }
     }
 
     /// Returns the message's slot if the delivery `attempt` may have its lease again. Creates the

@@ -19,7 +19,7 @@
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`], [`finished_ranges`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
-//!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`].
+//!   [`lease_epochs`], [`lease_token`], [`lease_offer`], [`lineages`], [`fifo_groups`].
 //! - Durable steps and output: [`task_log`].
 //! - Tasks that kill their workers: [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
@@ -43,6 +43,7 @@ mod expiry;
 mod failing;
 mod fair;
 mod fetch;
+mod fifo_groups;
 mod finished_ranges;
 pub mod glob;
 pub mod history;
@@ -185,6 +186,9 @@ pub struct EngineConfig {
     /// The number of waiting tasks from which on a restart does not read their messages first.
     /// `None` while a broker of an earlier release may get the state, which grows for this.
     pub many_waits: Option<u32>,
+    /// Whether this is the subscription of an SQS queue. It redelivers in the order of SQS once a
+    /// pull has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
+    pub is_sqs: bool,
 }
 
 impl EngineConfig {
@@ -203,6 +207,7 @@ impl EngineConfig {
             is_paused: false,
             state_limit: StateLimit::None,
             many_waits: None,
+            is_sqs: false,
         };
         config.set_window(window_max);
         config

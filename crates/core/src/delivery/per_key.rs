@@ -7,9 +7,13 @@
 //!
 //! Invariant: a key's messages are dispatched in offset order, and those in flight belong to one
 //! delivery. That is one message, or the batch of one [pull](super::PullDemand::batches_keys).
+//!
+//! An SQS FIFO queue differs in two ways. Heads are dispatched in the order in which they became
+//! heads, and a failed message is a head even while later messages of its batch are in flight.
 
 use super::bodies::READ_LEN_MAX;
 use super::dispatcher::{DispatchDecision, FetchDemand, interned_bytes};
+use super::fifo_groups::{FifoGroups, KeyTurn};
 use super::list::SlotList;
 use super::members::{ConsumerPick, ConsumerSet};
 use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
@@ -38,28 +42,30 @@ pub(super) struct PerKeyDispatcher {
     owners: Vec<KeyOwner>,
     /// Number of keys whose next message is assigned to a consumer stream.
     owned_len: usize,
-    /// For each consumer stream that can accept a message, the offset of the oldest message
+    /// For each consumer stream that can accept a message, the turn of the first message
     /// assigned to it. The first entry is dispatched next.
-    front: BTreeMap<Offset, StreamId>,
+    front: BTreeMap<KeyTurn, StreamId>,
     /// Number of consumer streams that have capacity.
     owners_with_capacity: usize,
     /// Number of keys whose next message waits for its evicted body to be read.
     reading_len: u32,
+    /// Set in an SQS FIFO queue.
+    fifo_groups: Option<Box<FifoGroups>>,
 }
 
 /// The dispatch state of one consumer in a `KeyShared` subscription: the next message of each key
 /// that it owns, and whether it can accept a message.
 #[derive(Debug, Clone, Default)]
 struct KeyOwner {
-    heads: BTreeMap<Offset, KeyId>,
+    heads: BTreeMap<KeyTurn, KeyId>,
     has_capacity: bool,
 }
 
 impl KeyOwner {
-    /// Returns the offset of the stream's oldest assigned message, if the stream has capacity.
-    fn front(&self) -> Option<Offset> {
-        let (offset, _) = self.heads.first_key_value()?;
-        self.has_capacity.then_some(*offset)
+    /// Returns the turn of the stream's first assigned message, if the stream has capacity.
+    fn front(&self) -> Option<KeyTurn> {
+        let (turn, _) = self.heads.first_key_value()?;
+        self.has_capacity.then_some(*turn)
     }
 }
 
@@ -71,7 +77,7 @@ struct KeyQueue {
     next_same_hash: Option<KeyId>,
     ready: SlotList,
     /// Number of this key's messages that are dispatched, waiting for redelivery or poison. While
-    /// it is not 0, no other message with the key is dispatched.
+    /// it is not 0, no other message with the key is dispatched, except for an SQS redelivery.
     out: u32,
     head: SlotId,
     head_state: HeadState,
@@ -93,6 +99,22 @@ enum HeadState {
 }
 
 impl PerKeyDispatcher {
+    pub fn use_sqs_order(&mut self, slots: &Slots) {
+        if self.fifo_groups.is_some() {
+            return;
+        }
+        self.fifo_groups = Some(Box::new(FifoGroups::of(slots)));
+        for (_, slot) in slots.iter() {
+            self.refresh(slots, slot.key);
+        }
+    }
+
+    fn set_out(&mut self, slots: &Slots, id: SlotId, is_out: bool) {
+        if let Some(groups) = &mut self.fifo_groups {
+            groups.set_out(slots.get(id), is_out);
+        }
+    }
+
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         let hash = hash(key);
         let mut chained = self.key_ids.get(&hash).copied();
@@ -167,6 +189,7 @@ impl PerKeyDispatcher {
     }
 
     pub fn requeue(&mut self, slots: &mut Slots, id: SlotId) {
+        self.set_out(slots, id, false);
         let key = slots.get(id).key;
         let queue = &mut self.queues[key as usize];
         queue.out -= 1;
@@ -175,6 +198,7 @@ impl PerKeyDispatcher {
     }
 
     pub fn take(&mut self, slots: &mut Slots, id: SlotId) {
+        self.set_out(slots, id, true);
         let key = slots.get(id).key;
         let queue = &mut self.queues[key as usize];
         queue.ready.remove(slots, id);
@@ -183,6 +207,7 @@ impl PerKeyDispatcher {
     }
 
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
+        self.set_out(slots, id, false);
         let slot = slots.get(id);
         let key = slot.key;
         let is_ready = slot.is_ready();
@@ -264,8 +289,8 @@ impl PerKeyDispatcher {
 
     /// Returns the key to dispatch next and the stream that owns it.
     fn first(&self) -> Option<(KeyId, StreamId)> {
-        let (offset, number) = self.front.first_key_value()?;
-        Some((self.owners[*number as usize].heads[offset], *number))
+        let (turn, number) = self.front.first_key_value()?;
+        Some((self.owners[*number as usize].heads[turn], *number))
     }
 
     /// Returns the number of keys that have a message eligible for dispatch, disregarding the limit
@@ -314,6 +339,12 @@ impl PerKeyDispatcher {
         (!queue.ready.is_empty()).then_some(queue.ready.first)
     }
 
+    pub fn has_out_between(&self, slots: &Slots, earlier: SlotId, later: SlotId) -> bool {
+        let earlier = slots.get(earlier);
+        let between = earlier.offset.next()..slots.get(later).offset;
+        self.fifo_groups.as_ref().is_some_and(|groups| groups.has_out(earlier.key, between))
+    }
+
     pub fn mark_sent(&mut self, slots: &Slots, id: SlotId) {
         let slot = slots.get(id);
         let queue = &mut self.queues[slot.key as usize];
@@ -335,15 +366,26 @@ impl PerKeyDispatcher {
     /// Recomputes which message of a key is next, after the key's queue changed.
     fn refresh(&mut self, slots: &Slots, key: KeyId) {
         let queue = &self.queues[key as usize];
-        let head = if queue.out == 0 { queue.ready.first } else { NIL };
+        let first = queue.ready.first;
+        let may_redeliver =
+            |groups: &FifoGroups| first != NIL && groups.may_redeliver(slots.get(first));
+        let is_eligible = queue.out == 0 || self.fifo_groups.as_deref().is_some_and(may_redeliver);
+        let head = if is_eligible { first } else { NIL };
         if head == queue.head {
             return;
         }
         self.set_head_state(slots, key, HeadState::None);
+        if let Some(groups) = &mut self.fifo_groups {
+            groups.set_waiting(key, head != NIL);
+        }
         if head != NIL {
             self.queues[key as usize].head = head;
             self.set_head_state(slots, key, HeadState::Unassigned);
         }
+    }
+
+    fn turn(&self, key: KeyId, head: Offset) -> KeyTurn {
+        self.fifo_groups.as_ref().and_then(|groups| groups.turn(key)).unwrap_or(head.0)
     }
 
     /// Sets the dispatch state of a key's next message, and updates the counters and stream
@@ -359,9 +401,9 @@ impl PerKeyDispatcher {
             HeadState::Unassigned => self.unassigned_len -= 1,
             HeadState::Owned(owner) => {
                 self.owned_len -= 1;
-                let offset = slots.get(head).offset;
+                let turn = self.turn(key, slots.get(head).offset);
                 self.change_owner(owner, |owner| {
-                    owner.heads.remove(&offset);
+                    owner.heads.remove(&turn);
                 });
             }
             HeadState::Reading => self.reading_len -= 1,
@@ -374,9 +416,9 @@ impl PerKeyDispatcher {
             }
             HeadState::Owned(owner) => {
                 self.owned_len += 1;
-                let offset = slots.get(head).offset;
+                let turn = self.turn(key, slots.get(head).offset);
                 self.change_owner(owner, |owner| {
-                    owner.heads.insert(offset, key);
+                    owner.heads.insert(turn, key);
                 });
             }
             HeadState::Reading => self.reading_len += 1,
@@ -399,8 +441,8 @@ impl PerKeyDispatcher {
         self.owners_with_capacity =
             self.owners_with_capacity + usize::from(owner.has_capacity) - usize::from(had_capacity);
         if before != after {
-            before.map(|offset| self.front.remove(&offset));
-            after.map(|offset| self.front.insert(offset, number));
+            before.map(|turn| self.front.remove(&turn));
+            after.map(|turn| self.front.insert(turn, number));
         }
     }
 }

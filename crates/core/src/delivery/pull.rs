@@ -35,7 +35,8 @@ pub struct PullDemand {
     /// Raises the limit on the subscription's leases above [`PULLED_LEASES_MAX`] for this pull.
     pub leases_max: u32,
     /// In `KeyShared`, whether the pull also takes the messages that follow a key's first one. The
-    /// key is then held until all of them have ended.
+    /// key is then held until all of them have ended, except that an SQS queue redelivers the
+    /// oldest.
     pub batches_keys: bool,
     /// Whether the client runs suspects alone, and gets them on standby.
     pub isolates_suspects: bool,
@@ -66,6 +67,9 @@ impl DeliveryEngine {
     pub(super) fn on_pulled(&mut self, now: Tick, demand: PullDemand, out: &mut Vec<EngineEffect>) {
         if self.streams.number(ConsumerId::PULL).is_none() {
             self.on_opened(now, ConsumerId::PULL, 0, out);
+        }
+        if self.config.is_sqs && demand.batches_keys {
+            self.dispatcher.use_sqs_order(&mut self.slots);
         }
         self.late_receipts.allow_leases(demand.leases_max);
         let leases = self.progress.tasks().leases.len().min(demand.leases_max as usize) as u32;
@@ -109,8 +113,10 @@ impl DeliveryEngine {
     pub(super) fn deliver_pulled(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let batch_len = self.pull.messages;
         self.lease_to_pull(now, id, out);
+        let mut last = id;
         while self.pull.batches_keys
             && let Some(follower) = self.dispatcher.follower(&self.slots, id)
+            && !self.dispatcher.has_out_between(&self.slots, last, follower)
         {
             let is_allowed = self.pull_has_capacity()
                 && self.has_window()
@@ -122,6 +128,7 @@ impl DeliveryEngine {
             }
             self.dispatcher.mark_sent(&self.slots, follower);
             self.lease_to_pull(now, follower, out);
+            last = follower;
         }
     }
 

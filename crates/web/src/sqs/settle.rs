@@ -7,7 +7,7 @@ use super::call::Call;
 use super::error::{ErrorCode, SqsError, missing};
 use super::params::Params;
 use super::queue::Queue;
-use super::queue_attributes::VISIBILITY_SECONDS_MAX;
+use super::queue_attributes::{SHORTEST_LEASE_MS, VISIBILITY_SECONDS_MAX};
 use danube_broker_api::queues::{Ack, Action, Extend, Nack, Settle, Settled, Settlement};
 use danube_catalog::access::{Access, of_method};
 use danube_core::delivery::LeaseReceipt;
@@ -76,8 +76,9 @@ async fn settle(
     Ok(outcomes)
 }
 
-/// Applies the settlements. A nack that comes after its timeout is repeated behind an extension,
-/// which succeeds only if the receipt is still the latest.
+/// Applies the settlements. A nack that comes after its timeout is repeated behind the shortest
+/// extension. A standard queue accepts that from an earlier receipt too: its nack is stale again,
+/// but the shortened lease expires.
 async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Settled>, SqsError> {
     let queues = &call.backend.queues;
     let nacks: Vec<_> = settlements
@@ -89,7 +90,8 @@ async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Sett
     let mut settled = queues.settle(&call.credentials, Settle(settlements)).await?;
     for (position, receipt) in nacks {
         if let Some(outcome) = settled.get_mut(position).filter(|outcome| outcome.is_stale) {
-            let both = [1, 0].map(|seconds| Settlement { receipt, action: visibility(seconds) });
+            let actions = [late_extension(SHORTEST_LEASE_MS), visibility(0)];
+            let both = actions.map(|action| Settlement { receipt, action });
             let repeated = queues.settle(&call.credentials, Settle(both.into())).await?;
             outcome.is_stale = repeated.first().is_none_or(|extension| extension.is_stale);
         }
@@ -139,10 +141,10 @@ pub(super) fn visibility(seconds: u64) -> Action {
             reason: "visibility timeout of 0".to_owned(),
             ..Default::default()
         }),
-        _ => Action::Extend(Extend {
-            lease_ms: Some(seconds * 1_000),
-            may_be_late: true,
-            ..Default::default()
-        }),
+        _ => late_extension(seconds * 1_000),
     }
+}
+
+fn late_extension(lease_ms: u64) -> Action {
+    Action::Extend(Extend { lease_ms: Some(lease_ms), may_be_late: true, ..Default::default() })
 }

@@ -51,6 +51,14 @@ impl Fifo {
         Fifo::new(options, log_of(keys.chars().map(String::from)))
     }
 
+    fn of_sqs(kind: SubscriptionType, keys: &str) -> Fifo {
+        let mut fifo = Fifo::of_keys("", keys);
+        fifo.engine.config.kind = kind;
+        fifo.engine.config.is_sqs = true;
+        fifo.restart();
+        fifo
+    }
+
     fn restart(&mut self) {
         let config = self.engine.config().clone();
         self.engine = DeliveryEngine::new(config, self.engine.progress().clone(), self.engine.tail);
@@ -160,6 +168,51 @@ fn a_batch_holds_its_key_until_its_last_message_has_ended() {
 }
 
 #[test]
+fn failing_messages_take_turns_only_in_an_sqs_queue() {
+    for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared] {
+        for (is_sqs, expected) in [(true, [0, 1, 2, 0, 1, 2]), (false, [0, 0, 0, 1, 1, 1])] {
+            let mut fifo = Fifo::of_sqs(kind, "abc");
+            fifo.engine.config.is_sqs = is_sqs;
+            for offset in expected {
+                let batch = fifo.receive(1);
+                assert_eq!(offsets(&batch), [offset], "{kind:?} {is_sqs}");
+                fifo.nack(batch[0]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_standard_sqs_queue_reloads_evicted_bodies() {
+    let mut fifo = Fifo::of_sqs(SubscriptionType::Shared, "abc");
+    let first = fifo.receive(1)[0];
+    fifo.send(EngineEvent::BodiesReclaimed);
+    fifo.nack(first);
+    assert_eq!(offsets(&fifo.receive(10)), [1, 2, 0]);
+}
+
+#[test]
+fn an_sqs_queue_redelivers_a_batch_up_to_its_first_message_in_flight() {
+    for restarts in [false, true] {
+        let mut fifo = Fifo::of_sqs(SubscriptionType::KeyShared, "aaaaa");
+        let batch = fifo.receive(4);
+        fifo.nack(batch[1]);
+        fifo.nack(batch[3]);
+        assert!(fifo.receive(10).is_empty());
+        fifo.nack(batch[0]);
+        if restarts {
+            fifo.restart();
+        }
+        let again = fifo.receive(10);
+        assert_eq!(offsets(&again), [0, 1]);
+        again.into_iter().for_each(|receipt| fifo.ack(receipt));
+        assert!(fifo.receive(10).is_empty());
+        fifo.ack(batch[2]);
+        assert_eq!(offsets(&fifo.receive(10)), [3, 4]);
+    }
+}
+
+#[test]
 fn batches_are_whole_although_their_bodies_were_evicted() {
     let mut fifo = Fifo::of_keys("bytes=2000", &"a".repeat(40));
     for first in [0, 10, 20, 30] {
@@ -263,10 +316,12 @@ proptest! {
     #[test]
     fn a_key_stays_in_order_and_with_one_pull(
         keys in "[abc]{1,16}",
+        is_sqs in any::<bool>(),
         options in prop::sample::select(vec!["", "bytes=500", "lookahead=6", "window=4"]),
         steps in prop::collection::vec((0_u8..16, 0_usize..1_000), 0..150),
     ) {
         let mut fifo = Fifo::of_keys(options, &keys);
+        fifo.engine.config.is_sqs = is_sqs;
         let key_of = |offset: Offset| keys.as_bytes()[offset.0 as usize];
         // Each receipt, with the step of its pull.
         let mut issued: Vec<(usize, Receipt)> = Vec::new();
@@ -296,7 +351,9 @@ proptest! {
             }
             let mut pulls = BTreeMap::new();
             for (pull, receipt) in issued.iter().filter(|(_, receipt)| fifo.holds(*receipt)) {
-                prop_assert_eq!(*pulls.entry(key_of(receipt.offset)).or_insert(*pull), *pull);
+                let first_pull = *pulls.entry(key_of(receipt.offset)).or_insert(*pull);
+                // In an SQS queue, a redelivery can overlap with the rest of its batch.
+                prop_assert!(first_pull == *pull || (is_sqs && receipt.attempt.number > 1));
             }
         }
         for _ in 0..2 * keys.len() {

@@ -161,6 +161,7 @@ impl ReliableSubscription {
             records_end_reasons: deps.catalog.check_tasks().is_ok(),
             outcome_records: outcome_records(deps, topic),
             many_waits: super::saved_limit::many_waits(deps),
+            is_sqs: name.as_str() == SubscriptionName::SQS,
             ..EngineConfig::new(record.kind, policy, window_max)
         };
         let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);

@@ -60,6 +60,7 @@ impl ReliableSubscription {
             outcome_records,
             state_limit,
             many_waits,
+            is_sqs,
             ..
         } = self.engine.config().clone();
         let config = EngineConfig {
@@ -68,6 +69,7 @@ impl ReliableSubscription {
             outcome_records,
             state_limit,
             many_waits,
+            is_sqs,
             ..EngineConfig::new(kind, policy, self.window_max)
         };
         let progress = self.engine.progress().clone();
