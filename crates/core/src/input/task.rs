@@ -8,7 +8,7 @@ use crate::ids::WallMs;
 use crate::quantity::{
     Rate, Unit, finite_duration_ms, rate, stored_duration_ms, to_stored_duration,
 };
-use crate::task::{Keep, KeyRate, Priority, attribute};
+use crate::task::{EXPIRE_AFTER, Keep, KeyRate, Priority, attribute};
 use crate::text::excerpt;
 
 /// Converts a duration to its stored form, such as `90m` for `1.5h`.
@@ -30,6 +30,16 @@ fn stored_rate(text: &str) -> Result<String, Fault> {
     Ok(format!("{count}/{}", to_stored_duration(period_ms)))
 }
 
+/// Converts the durations in a list of `SUBSCRIPTION=DURATION`.
+fn stored_expiries(text: &str) -> Result<String, Fault> {
+    let convert = |pair: &str| match pair.rsplit_once('=') {
+        Some((name, age)) => stored_duration(age).map(|age| format!("{name}={age}")),
+        None => Ok(pair.to_owned()),
+    };
+    let pairs = text.split(',').map(convert).collect::<Result<Vec<_>, Fault>>()?;
+    Ok(pairs.join(","))
+}
+
 fn stored_keep(text: &str) -> String {
     choice::canonical(text, &[Keep::First, Keep::Latest, Keep::OnceMore].map(Keep::as_str))
         .to_owned()
@@ -45,6 +55,7 @@ pub fn queue_setting(name: &str, text: &str) -> Result<String, Fault> {
         "priorities" => Ok(choice::canonical(text, &["strict", "weighted"]).to_owned()),
         "read_ahead" => Ok(choice::canonical(text, &["with_workers", "always"]).to_owned()),
         "dedup_keep" => Ok(stored_keep(text)),
+        EXPIRE_AFTER => stored_expiries(text),
         "rate_per_key" => stored_rate(text),
         "keep_finished" | "keep_output" | "dedup_window" | "lease_max" | "lease_total_max" => {
             stored_duration(text)

@@ -54,6 +54,7 @@ fn an_ambiguous_time_is_refused_with_the_cause() {
 fn a_queue_setting_is_accepted_only_after_conversion() {
     for (name, typed, stored) in [
         ("keep_finished", "2w", "14d"),
+        ("expire_after", "a=2 weeks, b=60s,c=1.5h", "a=14d, b=60s,c=90m"),
         ("dedup_window", "1h30m", "90m"),
         ("lease_max", "1.5s", "1500ms"),
         ("lease_total_max", "7D", "7d"),

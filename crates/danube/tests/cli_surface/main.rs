@@ -7,6 +7,7 @@
 mod harness;
 
 mod admin_port;
+mod quantities;
 mod recorder;
 mod records;
 mod scripts;

@@ -32,7 +32,7 @@ pub fn observe(program: &Program, source: &Path) -> Facts {
 
 /// Builds a manifest with `inner` at `path`. Adds the required `name` or `pattern` to each list
 /// entry on the way, so that validation gets as far as `inner`.
-fn nested(path: &[&str], inner: Value) -> Value {
+pub fn nested(path: &[&str], inner: Value) -> Value {
     match path {
         [] => inner,
         [list, "[]", rest @ ..] => {
