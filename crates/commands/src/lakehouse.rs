@@ -27,6 +27,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The exporter gives up its last commit after 20 seconds. One that hangs is killed after this
 /// time.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long to wait for a killed child, which a hung file system can keep from exiting.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the exporter may take to check its configuration.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the last log lines of a child that has exited.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -101,7 +105,7 @@ impl Exporter {
             }
         }
         let _ = timeout(LOG_TIMEOUT, relayed).await;
-        self.wait(&mut child).await
+        timeout(KILL_TIMEOUT, self.wait(&mut child)).await?
     }
 
     async fn wait(&mut self, child: &mut Child) -> io::Result<ExitStatus> {
@@ -149,7 +153,12 @@ fn command(program: &Path, config: &Path) -> Command {
 }
 
 fn check(program: &Path, config: &Path) -> Result<(), Failure> {
-    let checked = command(program, config).arg("--check").output().map_err(|error| {
+    let checked = crate::child::run(command(program, config).arg("--check"), CHECK_TIMEOUT);
+    let checked = checked.map_err(|error| {
+        if error.kind() == io::ErrorKind::TimedOut {
+            return Failure::refused(format!("{PROGRAM} --check {error}"))
+                .help(format!("check that {} can be read", config.display()));
+        }
         Failure::refused(format!(
             "cannot run the lakehouse exporter {}: {error}",
             program.display()

@@ -12,6 +12,7 @@
 pub mod stderr;
 
 pub mod channel;
+pub mod child;
 pub mod complete;
 mod config;
 pub mod ctl;

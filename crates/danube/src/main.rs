@@ -13,6 +13,7 @@ mod consume;
 mod ctl;
 mod message;
 mod produce;
+mod retries;
 mod schema;
 #[cfg(test)]
 mod unlisted;

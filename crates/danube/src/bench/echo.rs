@@ -4,7 +4,7 @@
 //! The echo server runs in a separate process, like a broker. It acknowledges the same messages but
 //! stores nothing.
 
-use super::drive::drive;
+use super::drive::{STALL_TIMEOUT, drive};
 use super::load::{Load, RunLength, RunLimit};
 use super::process::UsageMeter;
 use super::producer::BenchProducer;
@@ -13,12 +13,13 @@ use super::stream_echo;
 use super::unary_producer::UnaryProducer;
 use crate::produce::plural;
 use danube_commands::channel::Target;
+use danube_commands::child;
 use danube_commands::failure::Failure;
 use danube_commands::output;
 use danube_commands::wire::Wire;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_server::{ProducerService, ProducerServiceServer};
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -114,11 +115,11 @@ impl ServerProcess {
             .stdout(Stdio::piped())
             .spawn()
             .map_err(to_failure)?;
-        let mut url = String::new();
         let stdout = child.stdout.take().expect("piped");
-        let read = BufReader::new(stdout).read_line(&mut url);
+        let read = child::first_line(stdout, STALL_TIMEOUT);
+        let url = read.as_deref().unwrap_or_default().trim_end().to_owned();
         // Construct the guard first, so that the child is killed on every error path.
-        let server = ServerProcess { child, url: url.trim_end().to_owned() };
+        let server = ServerProcess { child, url };
         match read {
             Ok(_) if server.url.starts_with("http://") => Ok(server),
             Ok(_) => Err(Failure::refused("the echo server exited before it was ready")),

@@ -104,7 +104,7 @@ async fn run(
     let batches_max = (load.in_flight_of(index) / count as usize).max(1);
     let (outgoing, requests) = mpsc::channel(batches_max);
     let frames = Request::new(Frames(requests));
-    let mut responses = wire::open(&mut channel, frames, REQUEST_LEN_MAX).await?.into_inner();
+    let mut responses = channel::call(wire::open(&mut channel, frames, REQUEST_LEN_MAX)).await?;
     let messages = encoded(&load, count);
     let mut pending = VecDeque::new();
     let mut latencies = Latencies::new();

@@ -1,7 +1,9 @@
 //! A benchmark consumer on the compatible API, using the generated gRPC client.
 
+use super::drive::STALL_TIMEOUT;
 use danube_commands::channel::{self, Target, call};
 use danube_commands::failure::Failure;
+use danube_ops::channel::call_within;
 use danube_wire::proto::danube as proto;
 use proto::consumer_service_client::ConsumerServiceClient;
 use std::time::{Duration, Instant};
@@ -53,7 +55,7 @@ impl Subscriber {
             subscription_name: self.subscription.clone(),
         };
         let started = Instant::now();
-        self.client.clone().ack(request).await?;
+        call_within(STALL_TIMEOUT, self.client.clone().ack(request)).await?;
         Ok(started.elapsed())
     }
 }

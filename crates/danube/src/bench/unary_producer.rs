@@ -1,10 +1,12 @@
 //! A benchmark producer on the compatible API, with one unary RPC per message.
 
+use super::drive::STALL_TIMEOUT;
 use super::load::Load;
 use crate::message::{SchemaTag, unix_ms};
 use bytes::Bytes;
 use danube_commands::channel::{self, call};
 use danube_commands::failure::Failure;
+use danube_ops::channel::call_within;
 use danube_wire::connect::Channel;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;
@@ -84,7 +86,7 @@ impl UnaryProducer {
         message.request_id = number;
         message.payload = payload;
         let started = Instant::now();
-        client.send_message(message).await?;
+        call_within(STALL_TIMEOUT, client.send_message(message)).await?;
         Ok(started.elapsed())
     }
 }

@@ -5,6 +5,7 @@
 
 use super::route::{Cluster, Route};
 use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
+use crate::retries::RetryBudget;
 use danube_commands::channel::{self, call};
 use danube_commands::failure::Failure;
 use danube_wire::proto::danube as proto;
@@ -222,11 +223,11 @@ impl Partition {
 
     /// Forwards the partition's messages until the consumer is dropped or a permanent error occurs.
     async fn run(self: Arc<Self>, outgoing: mpsc::Sender<Result<Received, Failure>>) {
-        let mut failures = 0;
+        let mut budget = RetryBudget::new(RETRIES_MAX);
         loop {
             let status = match self.open().await {
                 Ok(stream) => {
-                    failures = 0;
+                    budget = RetryBudget::new(RETRIES_MAX);
                     match forward(stream, &self, &outgoing).await {
                         Ended::ByApplication => return,
                         Ended::ByBroker(status) => status,
@@ -234,8 +235,7 @@ impl Partition {
                 }
                 Err(status) => status,
             };
-            failures += 1;
-            if let Err(status) = self.reattach(status, failures).await {
+            if let Err(status) = self.reattach(status, &mut budget).await {
                 let context = format!("failed to receive from topic `{}`", self.topic);
                 // The send fails only if the consumer was dropped.
                 let _ = outgoing.send(Err(channel::failure(&context, &status))).await;
@@ -246,11 +246,11 @@ impl Partition {
 
     /// Backs off, then looks the topic up and resubscribes. Fails on a permanent error or too many
     /// retries; transient errors are left to the next attempt.
-    async fn reattach(&self, lost: Status, failures: u32) -> Result<(), Status> {
-        if !channel::is_retryable(&lost) || failures > RETRIES_MAX {
+    async fn reattach(&self, lost: Status, budget: &mut RetryBudget) -> Result<(), Status> {
+        if !channel::is_retryable(&lost) || !budget.try_spend() {
             return Err(lost);
         }
-        tokio::time::sleep(backoff(failures)).await;
+        tokio::time::sleep(backoff(budget.failures())).await;
         match Self::attach(&self.cluster, &self.topic, &self.spec).await {
             Ok(fresh) => {
                 *self.attachment.lock().unwrap_or_else(PoisonError::into_inner) = fresh;

@@ -15,6 +15,7 @@ pub use consumer::{Consumer, ConsumerSpec, Received, SubscriptionType};
 pub use producer::{Producer, ProducerSpec};
 pub use route::Cluster;
 
+use crate::retries::RetryBudget;
 use danube_commands::channel;
 use std::future::Future;
 use std::time::Duration;
@@ -46,13 +47,12 @@ fn warn_if_unavailable(status: &Status) {
 async fn with_retries<T, F: Future<Output = Result<T, Status>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Status> {
-    let mut failures = 0;
+    let mut budget = RetryBudget::new(RETRIES_MAX);
     loop {
         match attempt().await {
-            Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
+            Err(status) if channel::is_retryable(&status) && budget.try_spend() => {
                 warn_if_unavailable(&status);
-                failures += 1;
-                tokio::time::sleep(backoff(failures)).await;
+                tokio::time::sleep(backoff(budget.failures())).await;
             }
             ended => return ended,
         }

@@ -3,6 +3,7 @@
 use super::route::{Cluster, Route};
 use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
 use crate::message::{Message, SchemaTag, unix_ms};
+use crate::retries::RetryBudget;
 use danube_commands::channel::{self, call};
 use danube_commands::failure::Failure;
 use danube_core::ids::partition_of;
@@ -164,17 +165,16 @@ impl PartitionProducer {
     }
 
     async fn send(&mut self, message: &Message) -> Result<Sent, Status> {
-        let mut failures = 0;
+        let mut budget = RetryBudget::new(RETRIES_MAX);
         loop {
             let status = match self.try_send(message).await {
                 Ok(request_id) => return Ok(Sent { topic: self.topic.clone(), request_id }),
                 Err(status) => status,
             };
-            if !channel::is_retryable(&status) || failures == RETRIES_MAX {
+            if !channel::is_retryable(&status) || !budget.try_spend() {
                 return Err(status);
             }
-            failures += 1;
-            tokio::time::sleep(backoff(failures)).await;
+            tokio::time::sleep(backoff(budget.failures())).await;
             self.reattach().await?;
         }
     }

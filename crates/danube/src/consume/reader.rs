@@ -5,6 +5,7 @@
 //! and in order.
 
 use crate::compat::GROWTH_CHECK_INTERVAL;
+use crate::retries::RetryBudget;
 use danube_commands::channel::{self, Target, call};
 use danube_commands::failure::Failure;
 use danube_core::{Offset, Position};
@@ -148,7 +149,7 @@ impl Partition {
     }
 
     async fn next_batch(mut self, mut clients: Clients, max: u32) -> Result<Completion, Failure> {
-        let mut failures = 0;
+        let mut budget = RetryBudget::new(FAILURES_MAX);
         let messages = loop {
             let read = if self.is_polled {
                 self.poll(&mut clients.control, max).await
@@ -160,8 +161,7 @@ impl Partition {
                 Err(status) if status.code() == Code::Unimplemented && !self.is_polled => {
                     self.is_polled = true
                 }
-                Err(status) if channel::is_retryable(&status) && failures < FAILURES_MAX => {
-                    failures += 1;
+                Err(status) if channel::is_retryable(&status) && budget.try_spend() => {
                     sleep(RETRY_DELAY).await;
                 }
                 Err(status) => {

@@ -1,6 +1,7 @@
 //! Raw disk baselines that the log is compared with.
 
-use super::io;
+use super::{CHILD_TIMEOUT, io};
+use danube_commands::child;
 use danube_commands::failure::Failure;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -99,10 +100,9 @@ pub fn evict_from_page_cache(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 /// Times reading `files` with `cat`, discarding the output.
 pub fn cat(files: &[PathBuf]) -> Result<Duration, Failure> {
     let started = Instant::now();
-    let status =
-        Command::new("cat").args(files).stdin(Stdio::null()).stdout(Stdio::null()).status();
+    let ended = child::run(Command::new("cat").args(files).stdout(Stdio::null()), CHILD_TIMEOUT);
     let took = started.elapsed();
-    match status {
+    match ended.map(|output| output.status) {
         Ok(status) if status.success() => Ok(took),
         Ok(status) => {
             Err(Failure::refused(format!("`cat` of the journal files failed with {status}")))

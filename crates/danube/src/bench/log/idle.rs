@@ -2,8 +2,9 @@
 //! nothing else counts toward its memory.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, announce, close, open};
+use super::{CHILD_TIMEOUT, Scale, Scratch, announce, close, open};
 use bytes::Bytes;
+use danube_commands::child;
 use danube_commands::failure::Failure;
 use danube_commands::output;
 use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
@@ -94,13 +95,9 @@ fn fill(dir: &Path, topics: u32) -> Result<(), Failure> {
 
 fn start(dir: &Path, topics: u32) -> Result<Value, Failure> {
     let program = std::env::current_exe().map_err(super::io("cannot locate the danube binary"))?;
-    let output = Command::new(program)
-        .args(["bench", "log-idle"])
-        .arg(dir)
-        .arg(topics.to_string())
-        .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
-        .output()
+    let mut command = Command::new(program);
+    command.args(["bench", "log-idle"]).arg(dir).arg(topics.to_string()).stdout(Stdio::piped());
+    let output = child::run(&mut command, CHILD_TIMEOUT)
         .map_err(super::io("cannot run `danube bench log-idle`"))?;
     serde_json::from_slice(&output.stdout).map_err(|error| {
         Failure::refused(format!("`danube bench log-idle` printed no valid result: {error}"))

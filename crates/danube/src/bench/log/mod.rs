@@ -24,6 +24,9 @@ use std::time::Duration;
 pub use idle::Arguments as IdleArguments;
 pub use idle::run as idle;
 
+/// How long a child process may take to read a log.
+const CHILD_TIMEOUT: Duration = Duration::from_mins(10);
+
 /// Measure the log engine without a network, against the disk's own limits
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
