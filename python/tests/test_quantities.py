@@ -11,13 +11,14 @@ from typing import Unpack, get_args, get_origin
 from unittest import mock
 
 import danube_tasks
-from danube_tasks import Client, Context, SyncClient, SyncContext, _cli, outbox, pydantic_ai, testing
+from danube_tasks import Client, Context, SyncClient, SyncContext, _cli, django, outbox, pydantic_ai, testing
 from danube_tasks._processes.memory import parse_size
 from danube_tasks._transport.io import block
 from danube_tasks._values import duration
 from danube_tasks.django._options import Options as DjangoOptions
 from danube_tasks.django._options import parse_options
 from danube_tasks.testing import TestContext, sync_local_broker
+from django.core.management import find_commands, load_command_class
 from support import HOME
 
 # Finds the arguments that should be annotated as durations or sizes, but are not.
@@ -38,7 +39,7 @@ def examples(row):
 
 def public_callables():
     """Yields each function and class, and each method with its class."""
-    for module in (danube_tasks, outbox, testing, pydantic_ai):
+    for module in (danube_tasks, django, outbox, testing, pydantic_ai):
         for found in filter(callable, (getattr(module, name) for name in module.__all__)):
             if inspect.isfunction(found) or inspect.isfunction(found.__init__):
                 yield None, found
@@ -89,6 +90,7 @@ class Quantities(unittest.TestCase):
             database = f"host={broker.data_dir}"
             self.check_arguments(client, database)
             self.check_flags(database)
+        self.check_django_flags()
         for name in quantities_of(DjangoOptions):
             with self.reaches_parser(f"Django's {name}"):
                 parse_options("default", {name: MARKER})
@@ -98,12 +100,33 @@ class Quantities(unittest.TestCase):
         self.assertGreaterEqual(len(flags), 4)
         for command, action in flags:
             if action.metavar == "SIZE":
-                self.assertEqual(list(map(action.type, examples("Size"))), list(map(parse_size, examples("Size"))))
+                self.check_size_flag(action)
                 continue
             target = ["--database", database] if "outbox" in command else ["app"]
             line = ["danube-tasks", *command, *target, action.option_strings[0], MARKER]
             with self.reaches_parser(line), mock.patch.object(sys, "argv", line):
                 _cli.main()
+
+    def check_size_flag(self, action):
+        self.assertEqual(list(map(action.type, examples("Size"))), list(map(parse_size, examples("Size"))))
+
+    def check_django_flags(self):
+        # The commands parse their flags before they use a project's backend or database.
+        self.enterContext(mock.patch("danube_tasks.django.management.commands.danube_worker.settings", mock.Mock(DEBUG=False)))
+        count = 0
+        for name in find_commands(f"{django.__path__[0]}/management"):
+            command = load_command_class(django.__name__, name)
+            self.enterContext(mock.patch(f"{command.__module__}.backend_of"))
+            parser = command.create_parser("manage.py", name)
+            for subcommand, action in flags_of(parser):
+                count += 1
+                if action.metavar == "SIZE":
+                    self.check_size_flag(action)
+                    continue
+                line = [*subcommand, action.option_strings[0], MARKER]
+                with self.reaches_parser([name, *line]):
+                    command.handle(**vars(parser.parse_args(line)))
+        self.assertGreaterEqual(count, 3)
 
     def check_arguments(self, client, database):
         with client.subscribe("news", "reader") as subscription:
