@@ -5,6 +5,7 @@ import os
 import re
 import tempfile
 
+from cluster_reasons import check_forwarded_reasons
 from cluster_slots import check_slots
 from danube_tasks import Client
 from danube_tasks.testing import local_broker
@@ -60,6 +61,7 @@ class Failover(Case):
         self.assertFalse((await first.say("ExtendVisibility", message)).success)
         await first.say("Ack", message)
         self.assertTrue((await second.say("ExtendVisibility", again)).success)
+        await check_forwarded_reasons(self)
 
     async def test_slots_span_the_brokers_and_a_tree_survives_a_move(self):
         await check_slots(self)

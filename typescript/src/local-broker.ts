@@ -100,7 +100,8 @@ export class LocalBroker implements AsyncDisposable {
     return new Promise((resolve, reject) => {
       const options = { env: this.#env, maxBuffer: Infinity };
       execFile(this.#program, ["ctl", ...args, "--endpoint", this.grpcUrl], options, (error, stdout, stderr) => {
-        if (error) reject(new DanubeError(stderr.trim() || error.message));
+        // With JSON output, the last line repeats a refusal.
+        if (error) reject(new DanubeError(stderr.trim().replace(/\n\{"error":.*$/, "") || error.message));
         else resolve(stdout);
       }).stdin?.end();
     });

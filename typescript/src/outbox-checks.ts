@@ -2,6 +2,7 @@
 // longer reach the caller. The checks follow the broker's built-in rules, and leave to it what depends on the topic.
 
 import { Refused } from "./errors.js";
+import { MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES } from "./transport/reasons.js";
 import { byteLength } from "./values/codec.js";
 import { type Attributes, PREFIX } from "./values/options.js";
 
@@ -73,12 +74,14 @@ export function checkTopic(topic: string): void {
     throw new Refused(`topic ${topic} has a part of more than ${PART_LEN_MAX} bytes`);
 }
 
-/** Checks the size and the attributes. `sending` recognises the texts of the refusals that a trace context may cause. */
+/** Checks the size and the attributes. */
 export function checkTask(topic: string, payloadLength: number, attributes: Attributes): void {
   const entries = Object.entries(attributes);
   if (entries.length >= ATTRIBUTES_MAX)
     throw new Refused(
       `a task for ${topic} has ${entries.length} attributes; at most ${ATTRIBUTES_MAX - 1} are allowed`,
+      "invalid",
+      TOO_MANY_ATTRIBUTES,
     );
   // The fairness key is also the routing key.
   let size = payloadLength + RELAY_OVERHEAD + byteLength(attributes[`${PREFIX}fairness-key`] ?? "");
@@ -87,6 +90,8 @@ export function checkTask(topic: string, payloadLength: number, attributes: Attr
     throw new Refused(
       `a task for ${topic} has about ${size} bytes, and the largest max_message_size is ${MESSAGE_LEN_MAX}; ` +
         "store the data elsewhere, and send a reference",
+      "invalid",
+      MESSAGE_TOO_LARGE,
     );
   }
   if (Number(attributes[`${PREFIX}deliver-at-ms`]) >= Number(attributes[`${PREFIX}expires-at-ms`]))

@@ -4,6 +4,7 @@ import { DanubeError, Refused, ResultExpired } from "./errors.js";
 import { sending } from "./messaging/sending.js";
 import { checkTask, checkTopic, storedLength } from "./outbox-checks.js";
 import { type DataAnd, type Named, resolve, type Target } from "./queue.js";
+import { reasonCode } from "./transport/reasons.js";
 import { bytesOf, encodeLabelled, toBase64 } from "./values/codec.js";
 import { topicName } from "./values/names.js";
 import { namingOf, SUBMIT_OPTION_NAMES } from "./values/naming.js";
@@ -98,6 +99,9 @@ export async function taskId(
   if (error !== null)
     throw new Refused(
       `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
+      "invalid",
+      // The relay appends the code, because the table has no column for it.
+      reasonCode(error, / \[reason: ([a-z0-9_]+)\]$/.exec(error)?.[1]),
     );
   return task;
 }

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { Refused, TimeoutError } from "danube-tasks";
+import { taskId } from "danube-tasks/outbox";
 import { connect, range, sharedBroker, until } from "./support.js";
 
 const broker = await sharedBroker();
@@ -87,5 +88,33 @@ test("a pattern may have a wildcard at any level", async (t) => {
   for (const [index, pattern] of ["/default/deep/**", "/default/*/down", "/*/deep/down"].entries()) {
     const messages = await client.subscribe(pattern, `pattern${index}`, { start: "earliest" });
     assert.equal((await messages.receive({ timeout: 60 })).id, id);
+  }
+});
+
+test("a refusal has its reason code", async (t) => {
+  const client = connect(t, broker);
+  const tooLarge = { name: "Refused", reason: "message_too_large" };
+  await broker.ctl("topics", "create", "narrow", "--intent", "task_queue");
+  await broker.ctl("topics", "configure", "narrow", "--limit", "max_message_size=400");
+  await assert.rejects(client.submit("narrow", new Uint8Array(500)), tooLarge);
+  await assert.rejects(client.submit("narrow", new Uint8Array(500), { taskName: "a" }), tooLarge);
+  await assert.rejects(client.submit("narrow", new Uint8Array(4 << 20)), tooLarge);
+  const created = broker.ctl("topics", "create", "/missing/events", "-o", "json");
+  await assert.rejects(created, ({ message }) => message.includes("missing") && !message.includes('{"error"'));
+  await assert.rejects(client.publish("/missing/events", 1), { name: "Refused", reason: "other" });
+});
+
+test("the wording counts only without a reason code", async (t) => {
+  const refused = (message, reason) => {
+    const fetch = async () => Response.json({ error: { kind: "invalid", message, reason } }, { status: 400 });
+    return connect(t, broker, { fetch }).steps("jobs@0");
+  };
+  const tooLarge = "message of `500` bytes on topic `/default/jobs` is larger than its max_message_size of 400 bytes";
+  await assert.rejects(refused(tooLarge), { reason: "message_too_large" });
+  await assert.rejects(refused(tooLarge, "other"), { reason: "other" });
+  await assert.rejects(refused("unknown query parameter"), { kind: "unsupported" });
+  await assert.rejects(refused("unknown query parameter", "other"), { kind: "invalid" });
+  for (const error of [tooLarge, "reworded [reason: message_too_large]"]) {
+    await assert.rejects(taskId({ query: async () => [{ error }] }, "0".repeat(32)), { reason: "message_too_large" });
   }
 });

@@ -22,6 +22,7 @@ from ._values.duration import Duration, millis, seconds
 from ._errors import Refused, ResultExpired
 from ._workers.group import running
 from ._transport.io import Mailbox, Promise, io_thread, log, on_io
+from ._transport.reasons import is_unknown_call
 from ._lease import NO_STEPS
 from ._message import (
     PREFIX,
@@ -532,7 +533,7 @@ async def _needing_steps(call: Awaitable[T]) -> T:
     try:
         return await call
     except Refused as refusal:
-        if str(refusal) == "gRPC status 12":
+        if is_unknown_call(refusal):
             raise Refused(NO_STEPS) from None
         raise
 

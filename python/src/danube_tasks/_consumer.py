@@ -13,7 +13,8 @@ from contextlib import suppress
 from typing import Any
 
 from ._cluster import Cluster, cancel, log
-from ._errors import Away, Refused
+from ._errors import Away
+from ._transport.reasons import refusal_of
 from ._transport.io import spawn
 from ._session import Account, Queue, Receiver, Session
 from ._wire import PASSING, PRECONDITION
@@ -179,4 +180,4 @@ def _check(answer: Any) -> None:
     if isinstance(answer, Exception):
         raise answer
     if hasattr(answer, "why"):
-        raise Away(answer.reason) if answer.why in PASSING else Refused(answer.reason)
+        raise Away(answer.reason) if answer.why in PASSING else refusal_of(answer.reason, answer.reason_code)

@@ -45,6 +45,7 @@ from ._steps.store import BrokerStore, StepStore
 from ._task_id import TaskId
 from ._task_name import FIRST_TASK_ATTRIBUTE, NAME_ATTRIBUTE, SubmitOptions
 from ._transport.io import block, on_io
+from ._transport.reasons import MESSAGE_TOO_LARGE
 from ._values import codec
 from ._values.attributes import InheritedKey
 from ._values.duration import Duration, millis
@@ -536,7 +537,7 @@ class Context(Generic[T]):
                 return await send(below)
             except Refused as refusal:
                 attributes = dict(below["attributes"])
-                if "max_message_size" not in str(refusal) or attributes.pop(PREFIX + "ancestors", None) is None:
+                if refusal.reason != MESSAGE_TOO_LARGE or attributes.pop(PREFIX + "ancestors", None) is None:
                     raise
             return await send({**below, "attributes": attributes})
 

@@ -11,6 +11,14 @@ class DanubeError(Exception):
 class Refused(DanubeError):
     """The broker said no, and why; the same call would be refused again."""
 
+    reason: str | None = None
+    """The stable code of the cause, such as `message_too_large`. None means the same as `other`."""
+
+    def __init__(self, *args: object, reason: str | None = None) -> None:
+        super().__init__(*args)
+        if reason is not None:
+            self.reason = reason
+
 
 class LeaseLost(DanubeError):
     """The task is this worker's no more."""

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from ._errors import LeaseLost, Refused
 from ._transport.io import log
+from ._transport.reasons import JOURNAL_BEHIND, refusal_of
 from ._message import PARTITION
 from ._session import Queue
 
@@ -20,8 +21,6 @@ AGAIN_S = 0.1
 STUCK_S = 1.0
 # The number of `Busy` answers in a row after which a task logs them, once.
 _BUSY_WARNING_AFTER = 3
-# Identifies the transient error that a broker returns, for a second or more, while it repeats a failed journal write.
-_REWRITING = "they are being written again"
 NO_STEPS = "the broker is too old for steps and output; upgrade it"
 
 
@@ -195,9 +194,10 @@ class Lease:
                         self._granted(settled)
                         answered = settled, queue.session.refusals.get(answer)
                         break
+                    failure = refusal_of(settled.failure, queue.session.failure_codes.get(answer, ""))
                     # One may be of a topic that has just stopped.
-                    if size and _REWRITING not in settled.failure and (refusals := refusals + 1) == 3:
-                        raise Refused(settled.failure)
+                    if size and failure.reason != JOURNAL_BEHIND and (refusals := refusals + 1) == 3:
+                        raise failure
             await asyncio.sleep(AGAIN_S)
         if self.is_lost:
             raise LeaseLost(f"task {self.topic}@{self.offset} was cancelled or parked, or its lease ran out")

@@ -17,6 +17,7 @@ from ._errors import Away, DanubeError, Refused
 from ._transport.io import Promise, log
 from ._message import PARTITION
 from ._transport.proxy import FRAME_LEN, BodyLimit
+from ._transport.reasons import refusal_of
 from ._session import Session
 from ._wire import INVALID, MOVED, PASSING
 
@@ -228,7 +229,7 @@ class Producer:
                     stored.set_result(f"{self.topic}@{answer.first_offset + index}")
                 else:
                     self._on_invalid()
-                    stored.set_exception(Refused(answer.reason))
+                    stored.set_exception(refusal_of(answer.reason, answer.reason_code))
         self._last = self._first + len(self._batch) - 1
 
     async def _attach_for_batch(self) -> tuple[Session, int, asyncio.Queue[Any]]:
@@ -272,4 +273,4 @@ class Producer:
         self.detach()
         if isinstance(answer, Exception):
             return answer
-        return Away(answer.reason) if answer.refusal in PASSING else Refused(answer.reason)
+        return Away(answer.reason) if answer.refusal in PASSING else refusal_of(answer.reason, answer.reason_code)

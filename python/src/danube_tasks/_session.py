@@ -48,6 +48,8 @@ class Session:
         self.settling: dict[int, asyncio.Future[Any]] = {}
         # By the answer of a settlement: why its steps or output were not stored.
         self.refusals: WeakKeyDictionary[asyncio.Future[Any], Any] = WeakKeyDictionary()
+        # By the answer of a settlement: the reason code of its failure.
+        self.failure_codes: WeakKeyDictionary[asyncio.Future[Any], str] = WeakKeyDictionary()
         self._queues: dict[int, Queue] = {}
         self._frames: deque[Any] = deque()
         self._frame_len = 0
@@ -130,6 +132,11 @@ class Session:
         for refusals in frame.settle_refusals:
             if answer := self.settling.get(refusals.id):
                 self.refusals[answer] = refusals.refused[0]
+        if frame.settle_reason_codes:
+            failed = [settled for settled in frame.settled if settled.failure]
+            for settled, code in zip(failed, frame.settle_reason_codes):
+                if answer := self.settling.get(settled.id):
+                    self.failure_codes[answer] = code
         for settled in frame.settled:
             if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
                 queue.receiver.revoked(queue, settled.stale)

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 import socket
 import sys
@@ -66,7 +67,8 @@ class LocalBroker:
         # The program limits its own waits, and its arguments may ask for a run of any length.
         out, err = await process.communicate()
         if process.returncode:
-            raise DanubeError(err.decode().strip())
+            # With JSON output, the last line repeats a refusal.
+            raise DanubeError(re.sub(r'\n\{"error":.*$', "", err.decode().strip()))
         return out.decode()
 
 

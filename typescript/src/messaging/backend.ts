@@ -1,6 +1,7 @@
 // The parts that a client's calls, workers and subscriptions share until the client is closed.
 
 import { Refused } from "../errors.js";
+import { brokerLacks } from "../transport/reasons.js";
 import { type Limits, type Settings, Transport } from "../transport/transport.js";
 import type { NewSignal } from "../transport/wire.js";
 import { topicName, topicPath } from "../values/names.js";
@@ -79,8 +80,7 @@ export class Backend {
     try {
       await this.transport.call(`${topicPath(topic, "probe")}?require=expires`);
     } catch (error) {
-      const isOld = error instanceof Refused && error.message.includes("unknown query parameter");
-      throw isOld ? new Refused("the broker does not enforce `expires`; upgrade it") : error;
+      throw brokerLacks("expires", error) ? new Refused("the broker does not enforce `expires`; upgrade it") : error;
     }
     this.#enforcesExpires = true;
   }

@@ -209,7 +209,8 @@ export class Encoder {
       return { ...encoded, key: message.key, attributes, schema_id, schema_version };
     }
     if (encoded?.error) {
-      if (schema?.is_enforced !== false) throw new Refused(`${topic}: ${encoded.error.message}`);
+      if (schema?.is_enforced !== false)
+        throw new Refused(`${topic}: ${encoded.error.message}`, "invalid", encoded.error.reason);
       const reason = JSON.stringify(encoded.error.message);
       if (!route.hasWarned)
         this.transport.logger.warn(`${topic} does not enforce its schema, so a message is sent without it: ${reason}`);

@@ -2,7 +2,7 @@
 
 import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
-import { Refused } from "../errors.js";
+import { hasReason, MESSAGE_TOO_LARGE } from "../transport/reasons.js";
 import { dropStaleLabel } from "../values/codec.js";
 import { FIRST_TASK, TASK_NAME } from "../values/naming.js";
 import { type Attributes, INHERITED, type Options, PREFIX } from "../values/options.js";
@@ -63,7 +63,7 @@ export async function sendChild<O extends Options, R>(
     return await runAsTask(ctx, () => send(options));
   } catch (error) {
     const { [`${PREFIX}ancestors`]: ancestors, ...attributes } = options.attributes ?? {};
-    if (!ancestors || !(error instanceof Refused) || !error.message.includes("max_message_size")) throw error;
+    if (!ancestors || !hasReason(error, MESSAGE_TOO_LARGE)) throw error;
     return runAsTask(ctx, () => send({ ...options, attributes }));
   }
 }

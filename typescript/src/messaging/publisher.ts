@@ -5,6 +5,7 @@ import { DanubeError, Refused, Unavailable } from "../errors.js";
 import { TooLarge } from "../transport/answers.js";
 import { backoffMs, Deferred, sleep } from "../transport/async.js";
 import { jsonArray } from "../transport/batch.js";
+import { MESSAGE_TOO_LARGE } from "../transport/reasons.js";
 import { errorOf, isExhausted, isUnsent, type Limits, type Transport } from "../transport/transport.js";
 import type { NewMessage } from "../transport/wire.js";
 import { exceeds } from "../values/codec.js";
@@ -147,7 +148,8 @@ export class Publisher {
 
 export function checkMessageSize(topic: string, message: NewMessage): void {
   if (exceeds(message, MESSAGE_LEN_MAX)) {
-    throw new Refused(`a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`);
+    const problem = `a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`;
+    throw new Refused(problem, "invalid", MESSAGE_TOO_LARGE);
   }
 }
 

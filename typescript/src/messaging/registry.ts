@@ -11,10 +11,7 @@ import { isBinary } from "../values/typed-json.js";
 
 export const CACHED_MAX = 1_024;
 
-export type Converted = Body & { error?: Fault };
-
-/** The `reason` of a payload's error if a proxy has refused it. */
-const TOO_LARGE = "too_large_for_proxy";
+export type Converted = Body & { error?: Fault & { isFromProxy?: boolean } };
 
 /** The type of each schema id that a client has received. It cannot change. */
 const types = new WeakMap<Transport, Map<number | undefined, string>>();
@@ -45,7 +42,7 @@ export async function convertAll(
     } catch (error) {
       if (!(error instanceof TooLarge)) throw error;
       if (batch.length > 1) transport.batchSize.shrink(batch);
-      else all.results.push({ error: { kind: error.kind, message: error.message, reason: TOO_LARGE } });
+      else all.results.push({ error: { kind: error.kind, message: error.message, isFromProxy: true } });
     }
   }
   if (all.type || !items.length) return all;
@@ -90,7 +87,7 @@ async function decodeGroup(transport: Transport, group: Stored[], signal: AbortS
     message.decoded = {
       contentType: contentTypeFor(type),
       json: text,
-      error: error && new (error.reason === TOO_LARGE ? DanubeError : InvalidPayload)(error.message),
+      error: error && new (error.isFromProxy ? DanubeError : InvalidPayload)(error.message),
     };
   });
 }

@@ -1,10 +1,10 @@
 // Takes whatever a client sends through the middleware, and adds the trace context.
 
 import { currentTask } from "../current.js";
-import { Refused } from "../errors.js";
 import { type Submission, submitMiddleware } from "../middleware.js";
 import { sentry, SENTRY_TRACE } from "../sentry.js";
 import { TooLarge } from "../transport/answers.js";
+import { hasReason, MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES } from "../transport/reasons.js";
 import type { Attributes, Options } from "../values/options.js";
 import { registeredSdk } from "./opentelemetry.js";
 import { inherited, inSendSpan, withoutInherited } from "./tracing.js";
@@ -55,9 +55,7 @@ async function ifItFits<T>(withContext: Attributes, given: Attributes, send: Sen
   try {
     return await send(withContext);
   } catch (error) {
-    const isTooLarge =
-      error instanceof TooLarge ||
-      (error instanceof Refused && /max_message_size| attributes; at most /.test(error.message));
+    const isTooLarge = error instanceof TooLarge || hasReason(error, MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES);
     if (!isTooLarge || Object.entries(withContext).every(([name, value]) => given[name] === value)) throw error;
     return send(given);
   }

@@ -1,6 +1,7 @@
 // Reads a task's step log, and sends signals to it.
 
 import { Refused, ResultExpired, type TaskError } from "../errors.js";
+import { brokerLacks } from "../transport/reasons.js";
 import type { Limits, Transport } from "../transport/transport.js";
 import type { LogEntry, LogPage, NewSignal } from "../transport/wire.js";
 import { bytesOf, decodeEntry } from "../values/codec.js";
@@ -56,9 +57,7 @@ export interface StepEntry {
 
 /** Says so if the error is that of a broker that does not have the route. */
 export function explainOldBroker(error: unknown): never {
-  const isOld =
-    error instanceof Refused && /:(steps|output)` is not a task|takes GET|unknown query parameter/.test(error.message);
-  throw isOld ? new Refused(OLD_BROKER, "unsupported") : error;
+  throw brokerLacks("steps", error) ? new Refused(OLD_BROKER, "unsupported") : error;
 }
 
 /** Awaits a request about a task's id or name, and says so if the broker is too old for it. */

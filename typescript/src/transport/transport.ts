@@ -8,6 +8,7 @@ import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from
 import { BatchSize } from "./batch.js";
 import { Brokers } from "./brokers.js";
 import { processHeader } from "./identity.js";
+import { reasonCode } from "./reasons.js";
 import type { Send } from "./tls.js";
 import type { Fault } from "./wire.js";
 
@@ -48,7 +49,7 @@ class Exhausted extends Unavailable {}
 
 export function errorOf({ kind, message, reason }: Fault): DanubeError {
   if (kind === "exhausted") return new Exhausted(message);
-  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reason);
+  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reasonCode(message, reason));
 }
 
 /** Returns whether a request has failed at a limit or quota. */

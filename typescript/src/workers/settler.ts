@@ -5,6 +5,7 @@ import { OLD_BROKER } from "../messaging/task-steps.js";
 import { TooLarge } from "../transport/answers.js";
 import { backoffMs, Deferred, nextTurn, sleep } from "../transport/async.js";
 import { groupBy, jsonArray } from "../transport/batch.js";
+import { brokerLacks } from "../transport/reasons.js";
 import type { Transport } from "../transport/transport.js";
 import type { Actions, Entries, Leased, Refusal } from "../transport/wire.js";
 import { parseTaskId } from "../values/names.js";
@@ -131,7 +132,7 @@ function fail({ items, settled }: Entry, error: unknown): void {
   const refuse = (type: string, message: string) => settled.resolve({ isStale: false, refusal: { type, message } });
   if (!items || !(error instanceof Refused && error.kind === "invalid")) settled.reject(error);
   else if (error instanceof TooLarge) refuse("StepTooLarge", error.message);
-  else if (/unknown field `(record|emit)`/.test(error.message)) refuse("Unsupported", OLD_BROKER);
+  else if (brokerLacks("entries", error)) refuse("Unsupported", OLD_BROKER);
   else refuse("Invalid", error.message);
 }
 

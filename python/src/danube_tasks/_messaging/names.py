@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from .._cluster import LOOKUP_S, Cluster
 from .._errors import DanubeError, Refused
 from .._task_name import NO_SESSIONS, Naming
+from .._transport.reasons import MESSAGE_TOO_LARGE
 from .publisher import MESSAGE_LEN_MAX, OPENED_MAX, SCHEMA_REFRESH_S, enforce_schema
 from .registry import Registry, TopicSchema
 
@@ -42,8 +43,8 @@ class Names:
         try:
             enforce_schema(start.topic, start.message, start.data, await self._schema(start.topic, start.subject))
             if (size := start.message.ByteSize()) > MESSAGE_LEN_MAX:
-                reason = f"a message for {start.topic} has {size} bytes, more than {MESSAGE_LEN_MAX} bytes"
-                raise Refused(f"{reason}; store the data elsewhere, and send a reference")
+                problem = f"a message for {start.topic} has {size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+                raise Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
             return await self._call(
                 START_TASK,
                 topic=start.topic,

@@ -11,6 +11,7 @@ from .._errors import DanubeError, Refused
 from .._message import PREFIX
 from .._producer import Entry, Producer, Purpose
 from .._transport.io import Promise, log, spawn
+from .._transport.reasons import MESSAGE_TOO_LARGE
 from .._values.attributes import InheritedKey
 from .._values.codec import CONTENT_TYPE, PAYLOAD_TYPE
 from .._values.schema import Schema
@@ -183,8 +184,9 @@ class Route:
                 return entry.stored.set_exception(error)
         entry.size = message.ByteSize()
         if entry.size > MESSAGE_LEN_MAX:
-            reason = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
-            return entry.stored.set_exception(Refused(f"{reason}; store the data elsewhere, and send a reference"))
+            problem = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+            refusal = Refused(f"{problem}; store the data elsewhere, and send a reference", reason=MESSAGE_TOO_LARGE)
+            return entry.stored.set_exception(refusal)
         if len(self._producers) > 1:
             # Limits and deduplication apply per partition, so related messages go to the same one.
             key = message.routing_key or message.attributes.get(PREFIX + "dedup-key")

@@ -9,6 +9,7 @@ from .._errors import Refused
 from .._message import Options
 from .._middleware import Chain, Method, Submission, submit_middleware
 from .._sentry import SENTRY_TRACE, sentry
+from .._transport.reasons import MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES
 from .._values.codec import encode_with_classes
 from .telemetry import tolerating
 from .tracing import inherited, tracing, without_inherited
@@ -80,6 +81,6 @@ async def _if_it_fits(extended: dict[str, str], given: dict[str, str], send: Cal
     try:
         return await send(extended)
     except Refused as refusal:
-        if extended == given or not any(limit in str(refusal) for limit in ("max_message_size", " attributes; at most ")):
+        if extended == given or refusal.reason not in (MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES):
             raise
     return await send(given)

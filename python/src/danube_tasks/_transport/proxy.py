@@ -23,7 +23,7 @@ class Doubtful(Refused):
 
 
 def believed(error: DanubeError) -> DanubeError:
-    return with_code(Refused(str(error)), error._code) if isinstance(error, Doubtful) else error
+    return with_code(Refused(str(error), reason=error.reason), error._code) if isinstance(error, Doubtful) else error
 
 
 def printable(value: bytes, limit: int = 60) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from .._errors import Refused
+from .._transport.reasons import MESSAGE_TOO_LARGE, TOO_MANY_ATTRIBUTES
 from .._values.attributes import PREFIX
 
 # The broker's limits, in bytes or as a count.
@@ -83,9 +84,12 @@ def check_topic(topic: str) -> None:
 
 
 def check_task(topic: str, payload: bytes, attributes: dict[str, str]) -> None:
-    """Checks the size and the attributes. `sending` recognises the texts of the refusals that a trace context may cause."""
+    """Checks the size and the attributes."""
     if len(attributes) >= _ATTRIBUTES_MAX:
-        raise Refused(f"a task for {topic} has {len(attributes)} attributes; at most {_ATTRIBUTES_MAX - 1} are allowed")
+        raise Refused(
+            f"a task for {topic} has {len(attributes)} attributes; at most {_ATTRIBUTES_MAX - 1} are allowed",
+            reason=TOO_MANY_ATTRIBUTES,
+        )
     size = len(payload) + _RELAY_OVERHEAD
     for name, value in attributes.items():
         size += _checked_len(name, value) + _ATTRIBUTE_OVERHEAD
@@ -94,7 +98,8 @@ def check_task(topic: str, payload: bytes, attributes: dict[str, str]) -> None:
     if size > _MESSAGE_LEN_MAX:
         raise Refused(
             f"a task for {topic} has about {size} bytes, and the largest max_message_size is {_MESSAGE_LEN_MAX}; "
-            "store the data elsewhere, and send a reference"
+            "store the data elsewhere, and send a reference",
+            reason=MESSAGE_TOO_LARGE,
         )
     expires = attributes.get(PREFIX + "expires-at-ms")
     if expires and int(attributes.get(PREFIX + "deliver-at-ms", -1)) >= int(expires):

@@ -8,6 +8,7 @@ from .._errors import Refused
 from .._message import PREFIX, topic_name
 from .._messaging.publisher import MESSAGE_LEN_MAX, set_encoded
 from .._task_name import Naming
+from .._transport.reasons import MESSAGE_TOO_LARGE
 from .._values.codec import JSON, content_type_of
 from .._values.json import loads
 from .._values.schema import Schema
@@ -49,7 +50,8 @@ def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:
         # Two spellings of a topic would share its sequence numbers.
         raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {_full_name_for(topic)}")
     if row.size > MESSAGE_LEN_MAX:
-        raise ValueError(f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead")
+        problem = f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead"
+        raise Refused(problem, reason=MESSAGE_TOO_LARGE)
     attributes, naming = _attributes_of(row)
     message = Message(payload=row.payload, attributes=attributes, routing_key=row.key or attributes.get(PREFIX + "fairness-key"))
     if schema:

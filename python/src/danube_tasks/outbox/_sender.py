@@ -18,6 +18,7 @@ from .._wire import Message
 from ._messages import Outgoing, due_s, message_of, stamp_error
 from ._principal import principal_of
 from ._progress import REFUSING, Answer, Failure, Progress, requests_of
+from ._row_error import with_reason
 from ._store import Row, Stored
 from ._store_thread import StoreThread
 from ._table import TICKET_ATTRIBUTE
@@ -107,7 +108,7 @@ class Sender:
                         raise ValueError(reason)
                     messages[row.sequence] = message_of(topic, row, pinned.get((row.schema_id, row.schema_version)))
                 except (ValueError, TypeError, OverflowError, RecursionError, DanubeError) as error:
-                    errors[row.sequence] = str(error)
+                    errors[row.sequence] = _text_of(error)
 
         if pinned:
             # Validation can take long enough to delay the leases of a worker in this process.
@@ -133,7 +134,7 @@ class Sender:
             results = (await self._backend.cluster.call_once(_PUBLISH, _CALL_S, {**fields, "must_store": True})).results
             answers = [_answer_of(result, message) for result, message in zip(results, messages, strict=True)]
         except DanubeError as error:
-            answers = [Failure(error._code, str(error))] * len(request)
+            answers = [Failure(error._code, _text_of(error))] * len(request)
         finally:
             # A cancelled request may be stored too.
             progress.record(request, answers)
@@ -147,7 +148,7 @@ class Sender:
             started = await self._backend.cluster.call_once(START_TASK, _CALL_S, fields)
             answer = Stored(started.task, due_s(message.attributes))
         except DanubeError as error:
-            answer = Failure(error._code, str(error))
+            answer = Failure(error._code, _text_of(error))
             if error._code == UNIMPLEMENTED:
                 progress.refuse(sequence, NO_SESSIONS)
         finally:
@@ -197,7 +198,11 @@ def _version_of(choice: Choice) -> tuple[int, int] | None:
     return (choice.id, choice.version) if isinstance(choice, Schema) else None
 
 
+def _text_of(error: Exception) -> str:
+    return with_reason(str(error), error.reason if isinstance(error, Refused) else None)
+
+
 def _answer_of(result: Any, message: Any) -> Answer:
     if result.HasField("id"):
         return Stored(f"{result.id.topic}@{result.id.offset}", due_s(message.attributes))
-    return Failure(result.code, result.error)
+    return Failure(result.code, with_reason(result.error, result.reason_code))

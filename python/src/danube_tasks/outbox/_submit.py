@@ -14,6 +14,7 @@ from .._task_name import SubmitOptions
 from .._transport.io import log
 from ._connections import Found, adapter_of, async_adapter_of, is_missing_table
 from ._row import NewRow, checked_ticket, new_row
+from ._row_error import stored_reason
 
 _NO_ROW = (
     "the outbox has no tracked row for ticket %s: it has expired, is not committed, or lacks `track`; "
@@ -115,7 +116,8 @@ def _task_of(ticket: str | UUID, found: Found, strict: bool) -> str | None:
     task: str | None = found[0]
     error = found[1]
     if error is not None:
-        raise Refused(f"the task with ticket {ticket} was refused, and waits for `danube-tasks outbox retry`: {error}")
+        message = f"the task with ticket {ticket} was refused, and waits for `danube-tasks outbox retry`: {error}"
+        raise Refused(message, reason=stored_reason(error))
     return task
 
 

@@ -1,0 +1,21 @@
+"""Keeps a reason code at the end of a row's `error`, because existing tables have no column for it."""
+
+import re
+
+from .._transport.reasons import reason_of
+
+_CODE = re.compile(r" \[reason: ([a-z0-9_]+)\]\Z")
+# Leaves space for the code within the stored length.
+_MESSAGE_LEN_MAX = 900
+
+
+def with_reason(message: str, code: str | None) -> str:
+    """Returns the text to store. It has the code `other` only if the message would suggest another."""
+    if not code or (code == "other" and stored_reason(message) is None):
+        return message
+    return f"{message[:_MESSAGE_LEN_MAX]} [reason: {code}]"
+
+
+def stored_reason(error: str) -> str | None:
+    found = _CODE.search(error)
+    return reason_of(error, found[1] if found else "")
