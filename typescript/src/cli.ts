@@ -6,6 +6,7 @@ import { DanubeError } from "./errors.js";
 import { checkUsage, clientOf, type Command, HELP, loggerOf, parseCommand, UsageError } from "./processes/command.js";
 import { runExitHooks } from "./processes/exit-hooks.js";
 import { exitProcess } from "./processes/exit.js";
+import { escapeFatalErrors } from "./processes/fatal.js";
 import { currentLaunch, findLauncher, isReloaded } from "./processes/launch.js";
 import { loadWorkers } from "./processes/load.js";
 import { Pool } from "./processes/pool.js";
@@ -63,6 +64,7 @@ async function main(): Promise<void> {
   else await work(command);
 }
 
+escapeFatalErrors();
 await main().catch(reportError);
 // A handler that ignores its signal, or a module's connection pool, would keep the process alive.
 await exitProcess();

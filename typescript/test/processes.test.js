@@ -71,6 +71,27 @@ test("an application's listeners see stray errors, and an error of no task ends 
   assert.match(output, /^Error: of no task$/m);
 });
 
+test("the control characters of a fatal error do not reach the terminal", LIMIT, async (t) => {
+  const cases = [
+    ['throw new Error("outer", { cause: new Error(text) });'],
+    ["setTimeout(() => { throw text; });"],
+    [`if (process.ppid !== ${process.pid}) Promise.reject(new Error(text));`, "--processes", "1"],
+  ];
+  for (const [statement, ...flags] of cases) {
+    writeFileSync(
+      "fatal.mjs",
+      `import { worker } from "danube-tasks";
+      export default worker("fatal", () => undefined);
+      const text = "red" + String.fromCharCode(0x1b, 0x9b);
+      process.on("exit", (code) => console.error("exits with " + code));
+      ${statement}`,
+    );
+    const command = launch(t, [CLI, "worker", "fatal.mjs", "--url", broker.url, ...flags]);
+    await command.prints(String.raw`red\u001b\u009b`);
+    await command.prints("exits with 1");
+  }
+});
+
 test("the unhandled error of a connection that an earlier task has opened ends the process", LIMIT, async (t) => {
   const client = connect(t, broker);
   const command = launch(t, [CLI, "worker", "listening.mjs", "--url", broker.url], { env: { QUEUE: "sharing" } });

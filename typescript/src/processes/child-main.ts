@@ -21,6 +21,7 @@ import {
 } from "./channel.js";
 import { clientOf, type Command, loggerOf, parseCommand } from "./command.js";
 import { runExitHooks } from "./exit-hooks.js";
+import { escapeFatalErrors } from "./fatal.js";
 import { killGroup, type Launcher } from "./launch.js";
 import { loadWorkers } from "./load.js";
 import { startThread } from "./thread.js";
@@ -29,6 +30,7 @@ type Message<Type> = Extract<ToChild, { type: Type }>;
 
 // systemd signals every process of a service. The supervisor decides when this one ends.
 for (const signal of SIGNALS) process.on(signal, () => undefined);
+escapeFatalErrors();
 
 const command = parseCommand(process.argv.slice(2)) as Command;
 const logger = loggerOf(command);

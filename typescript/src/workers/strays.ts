@@ -4,11 +4,22 @@ import type { Context } from "../context.js";
 import { currentTask, isInTimer, originTask } from "../current.js";
 
 const listeners = new WeakMap<Context, (error: unknown) => void>();
+let fatalListener: ((error: unknown) => void) | undefined;
 let isInstalled = false;
 
 /** Calls `listener` with each error of the task that would otherwise end the process, also after the task has ended. */
 export function onStrayError(ctx: Context, listener: (error: unknown) => void): void {
   listeners.set(ctx, listener);
+  install();
+}
+
+/** Calls `listener` with an error that no task and no other listener takes, before Node.js prints it and exits. */
+export function onFatalError(listener: (error: unknown) => void): void {
+  fatalListener = listener;
+  install();
+}
+
+function install(): void {
   if (isInstalled) return;
   isInstalled = true;
   const runtime: Partial<NodeJS.Process> = typeof process === "object" ? process : {};
@@ -23,7 +34,9 @@ function claim(error: unknown, origin: string): void {
   // An I/O callback that outlives its handler may be that of a shared connection. Later tasks would fail on it, or hang.
   const ctx = origin === "unhandledRejection" || isInTimer() ? originTask() : currentTask();
   const listener = ctx && listeners.get(ctx);
-  if (listener && !isHandledByApplication()) process.once("uncaughtException", () => listener(error));
+  if (isHandledByApplication()) return;
+  if (listener) process.once("uncaughtException", () => listener(error));
+  else if (!process.listenerCount("uncaughtException")) fatalListener?.(error);
 }
 
 function isHandledByApplication(): boolean {
