@@ -47,7 +47,19 @@ impl OwnershipCheck {
 
     /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
     /// renewal of the broker's lease.
+    ///
+    /// It never wakes `cx` itself: a session calls this while it holds the lock of its waker.
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
+        self.renewed = None;
+        if self.is_owned() {
+            return true;
+        }
+        self.renewed = Some(wake_at_renewal(&*self.lease, cx));
+        // The lease may have been renewed before `cx` was registered.
+        self.is_owned()
+    }
+
+    fn is_owned(&mut self) -> bool {
         // Read the lease first, so that the catalog view is at least as recent as the renewal.
         let has_lease = self.lease.is_held();
         let view = self.catalog.view();
@@ -57,12 +69,65 @@ impl OwnershipCheck {
             self.persistence = current.map(|(_, topic)| topic.persistence());
             self.view = Arc::downgrade(&view);
         }
-        let is_confirmed =
-            self.persistence.is_some_and(|level| has_lease || level == Persistence::Wal);
-        self.renewed = (!is_confirmed).then(|| Box::pin(self.lease.next_renewal()));
-        if self.renewed.as_mut().is_some_and(|renewed| renewed.as_mut().poll(cx).is_ready()) {
-            cx.waker().wake_by_ref();
+        self.persistence.is_some_and(|level| has_lease || level == Persistence::Wal)
+    }
+}
+
+/// Registers `cx` for a renewal of `lease` that has not happened yet.
+fn wake_at_renewal(lease: &dyn BrokerLease, cx: &mut Context<'_>) -> Pin<Box<OwnedNotified>> {
+    loop {
+        let mut renewed = Box::pin(lease.next_renewal());
+        if renewed.as_mut().poll(cx).is_pending() {
+            return renewed;
         }
-        is_confirmed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+    use std::task::{Wake, Waker};
+    use tokio::sync::Notify;
+
+    /// A lease that is renewed just after the first request for its next renewal.
+    #[derive(Default)]
+    struct RacingLease {
+        renewed: Arc<Notify>,
+        is_held: AtomicBool,
+    }
+
+    impl BrokerLease for RacingLease {
+        fn next_renewal(&self) -> OwnedNotified {
+            let next = Arc::clone(&self.renewed).notified_owned();
+            if !self.is_held.swap(true, SeqCst) {
+                self.renewed.notify_waiters();
+            }
+            next
+        }
+
+        fn is_held(&self) -> bool {
+            self.is_held.load(SeqCst)
+        }
+    }
+
+    #[derive(Default)]
+    struct IsWoken(AtomicBool);
+
+    impl Wake for IsWoken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, SeqCst);
+        }
+    }
+
+    #[test]
+    fn a_renewal_during_the_registration_does_not_wake_the_caller_but_the_next_one_does() {
+        let lease = RacingLease::default();
+        let is_woken = Arc::new(IsWoken::default());
+        let waker = Waker::from(Arc::clone(&is_woken));
+        let _registration = wake_at_renewal(&lease, &mut Context::from_waker(&waker));
+        assert!(!is_woken.0.load(SeqCst));
+        lease.renewed.notify_waiters();
+        assert!(is_woken.0.load(SeqCst));
     }
 }
