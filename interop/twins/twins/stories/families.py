@@ -30,6 +30,9 @@ def lacks_untaken_signals(side: Side, task: str) -> bool:
 
 
 class Families(QueueStory):
+    #: Whether the end of a task can publish another one to its queue.
+    ack_may_publish = False
+
     def begin(self) -> None:
         super().begin()
         self.has_spawned = False
@@ -132,6 +135,10 @@ class Families(QueueStory):
         with_ack = self.chance(0.3)
         lease = self.take_lease() if with_ack else self.held_lease()
         topic = self.pick(self.topics)
+        if with_ack and topic == topic_of(lease.task) and self.ack_may_publish:
+            # The ack and the spawn would both publish to this topic, and no order is promised between them.
+            with_ack = False
+            self.leases.append(lease)
         children = [self.new_message() for _ in range(self.one_of(1, 2))]
         entry = {**self.entry(lease), "spawn": {"topic": topic, "messages": children}}
         if self.post("/settle", record=[entry], ack=[lease.receipt] if with_ack else []) is None:

@@ -164,6 +164,8 @@ class Names(NamedStory):
 
 
 class Sessions(NamedStory, Workflows):
+    ack_may_publish = True
+
     @operation(6)
     def take_signal(self) -> None:
         name = self.use_name()
