@@ -106,6 +106,12 @@ class Lab:
         self.wrapper: list[str] = []
         """The command under which programs are started."""
         self._numbers = itertools.count()
+        self._retrying = asyncio.Lock()
+
+    async def retry(self, task: str, *flags: str) -> str:
+        """Runs one `tasks retry` at a time. The broker refuses one that has waited 3 s for another of the same queue."""
+        async with self._retrying:
+            return await self.broker.ctl("tasks", "retry", task, *flags)
 
     async def create_queue_with_short_leases(self, queue: str, retries: int, *flags: str) -> None:
         """A death is noticed soon there. A stall can look like one, so the scenario is repeated if it fails in a stall."""

@@ -77,10 +77,22 @@ async def _is_closed_once(lab, first, last, state):
     lab.test.assertEqual([(record["last"], record["state"]) for record in records], [(last, state)])
 
 
+async def _passes_through_every_task(lab, name):
+    """Waits for the end of a long session. The time limit applies to each of its tasks."""
+    while True:
+        before = await lab.client.get(name)
+        try:
+            return await _result(lab, name)
+        except TimeoutError:
+            after = await lab.client.get(name)
+            lab.test.assertNotEqual(after.id, before.id, f"the session is stuck at {after}")
+
+
 async def _no_signal_is_lost_between_two_tasks(lab, queue):
     name = named(queue, "a/b@17 <ü> %2F")
     texts = [str(number) for number in range(300)]
     await _send(lab, name, *texts, None, start={**_CHAT, "per_link": 20})
+    await _passes_through_every_task(lab, name)
     lab.test.assertEqual(await _result(lab, name), {"name": "a/b@17 <ü> %2F", "texts": texts})
 
 

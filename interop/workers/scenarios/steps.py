@@ -192,7 +192,7 @@ async def _a_retry_keeps_the_steps_before_the_failure(lab):
     with lab.test.assertRaisesRegex(TaskFailed, 'step "deploy" failed: PermanentError: it is missing'):
         await _result(lab, task)
     lab.open_gate("repaired")
-    await lab.broker.ctl("tasks", "retry", task)
+    await lab.retry(task)
     lab.test.assertEqual(await _result(lab, task), ["built", "deployed"])
     retry = (await lab.client.get(task)).retried_as
     lab.test.assertEqual((_ran(lab, task), _ran(lab, retry)), (["build", "deploy"], ["deploy"]))
@@ -275,7 +275,7 @@ async def _a_retry_repeats_a_wait_that_has_failed(lab):
     failure = (await lab.client.steps(task))[-1]
     lab.test.assertEqual((failure.tag, failure.is_failure, failure.value["type"]), ("wait", True, "WaitTimeout"))
     lab.open_gate("long-timeout")
-    await lab.broker.ctl("tasks", "retry", task)
+    await lab.retry(task)
     retry = (await lab.client.get(task)).retried_as
     await _parks(lab, retry, 'waiting for signal "answer"')
     await lab.client.signal(retry, "answer", 42)

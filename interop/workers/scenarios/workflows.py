@@ -99,7 +99,7 @@ async def _fails(lab, task):
 
 
 async def _retry(lab, task, *flags):
-    await lab.broker.ctl("tasks", "retry", task, *flags)
+    await lab.retry(task, *flags)
     return (await lab.client.get(task)).retried_as
 
 
@@ -150,7 +150,7 @@ async def _a_retry_keeps_the_tolerated_failures(lab):
     again = await _retry(lab, task)
     await _fails(lab, again)
     lab.open_gate("courier")
-    printed = await lab.broker.ctl("tasks", "retry", again, "--output=json")
+    printed = await lab.retry(again, "--output=json")
     await _result(lab, task)
     last = (await lab.client.get(again)).retried_as
     lab.test.assertEqual(_ran(lab, task), ["optional", "email", *3 * ["deliver"]])
