@@ -49,9 +49,9 @@ class AcrossBrokers:
         self.hide(url, batch[4], 0)
         for message in batch[:2] + batch[5:]:
             self.delete(url, message)
-        self.hide(url, batch[3], 0)
+        self.hide(url, batch[2], 0)
         self.assertEqual(self.poll(url), [])
-        self.hide(url, batch[2], 1)
+        self.hide(url, batch[3], 1)
         self.assertEqual(in_order(self.receive(url)), list("234a"))
 
     def test_the_latest_receipt_changes_the_visibility_after_its_timeout(self) -> None:
@@ -66,9 +66,12 @@ class AcrossBrokers:
             self.hide(url, message, 0)
             [again] = self.receive(url)
             self.assertEqual(again["Attributes"]["ApproximateReceiveCount"], "2")
+            with self.refused(NOT_IN_FLIGHT):
+                self.hide(url, message, 600)
 
     def test_an_earlier_receipt_changes_the_visibility_in_a_standard_queue(self) -> None:
         url = self.queue()
+        self.sqs.tag_queue(QueueUrl=url, Tags={"danube.allow_overlap": "true"})
         self.send(url)
         [first] = self.receive(url, VisibilityTimeout=0)
         self.receive(url)
@@ -97,6 +100,7 @@ class AcrossBrokers:
 
     def test_a_fifo_message_returns_while_a_later_one_is_in_flight(self) -> None:
         url = self.queue(".fifo")
+        self.sqs.tag_queue(QueueUrl=url, Tags={"danube.allow_overlap": "true"})
         self.send_group(url, "abc")
         first, second = self.receive(url, MaxNumberOfMessages=2)
         for seconds in (0, 1):

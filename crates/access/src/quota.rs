@@ -7,7 +7,7 @@
 use crate::options::Quota;
 use danube_catalog::security::Principal;
 use danube_core::rate::RateLimit;
-use danube_core::{Fault, Tick};
+use danube_core::{Fault, Reason, Tick};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -89,7 +89,8 @@ impl Quotas {
             ms => Err(Fault::exhausted(format!(
                 "`{who}` is at this broker's auth.max_publish_rate of {max} messages per second; \
                  retry after {ms} ms"
-            ))),
+            ))
+            .because(Reason::RateLimited)),
         })
     }
 

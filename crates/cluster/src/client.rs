@@ -151,7 +151,11 @@ impl Peers {
             () = unreachable => "is unreachable".to_owned(),
             response = tokio::time::timeout(limit, response) => match response {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) => format!("refused the request: {}", status.message()),
+                Ok(Err(status)) => {
+                    let message = format!("broker {to} refused the request: {}", status.message());
+                    let reason = danube_wire::status::reason_of(&status);
+                    return Err(Fault::retry(message).because(reason));
+                }
                 Err(_) => format!("did not respond within {} s", limit.as_secs()),
             },
         };
@@ -267,8 +271,13 @@ pub(crate) async fn forward_stream(
 /// Returns the `UNAVAILABLE` status for a call that did not reach the topic's owner, marked so that
 /// the gateway retries the call.
 pub(crate) fn owner_unreachable(why: &str) -> Status {
-    let mut status =
-        Status::unavailable(format!("the broker that serves the topic is unreachable: {why}"));
+    owner_unreachable_after(&Fault::retry(why))
+}
+
+/// Like [`owner_unreachable`], and keeps the reason code of `why`.
+fn owner_unreachable_after(why: &Fault) -> Status {
+    let message = format!("the broker that serves the topic is unreachable: {why}");
+    let mut status = danube_wire::status::to_status(&Fault::retry(message).because(why.reason));
     not_here(status.metadata_mut());
     status
 }

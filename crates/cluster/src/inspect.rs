@@ -56,6 +56,7 @@ impl Inspector {
                 response.map_err(|fault| {
                     owner_down(&self.catalog.view(), name).unwrap_or_else(|| {
                         Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
+                            .because(fault.reason)
                     })
                 })
             }

@@ -2,7 +2,9 @@
 //!
 //! Commands return a [`Failure`] instead of calling `exit` or printing the error themselves.
 
-use danube_core::{Fault, FaultKind};
+use crate::output::Format;
+use danube_core::text;
+use danube_core::{Fault, FaultKind, Reason};
 use danube_ops::{ErrorKind, OpError};
 use std::process::ExitCode;
 
@@ -30,11 +32,15 @@ pub struct Failure {
     pub message: String,
     /// Suggested remedy, printed after the message.
     pub help: Option<String>,
+    /// The reason code of a broker's refusal.
+    pub reason: Option<Reason>,
+    /// The output format of the command.
+    pub format: Format,
 }
 
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into(), help: None }
+        Failure { exit, message: message.into(), help: None, reason: None, format: Format::Text }
     }
 
     pub fn refused(message: impl Into<String>) -> Failure {
@@ -66,12 +72,23 @@ impl Failure {
         Failure { help: Some(help.into()), ..self }
     }
 
+    /// Sets the output format of the command that has failed.
+    pub fn in_format(self, format: Format) -> Failure {
+        Failure { format, ..self }
+    }
+
     /// Prints the error and turns it into the exit code.
     pub fn report(self) -> ExitCode {
         if !matches!(self.exit, Exit::PipeClosed | Exit::Pending) {
             eprint_line!("error: {}", self.message);
             if let Some(help) = self.help {
                 eprint_line!(" help: {help}");
+            }
+            // Not on stdout, where scripts take any document for a result.
+            if let (Some(reason), Format::Json | Format::Jsonl) = (self.reason, self.format) {
+                let message = text::message(&self.message);
+                let line = serde_json::json!({"error": {"message": message, "reason": reason}});
+                crate::stderr::print(format_args!("{line}\n"));
             }
         }
         ExitCode::from(self.exit as u8)
@@ -95,6 +112,6 @@ impl From<OpError> for Failure {
             ErrorKind::Usage => Exit::Usage,
             ErrorKind::Unreachable => Exit::Unreachable,
         };
-        Failure { exit, message: error.message, help: error.help }
+        Failure { help: error.help, reason: error.reason, ..Failure::new(exit, error.message) }
     }
 }

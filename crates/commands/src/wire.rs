@@ -14,7 +14,8 @@ pub enum Wire {
 /// Converts an SDK error to a command failure. `context` describes the failed action.
 pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
     use danube_sdk::Error;
-    match error {
+    let is_refusal = matches!(error, Error::Refused { .. } | Error::NotSettled { .. });
+    let failure = match error {
         Error::Address { .. } | Error::Credentials { .. } => Failure::usage(error.to_string()),
         Error::Untrusted { .. } => Failure::unreachable(error.to_string()),
         Error::Unreachable { url, why } => Failure::unreachable(format!(
@@ -38,5 +39,6 @@ pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
         }
         Error::Refused { reason, .. } => Failure::refused(format!("{context}: {reason}")),
         other => Failure::refused(format!("{context}: {other}")),
-    }
+    };
+    Failure { reason: is_refusal.then(|| error.reason_code()), ..failure }
 }

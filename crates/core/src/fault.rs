@@ -1,9 +1,10 @@
 //! The error type shared by all crates, classified by what the caller should do.
 //!
-//! Every error returned to a client is a [`Fault`]: a kind and a message. Only `danube-wire` maps
-//! the kind to a status code. The message states what failed, on which topic or file, why, and the
-//! remedy.
+//! Every error returned to a client is a [`Fault`]: a kind, a reason code and a message. Only
+//! `danube-wire` maps the kind to a status code. The message states what failed, on which topic or
+//! file, why, and the remedy. No decision may depend on it.
 
+use crate::Reason;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -37,19 +38,33 @@ pub enum FaultKind {
     Internal,
 }
 
-/// An error with a machine-readable kind and a human-readable message.
+/// An error with a machine-readable kind and reason, and a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: FaultKind,
     /// The error text: lower case, no final period, offending values in backticks.
     pub message: String,
+    #[serde(default, skip_serializing_if = "Reason::is_other")]
+    pub reason: Reason,
 }
 
 impl Fault {
     /// Creates an error of `kind`. The message may quote untrusted input, because
     /// [`text::message`](crate::text::message) escapes and truncates it and redacts credentials.
     pub fn new(kind: FaultKind, message: impl Into<String>) -> Fault {
-        Fault { kind, message: crate::text::message(&message.into()) }
+        Fault { kind, message: crate::text::message(&message.into()), reason: Reason::Other }
+    }
+
+    /// Sets the reason code.
+    #[must_use]
+    pub fn because(self, reason: Reason) -> Fault {
+        Fault { reason, ..self }
+    }
+
+    /// Returns the same error with another text, which usually adds context to this one's.
+    #[must_use]
+    pub fn reworded(&self, message: impl Into<String>) -> Fault {
+        Fault::new(self.kind, message).because(self.reason)
     }
 
     pub fn invalid(message: impl Into<String>) -> Fault {

@@ -27,6 +27,7 @@ pub mod position;
 pub mod prefetch;
 pub mod quantity;
 pub mod rate;
+mod reason;
 pub mod receipts;
 pub mod retention;
 pub mod scheduler;
@@ -55,6 +56,7 @@ pub use policy::{
     Backoff, FailurePolicy, PoisonPolicy, PolicySource, PolicySources, SubscriptionType,
 };
 pub use position::Position;
+pub use reason::Reason;
 pub use retention::Retention;
 pub use schema::{Compatibility, CompatibilityLevels, SchemaType, SubjectName, ValidationPolicy};
 pub use secret::Secret;

@@ -102,7 +102,7 @@ impl CatalogStateMachine {
             EntryPayload::Normal(batch) => {
                 self.apply_commands(&batch.commands).await.map_err(|fault| {
                     let message = format!("catalog stopped at log entry {}: {fault}", id.index);
-                    Fault::new(fault.kind, message)
+                    fault.reworded(message)
                 })?
             }
         };

@@ -19,8 +19,7 @@ use danube_broker_access::shares::Permit;
 use danube_broker_api::queues::{self, Message, MissingTopic, Published};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::{MqttResult, MqttStats};
-use danube_broker_topics::in_doubt;
-use danube_core::{Fault, FaultKind, ProducerId, TopicName, ValidationPolicy};
+use danube_core::{Fault, FaultKind, ProducerId, Reason, TopicName, ValidationPolicy};
 use danube_wire::limit::{check_message_len, truncate_reason};
 use danube_wire::peer::Copies;
 use danube_wire::proto::danube::StreamMessage;
@@ -152,7 +151,7 @@ impl Store {
             self.finish(queued, Outcome::Failed);
         }
         let mut results = self.publish(credentials, topic, &valid).await.map(Vec::into_iter);
-        if results.as_ref().is_err_and(|fault| in_doubt::is_reported_by(&fault.message))
+        if results.as_ref().is_err_and(|fault| fault.reason == Reason::OutcomeUnknown)
             && self.warnings.is_due(Warning::InDoubt)
         {
             tracing::warn!(

@@ -3,6 +3,7 @@
 //! Invariant: connecting and every unary RPC have a timeout.
 
 use crate::error::OpError;
+use danube_core::Reason;
 use danube_wire::connect::{Cause, Channel, ConnectError, Connector, Credentials};
 use std::error::Error;
 use std::future::Future;
@@ -106,6 +107,7 @@ pub fn error(context: &str, status: &Status) -> OpError {
     let message =
         if reason.starts_with(context) { reason.into() } else { format!("{context}: {reason}") };
     let mut error = OpError::refused(message);
+    error.reason = danube_wire::status::reason_code(status).map(Reason::from_code);
     error.not_found = status.code() == Code::NotFound;
     error.is_unauthenticated = status.code() == Code::Unauthenticated;
     error.is_denied = status.code() == Code::PermissionDenied;

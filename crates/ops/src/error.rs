@@ -1,7 +1,7 @@
 //! The error type of operations: a kind, a one-line message and an optional hint.
 
 use crate::view;
-use danube_core::{Fault, FaultKind, text};
+use danube_core::{Fault, FaultKind, Reason, text};
 use std::fmt;
 
 /// The category of an operation's failure, which determines how the caller should react.
@@ -30,6 +30,8 @@ pub struct OpError {
     pub is_unauthenticated: bool,
     /// Whether the broker responded with `PERMISSION_DENIED`.
     pub is_denied: bool,
+    /// The reason code, if a broker has sent one.
+    pub reason: Option<Reason>,
 }
 
 impl OpError {
@@ -41,6 +43,7 @@ impl OpError {
             not_found: false,
             is_unauthenticated: false,
             is_denied: false,
+            reason: None,
         }
     }
 

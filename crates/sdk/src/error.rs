@@ -74,7 +74,7 @@ pub enum Error {
         kind: FaultKind,
         /// The operation that was rejected.
         doing: String,
-        /// The reason for the rejection.
+        /// The reason for the rejection, for people. Programs use [`Error::reason_code`].
         reason: String,
     },
     /// Another producer or consumer with the same name took over, so this one is permanently
@@ -235,7 +235,7 @@ impl Error {
             return Error::Unreachable { url: url.to_owned(), why };
         }
         let fault = status::from_status(status);
-        let reason = match fault.kind {
+        let mut reason = match fault.kind {
             FaultKind::Unsupported => format!(
                 "{}; the broker at `{url}` does not support `danube.stream.v1`, upgrade the \
                  broker",
@@ -243,6 +243,7 @@ impl Error {
             ),
             _ => fault.message,
         };
+        crate::reason::attach(&mut reason, fault.reason);
         Error::refused(fault.kind, doing, reason)
     }
 }

@@ -55,6 +55,7 @@ pub mod measured;
 mod message;
 mod names;
 mod producer;
+mod reason;
 mod schema;
 mod session;
 mod task_error;
@@ -65,8 +66,8 @@ mod typed;
 
 pub use client::{Client, ClientBuilder};
 pub use consumer::{Consumer, ConsumerBuilder, Position};
-pub use danube_core::FaultKind;
 pub use danube_core::task::{Keep, Priority};
+pub use danube_core::{FaultKind, Reason};
 #[cfg(feature = "schemas")]
 pub use danube_schema::AvroJson;
 pub use error::Error;

@@ -11,7 +11,7 @@ use crate::protobuf::{self, MalformedProtobuf};
 use crate::record::native::ValidatedMessage;
 use crate::record::{self, Record, header};
 use bytes::Bytes;
-use danube_core::{Fault, TopicName, text};
+use danube_core::{Fault, Reason, TopicName, text};
 use std::ops::Range;
 
 /// Maximum size of a delivered message that the client libraries of the upstream Danube project
@@ -199,6 +199,7 @@ fn check_fields<'a>(
     }
     if count > ATTRIBUTES_MAX {
         refuse(format!("{count} attributes"), ATTRIBUTES_MAX)
+            .map_err(|fault| fault.because(Reason::TooManyAttributes))
     } else {
         Ok(())
     }
@@ -212,6 +213,7 @@ pub fn too_long(topic: &TopicName, len: usize, max_message_size: u32) -> Fault {
          {max_message_size} bytes (configurable up to {MESSAGE_LEN_MAX}); split it, or \
          publish a reference to it"
     ))
+    .because(Reason::MessageTooLarge)
 }
 
 /// Truncates a failure reason to [`REASON_LEN_MAX`] bytes, at a character boundary.

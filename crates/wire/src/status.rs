@@ -5,8 +5,10 @@
 //! publish without backoff on `FAILED_PRECONDITION` and `PERMISSION_DENIED`, so a message rejected
 //! for its content must be a [`FaultKind::Invalid`].
 
-use danube_core::{Fault, FaultKind, text};
+use crate::reason;
+use danube_core::{Fault, FaultKind, Reason, text};
 use std::borrow::Cow;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// Backoff advice that is appended to the message of every [`FaultKind::Exhausted`] error.
@@ -38,7 +40,20 @@ pub fn code_of(kind: FaultKind) -> Code {
 /// gets a hint on when to retry.
 pub fn to_status(fault: &Fault) -> Status {
     let hint = if fault.kind == FaultKind::Exhausted { RETRY_HINT } else { "" };
-    Status::new(code_of(fault.kind), fit_header(&format!("{}{hint}", fault.message)))
+    let message = format!("{}{hint}", fault.message);
+    let mut status = Status::new(code_of(fault.kind), fit_header(&message));
+    status.metadata_mut().insert(reason::HEADER, MetadataValue::from_static(fault.reason.code()));
+    status
+}
+
+/// Returns the reason code that a broker has sent with `status`.
+pub fn reason_code(status: &Status) -> Option<&str> {
+    status.metadata().get(reason::HEADER)?.to_str().ok()
+}
+
+/// Returns the reason of `status`, which may come from a version that sends no code.
+pub fn reason_of(status: &Status) -> Reason {
+    reason::read(reason_code(status).unwrap_or_default(), status.message())
 }
 
 /// Truncates `message` so that it takes at most [`STATUS_LEN_MAX`] bytes in `grpc-message`.
@@ -99,10 +114,11 @@ pub fn kind_of(code: Code) -> FaultKind {
 /// replaced by the code's description.
 pub fn from_status(status: &Status) -> Fault {
     let kind = kind_of(status.code());
-    match status.message() {
-        "" => Fault::new(kind, status.code().description()),
-        message => Fault::new(kind, message.strip_suffix(RETRY_HINT).unwrap_or(message)),
-    }
+    let message = match status.message() {
+        "" => status.code().description(),
+        message => message.strip_suffix(RETRY_HINT).unwrap_or(message),
+    };
+    Fault::new(kind, message).because(reason_of(status))
 }
 
 #[cfg(test)]
@@ -125,7 +141,7 @@ mod tests {
     #[test]
     fn every_fault_kind_round_trips() {
         for (kind, code) in KINDS {
-            let fault = Fault::new(kind, "topic `/default/t` said so");
+            let fault = Fault::new(kind, "topic `/default/t` said so").because(Reason::RateLimited);
             let status = to_status(&fault);
             assert_eq!(status.code(), code);
             assert_eq!(from_status(&status), fault);
@@ -147,7 +163,7 @@ mod tests {
         for unit in ["x", "x ", "ä ", "% ", "\u{1b} ", "\u{1f600} "] {
             for (kind, code) in KINDS {
                 let message = format!("name `{}` is too long", unit.repeat(14_000));
-                let status = to_status(&Fault { kind, message });
+                let status = to_status(&Fault { kind, message, reason: Reason::Other });
                 let mut headers = tonic::codegen::http::HeaderMap::new();
                 status.add_header(&mut headers).expect("a status has valid headers");
                 assert!(headers["grpc-message"].len() <= STATUS_LEN_MAX, "{unit:?}");

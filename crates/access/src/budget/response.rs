@@ -8,7 +8,8 @@ use axum::body::{Body, HttpBody};
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use bytes::Bytes;
-use danube_core::Fault;
+use danube_core::{Fault, Reason};
+use danube_wire::reason::RESPONSE_DROPPED;
 use http_body::{Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -16,17 +17,17 @@ use std::task::{Context, Poll, Waker};
 /// The size of the pieces in which a response goes to an HTTP/2 connection. The connection asks for
 /// the next piece only when it can send more, which shows that the client is reading.
 const PIECE_LEN: usize = 64 << 10;
-const DROPPED: &str = "the response was dropped";
 
 /// Returns the error of a call whose response got no memory. The call may have taken effect.
 pub(super) fn dropped_response(refusal: &Fault) -> Fault {
-    Fault::retry(format!("{DROPPED}, because {}", refusal.message))
+    Fault::retry(format!("{RESPONSE_DROPPED}, because {}", refusal.message))
+        .because(Reason::ResponseDropped)
 }
 
 /// Returns whether a call has failed because this broker, or the one to which it was forwarded,
 /// had no memory for the response.
 pub fn is_dropped_response(fault: &Fault) -> bool {
-    fault.message.starts_with(DROPPED)
+    fault.reason == Reason::ResponseDropped
 }
 
 /// Data that its client has not read yet, as an iterator over its pieces. It counts against the

@@ -10,7 +10,7 @@ use axum::body::{Body, HttpBody};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
-use danube_core::Fault;
+use danube_core::{Fault, Reason};
 use danube_wire::status::to_status;
 use http_body::Frame;
 use std::pin::Pin;
@@ -140,7 +140,8 @@ impl ResponseStream {
     /// part of a dropped one.
     fn end(&mut self, refusal: &Fault) -> Result<Frame<Bytes>, axum::Error> {
         self.body = Body::empty();
-        let fault = Fault::retry(format!("a response was dropped, because {}", refusal.message));
+        let fault = Fault::retry(format!("a response was dropped, because {}", refusal.message))
+            .because(Reason::ResponseDropped);
         let mut trailers = HeaderMap::new();
         to_status(&fault).add_header(&mut trailers).map_err(axum::Error::new)?;
         Ok(Frame::trailers(trailers))

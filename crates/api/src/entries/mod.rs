@@ -145,9 +145,9 @@ impl EntryAdmission<'_> {
             return refused;
         }
         if let Some(spawn) = &mut step.spawn
-            && let Err(Fault { kind, message }) = self.admit_children(spawn).await
+            && let Err(fault) = self.admit_children(spawn).await
         {
-            return refusal(Fault::new(kind, format!("step {:?}: {message}", step.name)));
+            return refusal(fault.reworded(format!("step {:?}: {fault}", step.name)));
         }
         topic::record(step, principal)
     }
@@ -166,7 +166,7 @@ fn with_json_lines(mut output: Output) -> Result<Output, Fault> {
     Ok(output)
 }
 
-fn refusal(Fault { kind, message }: Fault) -> ClientDisposition {
+fn refusal(Fault { kind, message, .. }: Fault) -> ClientDisposition {
     let kind = match kind {
         FaultKind::Unauthenticated | FaultKind::Denied => RefusalKind::PermissionDenied,
         FaultKind::Exhausted | FaultKind::Retry | FaultKind::Internal => RefusalKind::Busy,

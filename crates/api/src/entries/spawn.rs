@@ -86,7 +86,6 @@ fn check_each(
     check: impl Fn(&mut Message) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     messages.iter_mut().enumerate().try_for_each(|(child, message)| {
-        check(message)
-            .map_err(|fault| Fault::new(fault.kind, format!("child {child}: {}", fault.message)))
+        check(message).map_err(|fault| fault.reworded(format!("child {child}: {}", fault.message)))
     })
 }

@@ -45,7 +45,7 @@ impl Source<'_> {
     fn postponement(self, refusal: &Fault) -> Option<Fault> {
         let is_transient = matches!(refusal.kind, FaultKind::Retry | FaultKind::Exhausted);
         (self == Source::Deferred || (self == Source::Children && is_transient))
-            .then(|| Fault::retry(refusal.message.clone()))
+            .then(|| Fault::retry(refusal.message.clone()).because(refusal.reason))
     }
 }
 

@@ -107,6 +107,7 @@ impl PullLimits {
             lease_ms,
             leases_max,
             batches_keys: request.batches_keys,
+            allows_overlap: request.allows_overlap,
             isolates_suspects: request.isolates_suspects,
         };
         Ok(PullLimits { demand, deadline })

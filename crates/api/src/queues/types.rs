@@ -107,6 +107,8 @@ pub struct Pull {
     pub leases_max: Option<u32>,
     /// Whether a `KeyShared` subscription may give several messages of one key.
     pub batches_keys: bool,
+    /// See `PullRequest.allows_overlap` in `queue.proto`.
+    pub allows_overlap: bool,
     /// Whether the client runs suspects alone, and gets them on standby.
     pub isolates_suspects: bool,
     /// The pattern or partitioned topic that the client named, if this pull is a part of its call.
@@ -131,6 +133,7 @@ impl Pull {
             interrupt: false,
             leases_max: None,
             batches_keys: false,
+            allows_overlap: false,
             isolates_suspects: false,
             part_of: None,
         }

@@ -100,17 +100,24 @@ impl RoutedRequest for Publish {
 pub(super) fn encode_published(results: Published) -> proto::PublishResponse {
     let encode = |result| match result {
         Ok(id) => proto::Published { id: Some(encode_id(id)), ..proto::Published::default() },
-        Err(Fault { kind, message }) => {
-            proto::Published { id: None, code: code_of(kind) as i32, error: message }
-        }
+        Err(Fault { kind, message, reason }) => proto::Published {
+            id: None,
+            code: code_of(kind) as i32,
+            error: message,
+            reason_code: reason.to_string(),
+        },
     };
     proto::PublishResponse { results: results.into_iter().map(encode).collect() }
 }
 
 pub(super) fn decode_published(response: Response<Bytes>) -> Result<Published, Fault> {
     let response: proto::PublishResponse = decode_message(response)?;
-    let decode = |proto::Published { id, code, error }| {
-        parse_id(id.ok_or_else(|| Fault::new(kind_of(code.into()), error))?)
+    let decode = |proto::Published { id, code, error, reason_code }| {
+        let Some(id) = id else {
+            let reason = danube_wire::reason::read(&reason_code, &error);
+            return Err(Fault::new(kind_of(code.into()), error).because(reason));
+        };
+        parse_id(id)
     };
     Ok(response.results.into_iter().map(decode).collect())
 }
@@ -138,6 +145,7 @@ pub(super) fn parse_pull(request: proto::PullRequest) -> Result<Pull, Fault> {
         interrupt: request.interrupt,
         leases_max: unless_default(request.leases_max),
         batches_keys: request.batches_keys,
+        allows_overlap: request.allows_overlap,
         isolates_suspects: request.isolates_suspects,
         part_of: unless_default(request.part_of.as_str()).map(PullSource::parse).transpose()?,
     })
@@ -162,6 +170,7 @@ impl RoutedRequest for Pull {
             leave: self.leave,
             leases_max: self.leases_max.unwrap_or(0),
             batches_keys: self.batches_keys,
+            allows_overlap: self.allows_overlap,
             isolates_suspects: self.isolates_suspects,
             part_of: self.part_of.as_ref().map(ToString::to_string).unwrap_or_default(),
             peek: self.peek,
@@ -472,7 +481,8 @@ mod tests {
             assert_eq!(parse_publish(decode(publish.to_wire().encoded()).unwrap()), Ok(publish));
         }
         let id = MessageId { topic: topic(), topic_id: TopicId(3), offset: Offset(17) };
-        let results = vec![Ok(id), Err(Fault::exhausted("full"))];
+        let results =
+            vec![Ok(id), Err(Fault::exhausted("full").because(danube_core::Reason::RateLimited))];
         assert_eq!(decode_published(response(encode_published(results.clone()))), Ok(results));
     }
 
@@ -501,6 +511,7 @@ mod tests {
                 interrupt: true,
                 leases_max: Some(20_000),
                 batches_keys: true,
+                allows_overlap: true,
                 isolates_suspects: true,
                 ..Pull::new(PullSource::Topic(topic()), SubscriptionName::parse("w").unwrap())
             };

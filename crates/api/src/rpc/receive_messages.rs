@@ -34,7 +34,7 @@ pub(super) async fn call(
     match open(deps, context, caller, consumer).await {
         Err(fault) if matches!(fault.kind, FaultKind::NotFound | FaultKind::Retry) => {
             tokio::time::sleep(UNKNOWN_ID_DELAY).await;
-            Err(Fault::retry(format!("{}; subscribe again", fault.message)))
+            Err(Fault::retry(format!("{}; subscribe again", fault.message)).because(fault.reason))
         }
         other => other,
     }

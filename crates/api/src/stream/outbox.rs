@@ -21,7 +21,7 @@ use super::refusal::Refused;
 use danube_broker_access::shares::{Account, Permit};
 use danube_broker_topics::FastMap;
 use danube_core::scheduler::FairScheduler;
-use danube_core::{Fault, SubscriptionName, TopicId, TopicPattern};
+use danube_core::{Fault, Reason, SubscriptionName, TopicId, TopicPattern};
 use danube_wire::proto::stream as proto;
 use parking_lot::Mutex;
 use queues::DeliveryQueue;
@@ -265,9 +265,18 @@ pub(super) fn refusal(
     count: u32,
     refused: Refused,
 ) -> proto::PublishRefusal {
-    let Refused { refusal, reason, retry_after_ms } = refused;
+    let Refused { refusal, reason, code, retry_after_ms } = refused;
+    let reason_code = code.to_string();
     let refusal = refusal.into();
-    proto::PublishRefusal { producer, first_sequence, count, refusal, reason, retry_after_ms }
+    proto::PublishRefusal {
+        producer,
+        first_sequence,
+        count,
+        refusal,
+        reason,
+        retry_after_ms,
+        reason_code,
+    }
 }
 
 impl OutboxState {
@@ -311,7 +320,7 @@ impl OutboxState {
         }
         let Err(refusal) = self.charge() else { return false };
         let message = format!("a response was dropped, because {}", refusal.message);
-        self.overflow = Some(Fault::retry(message));
+        self.overflow = Some(Fault::retry(message).because(Reason::ResponseDropped));
         true
     }
 
@@ -329,6 +338,13 @@ impl OutboxState {
         let closed = self.closing.extract_if(.., idle);
         let closed = closed.map(|(producer, _)| proto::ProducerClosed { producer });
         self.ready.producers_closed.extend(closed);
+    }
+
+    /// Queues the response to a settlement that has failed as a whole.
+    fn settlement_failed(&mut self, queue: u32, id: u64, fault: Fault) {
+        self.ready.settle_reason_codes.push(fault.reason.to_string());
+        let settled = proto::Settled { queue, id, failure: fault.message, ..Default::default() };
+        self.settled(settled, Vec::new());
     }
 
     /// Queues a settlement's response and its refusals together, so that they share a frame.

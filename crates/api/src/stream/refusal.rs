@@ -2,7 +2,7 @@
 
 use danube_broker_topics::topic::BatchFault;
 use danube_core::sequence::SequenceRefusal;
-use danube_core::{Fault, FaultKind};
+use danube_core::{Fault, FaultKind, Reason};
 use danube_wire::proto::stream::Refusal;
 
 /// Retry delay suggested to a client when the broker is overloaded, in milliseconds.
@@ -15,6 +15,7 @@ const RETRY_BACKOFF_MS: u64 = 500;
 pub(super) struct Refused {
     pub(super) refusal: Refusal,
     pub(super) reason: String,
+    pub(super) code: Reason,
     pub(super) retry_after_ms: u64,
 }
 
@@ -25,7 +26,7 @@ impl Refused {
             Refusal::Retry => RETRY_BACKOFF_MS,
             _ => 0,
         };
-        Refused { refusal, reason: reason.into(), retry_after_ms }
+        Refused { refusal, reason: reason.into(), code: Reason::Other, retry_after_ms }
     }
 }
 
@@ -42,7 +43,7 @@ impl From<Fault> for Refused {
             | FaultKind::Denied
             | FaultKind::Internal => Refusal::Precondition,
         };
-        Refused::new(refusal, fault.message)
+        Refused { code: fault.reason, ..Refused::new(refusal, fault.message) }
     }
 }
 

@@ -71,7 +71,7 @@ pub(super) async fn settle(
                 refused.sort_by_key(|refusal| refusal.offset);
                 refused.dedup_by_key(|refusal| refusal.offset);
             }
-            Err(fault) => settled.failure = fault.message,
+            Err(fault) => return pending.fail(fault),
         }
         pending.complete(settled, refused);
     };

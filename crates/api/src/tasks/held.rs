@@ -120,7 +120,7 @@ fn after(accepted: u64, fault: Fault) -> Fault {
     if accepted == 0 {
         return fault;
     }
-    Fault::new(fault.kind, format!("{}; other tasks accepted: {accepted}", fault.message))
+    fault.reworded(format!("{}; other tasks accepted: {accepted}", fault.message))
 }
 
 /// Returns the partition of a request, and its task if it names one.

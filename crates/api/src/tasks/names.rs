@@ -79,7 +79,7 @@ pub(crate) async fn look_up(
         if is_finished {
             queue.await_handover(task).await.map_err(|fault| match found.tasks.first() {
                 Some(row) if !row.detail.is_empty() => {
-                    Fault::new(fault.kind, format!("{} ({})", fault.message, row.detail))
+                    fault.reworded(format!("{} ({})", fault.message, row.detail))
                 }
                 _ => fault,
             })?;

@@ -6,7 +6,7 @@
 //! are in [`gateway`](crate::gateway).
 
 use super::dialer::Path;
-use super::{Peers, owner_unreachable};
+use super::{Peers, owner_unreachable, owner_unreachable_after};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use danube_broker_topics::in_doubt;
@@ -122,7 +122,7 @@ impl Tunnel {
     fn abandon(&self, number: u64) -> Status {
         let why = "the tunnel stream to the broker has closed";
         if self.pending.lock().remove(&number).is_some_and(|call| call.is_sent) {
-            owner_unreachable(&in_doubt::fault(why).message)
+            owner_unreachable_after(&in_doubt::fault(why))
         } else {
             owner_unreachable(why)
         }

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a call that is not idempotent is sent again only if no earlier attempt can have run.
 
-use danube_broker_topics::in_doubt;
+use danube_core::Reason;
+use danube_wire::status::reason_of;
 use std::error::Error;
 use tonic::{ConnectError, Status};
 
@@ -28,13 +29,15 @@ pub(super) fn may_have_run(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
     let is_connection_lost =
         status.source().is_some() && !causes.any(|cause| cause.is::<ConnectError>());
-    is_connection_lost || in_doubt::is_reported_by(status.message())
+    is_connection_lost || reason_of(status) == Reason::OutcomeUnknown
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::client::owner_unreachable;
+    use danube_broker_topics::in_doubt;
+    use danube_core::Fault;
     use danube_wire::status::to_status;
     use std::io;
 
@@ -55,5 +58,13 @@ mod tests {
         assert!(!may_have_run(&owner_unreachable("no route")));
         assert!(may_have_run(&Status::from_error(io_error(io::ErrorKind::ConnectionReset))));
         assert!(may_have_run(&to_status(&in_doubt::fault("the topic is fenced"))));
+    }
+
+    #[test]
+    fn the_wording_decides_only_for_a_broker_that_sends_no_code() {
+        let fault = in_doubt::fault("the topic is fenced");
+        assert!(may_have_run(&to_status(&fault.reworded("other words"))));
+        assert!(!may_have_run(&to_status(&Fault::retry(fault.message.clone()))));
+        assert!(may_have_run(&Status::unavailable(fault.message)));
     }
 }

@@ -12,7 +12,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_topics::in_doubt;
 use danube_catalog::Catalog;
 use danube_catalog::access::{Access, Resource};
-use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_core::{Fault, FaultKind, NodeId, Reason, TopicName};
 use danube_wire::status::from_status;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -206,7 +206,7 @@ impl Routing<'_> {
             return Ok(Attempt::Done(None));
         };
         let may_repeat = fault.kind == FaultKind::Retry
-            && (self.is_idempotent || !in_doubt::is_reported_by(&fault.message));
+            && (self.is_idempotent || fault.reason != Reason::OutcomeUnknown);
         let Some(name) = topic.filter(|_| may_repeat) else { return Err(fault.into()) };
         let view = gateway.catalog.view();
         let is_leaving = TopicRoute::resolve(gateway, &view, &name, self.access.call)

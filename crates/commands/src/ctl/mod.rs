@@ -224,6 +224,11 @@ fn user_session(target: &Target) -> Session {
 /// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
 /// pending changes each have their own exit code.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
+    let format = arguments.common.output;
+    run_action(arguments).await.map_err(|failure| failure.in_format(format))
+}
+
+async fn run_action(arguments: Arguments) -> Result<(), Failure> {
     if arguments.common.watch.is_some() && !matches!(arguments.action, CtlAction::Operation(_)) {
         return Err(watch::refused());
     }

@@ -7,7 +7,6 @@
 //! Invariant: a message is delivered or dead-lettered only while its body is cached. A requested
 //! body is always being read, queued for a read, or waiting for a retry.
 
-use super::dispatcher::Dispatcher;
 use super::fetch::FETCH_RETRY_MS;
 use super::slot::{SlotId, SlotState};
 use super::stream::ConsumerStream;
@@ -162,8 +161,7 @@ impl DeliveryEngine {
         self.evict_dispatched(out);
         for id in self.find_slots(|slot| slot.has_body && slot.is_ready()) {
             self.evict(id, out);
-            // This dispatcher reloads bodies only for messages that were returned to it.
-            if matches!(self.dispatcher, Dispatcher::InOrder(_)) {
+            if self.dispatcher.reloads_only_requeued() {
                 self.dispatcher.take(&mut self.slots, id);
                 self.dispatcher.requeue(&mut self.slots, id, false);
             }

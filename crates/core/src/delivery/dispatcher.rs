@@ -66,12 +66,17 @@ impl Dispatcher {
 
     /// Makes a failed message go behind the waiting ones from now on. SQS retries have no backoff,
     /// so one that keeps failing would otherwise be the only message that a lone consumer gets.
-    pub fn use_sqs_order(&mut self, slots: &mut Slots) {
+    pub fn use_sqs_order(&mut self, slots: &mut Slots, allows_overlap: bool) {
         match self {
             Dispatcher::InOrder(dispatcher) => dispatcher.use_sqs_order(slots),
-            Dispatcher::PerKey(dispatcher) => dispatcher.use_sqs_order(slots),
+            Dispatcher::PerKey(dispatcher) => dispatcher.use_sqs_order(slots, allows_overlap),
             Dispatcher::Fair(dispatcher) => dispatcher.use_sqs_order(),
         }
+    }
+
+    /// Returns whether it reloads the evicted bodies only of messages that were requeued.
+    pub fn reloads_only_requeued(&self) -> bool {
+        matches!(self, Dispatcher::InOrder(dispatcher) if !dispatcher.has_sqs_order)
     }
 
     /// Interns a message key and returns its id, or 0 for in-order dispatch, which ignores keys.
@@ -192,8 +197,7 @@ impl Dispatcher {
             Dispatcher::Fair(_) | Dispatcher::PerKey(_) => return vec![id],
         };
         if dispatcher.has_sqs_order {
-            let next = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
-            return std::iter::successors(Some(id), next).take(READ_LEN_MAX as usize).collect();
+            return listed_from(slots, id).take(READ_LEN_MAX as usize).collect();
         }
         let offset = slots.get(id).offset;
         let ready = if dispatcher.due.contains_key(&offset) {
@@ -387,6 +391,9 @@ impl InOrderDispatcher {
 
     fn first(&self, slots: &Slots) -> Option<SlotId> {
         let fresh = (!self.fresh.is_empty()).then_some(self.fresh.first);
+        if self.has_sqs_order {
+            return listed_from(slots, fresh?).find(|id| self.may_pass(slots.get(*id).offset));
+        }
         let first = match (fresh, self.returned.first_key_value()) {
             (Some(fresh), Some((offset, _))) if slots.get(fresh).offset < *offset => fresh,
             (_, Some((_, returned))) => *returned,
@@ -431,6 +438,11 @@ impl InOrderDispatcher {
             self.fresh.remove(slots, id);
         }
     }
+}
+
+/// Returns `first` and the slots after it in its list.
+fn listed_from(slots: &Slots, first: SlotId) -> impl Iterator<Item = SlotId> {
+    std::iter::successors(Some(first), |id| Some(slots.get(*id).next).filter(|next| *next != NIL))
 }
 
 /// Decides what to do with the next message, `first`: send it to a consumer chosen without regard

@@ -139,7 +139,7 @@ pub enum EngineEvent {
     AckedAny { offset: Offset, attempt: AttemptId },
     /// Like `Reported`, but also valid for a pulled delivery that has failed, until the next
     /// delivery. That delivery then has its lease again. In a standard SQS queue, an earlier pull
-    /// acts for the latest.
+    /// may act for the latest.
     ExtendedLatest { offset: Offset, attempt: AttemptId, by_ms: u64 },
     /// A client acknowledged a message with a result, which belongs in the queue's history.
     Completed { offset: Offset, attempt: AttemptId },

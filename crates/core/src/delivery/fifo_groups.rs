@@ -17,6 +17,8 @@ const FIRST_TURN: KeyTurn = 1 << 63;
 pub(super) struct FifoGroups {
     turns: BTreeMap<KeyId, KeyTurn>,
     next_turn: KeyTurn,
+    /// As the latest pull has [asked](super::PullDemand::allows_overlap).
+    pub allows_overlap: bool,
     /// The messages that are dispatched, waiting for redelivery or poison.
     out: BTreeSet<(KeyId, Offset)>,
 }
@@ -25,7 +27,7 @@ impl FifoGroups {
     pub fn of(slots: &Slots) -> FifoGroups {
         let out = slots.iter().filter(|(_, slot)| !slot.is_ready());
         let out = out.map(|(_, slot)| (slot.key, slot.offset)).collect();
-        FifoGroups { turns: BTreeMap::new(), next_turn: FIRST_TURN, out }
+        FifoGroups { turns: BTreeMap::new(), next_turn: FIRST_TURN, allows_overlap: false, out }
     }
 
     pub fn turn(&self, key: KeyId) -> Option<KeyTurn> {
@@ -56,9 +58,8 @@ impl FifoGroups {
         first.is_some_and(|first| *first < (key, offsets.end))
     }
 
-    /// Returns whether a ready message has been delivered before, and only later messages of its
-    /// key are out.
+    /// Returns whether a ready message may be delivered again although its key has others out.
     pub fn may_redeliver(&self, slot: &Slot) -> bool {
-        slot.attempts > 0 && !self.has_out(slot.key, Offset(0)..slot.offset)
+        self.allows_overlap && slot.attempts > 0 && !self.has_out(slot.key, Offset(0)..slot.offset)
     }
 }

@@ -26,6 +26,8 @@ use std::sync::Arc;
 pub(super) struct LateReceipts {
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
     leases_max: u32,
+    /// As the latest SQS receive has [asked](super::PullDemand::allows_overlap).
+    pub allows_overlap: bool,
     /// For each pending message whose pulled delivery has ended, the delivery that may still ack
     /// it.
     ended_pulls: LazyBox<ChunkMap<Offset, Option<AttemptId>>>,
@@ -122,10 +124,11 @@ impl DeliveryEngine {
     }
 
     /// Returns the message's latest pull, if the receipt of `attempt` may act for it. Only a
-    /// standard SQS queue allows that.
+    /// standard SQS queue can allow that.
     fn superseding_pull(&self, offset: Offset, attempt: AttemptId) -> Option<AttemptId> {
-        let is_standard_queue = self.config.is_sqs && self.config.kind == SubscriptionType::Shared;
-        if !is_standard_queue || !self.was_pulled(offset, attempt) {
+        let is_allowed =
+            self.late_receipts.allows_overlap && self.config.kind == SubscriptionType::Shared;
+        if !is_allowed || !self.was_pulled(offset, attempt) {
             return None;
         }
         if let Some(holder) = self.slots.find(offset).and_then(|id| self.holder(id)) {

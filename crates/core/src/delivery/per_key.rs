@@ -9,7 +9,7 @@
 //! delivery. That is one message, or the batch of one [pull](super::PullDemand::batches_keys).
 //!
 //! An SQS FIFO queue differs in two ways. Heads are dispatched in the order in which they became
-//! heads, and a failed message is a head even while later messages of its batch are in flight.
+//! heads. On request, a failed message is a head while later messages of its batch are in flight.
 
 use super::bodies::READ_LEN_MAX;
 use super::dispatcher::{DispatchDecision, FetchDemand, interned_bytes};
@@ -99,11 +99,12 @@ enum HeadState {
 }
 
 impl PerKeyDispatcher {
-    pub fn use_sqs_order(&mut self, slots: &Slots) {
-        if self.fifo_groups.is_some() {
+    pub fn use_sqs_order(&mut self, slots: &Slots, allows_overlap: bool) {
+        let groups = self.fifo_groups.get_or_insert_with(|| Box::new(FifoGroups::of(slots)));
+        if groups.allows_overlap == allows_overlap {
             return;
         }
-        self.fifo_groups = Some(Box::new(FifoGroups::of(slots)));
+        groups.allows_overlap = allows_overlap;
         for (_, slot) in slots.iter() {
             self.refresh(slots, slot.key);
         }

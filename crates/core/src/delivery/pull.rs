@@ -35,9 +35,11 @@ pub struct PullDemand {
     /// Raises the limit on the subscription's leases above [`PULLED_LEASES_MAX`] for this pull.
     pub leases_max: u32,
     /// In `KeyShared`, whether the pull also takes the messages that follow a key's first one. The
-    /// key is then held until all of them have ended, except that an SQS queue redelivers the
-    /// oldest.
+    /// key is then held until all of them have ended.
     pub batches_keys: bool,
+    /// Whether an SQS queue from now on redelivers a key's oldest message while later ones are
+    /// leased, and lets the receipt of an earlier pull extend the latest lease.
+    pub allows_overlap: bool,
     /// Whether the client runs suspects alone, and gets them on standby.
     pub isolates_suspects: bool,
 }
@@ -69,7 +71,8 @@ impl DeliveryEngine {
             self.on_opened(now, ConsumerId::PULL, 0, out);
         }
         if self.config.is_sqs && demand.batches_keys {
-            self.dispatcher.use_sqs_order(&mut self.slots);
+            self.dispatcher.use_sqs_order(&mut self.slots, demand.allows_overlap);
+            self.late_receipts.allows_overlap = demand.allows_overlap;
         }
         self.late_receipts.allow_leases(demand.leases_max);
         let leases = self.progress.tasks().leases.len().min(demand.leases_max as usize) as u32;

@@ -130,6 +130,11 @@ impl Arguments {
 /// Receives until `--count`, `--timeout` or a signal ends the run. Fails if the timeout expires
 /// before `--count` messages arrive.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
+    let format = arguments.output;
+    consume_all(arguments).await.map_err(|failure| failure.in_format(format))
+}
+
+async fn consume_all(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = if arguments.topic.contains('*') {
         topic_pattern(&arguments.topic)?

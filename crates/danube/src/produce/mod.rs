@@ -141,6 +141,11 @@ fn merge_attributes(
 /// Publishes until all messages are acknowledged or one is rejected. A failure after some were
 /// acknowledged exits with [`Exit::Partial`].
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
+    let format = arguments.output;
+    produce_all(arguments).await.map_err(|failure| failure.in_format(format))
+}
+
+async fn produce_all(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = topic_name(&arguments.topic)?;
     let attributes = merge_attributes(&arguments.attributes)?;

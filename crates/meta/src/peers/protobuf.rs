@@ -6,7 +6,7 @@ use super::{
 };
 use crate::raft_proto::{self as raft, Decoded, EntryData, required};
 use danube_catalog::change::Outcome;
-use danube_core::{Fault, FaultKind, NodeId};
+use danube_core::{Fault, FaultKind, NodeId, Reason};
 use danube_wire::peer as proto;
 use proto::Empty;
 use proto::command_result::Result as CommandResult;
@@ -129,14 +129,18 @@ pub(crate) fn decode_response(response: proto::ConsensusResponse) -> Decoded<Rpc
     Ok(Ok(reply))
 }
 
-fn encode_fault(Fault { kind, message }: Fault) -> proto::Fault {
+fn encode_fault(Fault { kind, message, reason }: Fault) -> proto::Fault {
     let kind = FAULT_KINDS.iter().find(|(own, _)| *own == kind).map(|(_, encoded)| *encoded);
-    proto::Fault { kind: kind.unwrap_or_default().into(), message }
+    proto::Fault { kind: kind.unwrap_or_default().into(), message, reason_code: reason.to_string() }
 }
 
 fn decode_fault(fault: proto::Fault) -> Fault {
     let kind = FAULT_KINDS.iter().find(|(_, encoded)| *encoded == fault.kind());
-    Fault { kind: kind.map_or(FaultKind::Internal, |(own, _)| *own), message: fault.message }
+    Fault {
+        kind: kind.map_or(FaultKind::Internal, |(own, _)| *own),
+        message: fault.message,
+        reason: Reason::from_code(&fault.reason_code),
+    }
 }
 
 fn encode_result(result: Result<Outcome, Fault>) -> proto::CommandResult {

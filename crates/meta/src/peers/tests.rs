@@ -53,7 +53,11 @@ fn requests_survive_the_encoding() {
 #[test]
 fn responses_survive_the_encoding() {
     use proto::command_result::Result as CommandResult;
-    let fault = proto::Fault { kind: proto::fault::Kind::Exhausted.into(), message: "m".into() };
+    let fault = proto::Fault {
+        kind: proto::fault::Kind::Exhausted.into(),
+        message: "m".into(),
+        reason_code: "rate_limited".into(),
+    };
     let results = [
         CommandResult::Outcome(r#""namespace_created""#.into()),
         CommandResult::Fault(fault.clone()),

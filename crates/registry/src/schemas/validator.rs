@@ -355,7 +355,7 @@ impl ValidationFailure {
                 format!("the payload does not match schema subject `{subject}`, {why}")
             }
             ValidationFailure::Schema(fault) => {
-                return Fault::new(fault.kind, format!("message for topic `{topic}`: {fault}"));
+                return fault.reworded(format!("message for topic `{topic}`: {fault}"));
             }
         };
         Fault::invalid(format!("message for topic `{topic}` failed schema validation: {why}"))

@@ -351,7 +351,8 @@ impl BrokerSession {
     }
 
     fn handle_frame(&self, frame: BrokerFrame) {
-        let BrokerFrame { deliveries, rest } = frame;
+        let BrokerFrame { deliveries, mut rest } = frame;
+        crate::reason::attach_all(&mut rest);
         let now = Instant::now();
         let responses = rest.acks.len() + rest.refusals.len() + rest.settled.len();
         for opened in rest.producers_opened {

@@ -412,6 +412,7 @@ impl MockSession {
         reason: &str,
     ) {
         let refusal = proto::PublishRefusal {
+            reason_code: String::new(),
             producer,
             first_sequence,
             count,
@@ -505,6 +506,7 @@ impl MockSession {
         reason: &str,
     ) {
         let left = proto::Left {
+            reason_code: String::new(),
             consumer,
             queue,
             topic: topic.to_owned(),

@@ -15,7 +15,7 @@ use danube_catalog::Catalog;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::rate::RateLimit;
-use danube_core::{Fault, ProducerId, Tick};
+use danube_core::{Fault, ProducerId, Reason, Tick};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -111,6 +111,7 @@ impl PublishAdmission {
              ms",
             self.topic.name
         ))
+        .because(Reason::RateLimited)
     }
 
     /// Attaches a producer. Returns the result and the number of producers attached afterwards.

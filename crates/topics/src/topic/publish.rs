@@ -267,8 +267,7 @@ impl TopicHandle {
         if let Err(fault) = admitted.and_then(|()| self.check_space(batch.batch.byte_len()))
             && !shared.admission.is_closed()
         {
-            let why =
-                Fault::new(fault.kind, format!("topic `{}`: {}", shared.topic.name, fault.message));
+            let why = fault.reworded(format!("topic `{}`: {}", shared.topic.name, fault.message));
             (batch.done)(Err(BatchFault::Fault(why)));
             return Ok(());
         }

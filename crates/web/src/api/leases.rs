@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, PullRequest, PullResponse};
-use super::response::{error_response_with, json_response};
+use super::response::json_response;
 use super::url::flag;
 use axum::http::HeaderMap;
 use axum::http::HeaderValue;
@@ -11,7 +11,7 @@ use danube_broker_api::queues::{self, Lease, Operation, Pull, PullCreates, PullS
 use danube_catalog::change::RetryPolicy;
 use danube_catalog::{Catalog, STEPS_LEVEL, WORKFLOWS_LEVEL};
 use danube_core::name::ConsumerName;
-use danube_core::{Delivery, Fault, FaultKind, SubscriptionName, TopicName};
+use danube_core::{Delivery, Fault, FaultKind, Reason, SubscriptionName, TopicName};
 
 // This option is a header, because a broker of an earlier release refuses an unknown field.
 pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
@@ -42,7 +42,7 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
             if fault.kind == FaultKind::Precondition
                 && is_non_reliable(&call.backend.catalog.view(), &call.name) =>
         {
-            return Ok(error_response_with(fault, Some("non_reliable")));
+            return Err(fault.because(Reason::NonReliable));
         }
         pulled => pulled?,
     };
@@ -86,6 +86,7 @@ fn parse_pull(source: &str, headers: &HeaderMap, body: PullRequest) -> Result<Pu
         interrupt: body.interrupt.unwrap_or(false),
         leases_max: None,
         batches_keys: false,
+        allows_overlap: false,
         isolates_suspects: flag(headers, ISOLATES_SUSPECTS)?,
         part_of: None,
     })

@@ -35,17 +35,12 @@ pub(super) fn is_transient(fault: &Fault) -> bool {
 }
 
 pub(crate) fn error_response(fault: Fault) -> Response {
-    error_response_with(fault, None)
-}
-
-pub(super) fn error_response_with(fault: Fault, reason: Option<&str>) -> Response {
     let advice = match fault.kind {
         FaultKind::Unauthenticated => Some((header::WWW_AUTHENTICATE, "Bearer")),
         _ => is_transient(&fault).then_some((header::RETRY_AFTER, "1")),
     };
     let status = status_of(fault.kind);
-    let mut body = ErrorResponse { error: fault.into() };
-    body.error.reason = reason.map(str::to_owned);
+    let body = ErrorResponse { error: fault.into() };
     let mut response = json_response(&body);
     *response.status_mut() = status;
     if let Some((name, value)) = advice {

@@ -27,6 +27,9 @@ use danube_core::task::attribute::{DEDUP_KEY, FAIRNESS_KEY};
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY};
 use std::sync::Arc;
 
+/// The queue tag that lets two consumers act on one message or FIFO group, as SQS does.
+const OVERLAP_TAG: &str = "danube.allow_overlap";
+
 const PULL: &Access = &of_method("Queues", "pull");
 /// The attribute that marks a body as base64. It is set on payloads that were published through
 /// another API and are not UTF-8, or that the Query protocol's XML cannot carry.
@@ -46,6 +49,10 @@ pub(super) async fn messages(
         creates: PullCreates::Nothing,
         leases_max: Some(REQUESTED_LEASES_MAX),
         batches_keys: true,
+        allows_overlap: queue
+            .labels()
+            .get(OVERLAP_TAG)
+            .is_some_and(|value| value.eq_ignore_ascii_case("true")),
         ..Pull::new(PullSource::Topic(queue.topic.clone()), SUBSCRIPTION.clone())
     };
     let system_names =

@@ -77,7 +77,7 @@ async fn settle(
 }
 
 /// Applies the settlements. A nack that comes after its timeout is repeated behind the shortest
-/// extension. A standard queue accepts that from an earlier receipt too: its nack is stale again,
+/// extension. A standard queue may accept that from an earlier receipt: its nack is stale again,
 /// but the shortened lease expires.
 async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Settled>, SqsError> {
     let queues = &call.backend.queues;

@@ -7,7 +7,7 @@ use crate::stream::refusal::Refused;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::shares::Account;
 use danube_catalog::access::Permission;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, Reason, TopicName};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{BrokerFrame, ClientFrame, ConsumeRequests, ConsumeResponse, Deliveries};
 use futures::StreamExt;
@@ -67,7 +67,7 @@ pub(in crate::stream) fn serve(
         match run(call, local, requests, &responses).await {
             Ok(()) => Ok(()),
             Err(ConsumeEnd::Status(status)) => Err(status),
-            Err(ConsumeEnd::Refused(Refused { refusal, reason, retry_after_ms })) => {
+            Err(ConsumeEnd::Refused(Refused { refusal, reason, retry_after_ms, .. })) => {
                 let ended = Some(proto::Ended { why: refusal.into(), reason, retry_after_ms });
                 respond(&responses, proto::ConsumeResponse { ended, ..Default::default() }).await;
                 Ok(())
@@ -227,6 +227,7 @@ async fn forward_replies(
             return Err(ConsumeEnd::Refused(Refused {
                 refusal,
                 reason: left.reason,
+                code: Reason::from_code(&left.reason_code),
                 retry_after_ms,
             }));
         }

@@ -2,6 +2,7 @@
 
 use super::{Outbox, OutboxState, refusal};
 use danube_broker_topics::topic::BatchFault;
+use danube_core::Fault;
 use danube_store::Appended;
 use danube_wire::proto::stream as proto;
 use std::sync::Arc;
@@ -89,7 +90,7 @@ pub(in crate::stream) struct PendingSettlement {
     consumer: u32,
     /// The queue number and the request ID of the settlement.
     request: (u32, u64),
-    settled: Option<proto::Settled>,
+    settled: Option<Result<proto::Settled, Fault>>,
     refused: Vec<proto::AppendRefusal>,
 }
 
@@ -122,27 +123,28 @@ impl PendingSettlement {
         settled: proto::Settled,
         refused: Vec<proto::AppendRefusal>,
     ) {
-        self.settled = Some(settled);
+        self.settled = Some(Ok(settled));
         self.refused = refused;
+    }
+
+    /// Tells the client that the settlement has failed.
+    pub(in crate::stream) fn fail(mut self, fault: Fault) {
+        self.settled = Some(Err(fault));
     }
 }
 
 impl Drop for PendingSettlement {
     fn drop(&mut self) {
         let settled = self.settled.take().unwrap_or_else(|| {
-            let failure =
-                "the topic stopped before it processed this request; try again".to_owned();
-            proto::Settled {
-                queue: self.request.0,
-                id: self.request.1,
-                failure,
-                ..Default::default()
-            }
+            Err(Fault::retry("the topic stopped before it processed this request; try again"))
         });
         let refused = std::mem::take(&mut self.refused);
         self.outbox.update_and_wake(|state| {
             state.pending -= 1;
-            state.settled(settled, refused);
+            match settled {
+                Ok(settled) => state.settled(settled, refused),
+                Err(fault) => state.settlement_failed(self.request.0, self.request.1, fault),
+            }
             if let Some(consumer) = state.consumers.get_mut(&self.consumer) {
                 consumer.pending -= 1;
                 if consumer.pending == 0 && consumer.is_closing {

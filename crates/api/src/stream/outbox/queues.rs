@@ -209,8 +209,9 @@ fn listen(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32, is_worker: boo
 }
 
 fn left(consumer: u32, queue: u32, topic: String, refused: Refused) -> proto::Left {
-    let Refused { refusal, reason, retry_after_ms } = refused;
-    proto::Left { consumer, queue, topic, why: refusal.into(), reason, retry_after_ms }
+    let Refused { refusal, reason, code, retry_after_ms } = refused;
+    let reason_code = code.to_string();
+    proto::Left { consumer, queue, topic, why: refusal.into(), reason, retry_after_ms, reason_code }
 }
 
 impl OutboxState {

@@ -55,7 +55,9 @@ where
         tokio::spawn(close(upstream));
         if let Err(fault) = ended {
             // Clients of the compatible API subscribe again only after `UNAVAILABLE`.
-            let _ = responses.send(Err(to_status(&Fault::retry(fault.message)))).await;
+            let _ = responses
+                .send(Err(to_status(&Fault::retry(fault.message).because(fault.reason))))
+                .await;
         }
     });
     unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) }).boxed()

@@ -115,6 +115,7 @@ impl Fifo {
             lease_ms: 0,
             leases_max: REQUESTED_LEASES_MAX,
             batches_keys: true,
+            allows_overlap: true,
             isolates_suspects: false,
         }))
     }
@@ -186,8 +187,8 @@ fn failing_messages_take_turns_only_in_an_sqs_queue() {
 fn a_standard_sqs_queue_reloads_evicted_bodies() {
     let mut fifo = Fifo::of_sqs(SubscriptionType::Shared, "abc");
     let first = fifo.receive(1)[0];
-    fifo.send(EngineEvent::BodiesReclaimed);
     fifo.nack(first);
+    fifo.send(EngineEvent::BodiesReclaimed);
     assert_eq!(offsets(&fifo.receive(10)), [1, 2, 0]);
 }
 

@@ -12,6 +12,7 @@ const ALL: PullDemand = PullDemand {
     lease_ms: 0,
     leases_max: 0,
     batches_keys: false,
+    allows_overlap: false,
     isolates_suspects: false,
 };
 

@@ -168,6 +168,7 @@ fn events() -> impl Strategy<Value = EngineEvent> {
                 lease_ms,
                 leases_max: messages,
                 batches_keys,
+                allows_overlap: batches_keys,
                 isolates_suspects: true,
             })
         ),

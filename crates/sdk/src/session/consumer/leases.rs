@@ -13,7 +13,7 @@ use super::settle;
 use super::slots::PlaceId;
 use crate::error::Error;
 use crate::task_error::TaskError;
-use danube_core::FaultKind;
+use danube_core::{FaultKind, Reason};
 use danube_wire::proto::stream::{
     EmitOutput, Extension, Left, Nack, Output, Park, RecordStep, Refusal, Report, Settle, Settled,
     Step, TaskResult,
@@ -270,6 +270,7 @@ impl TaskLease {
             }
             if let Some(queue) = self.queue() {
                 match self.send_once(&queue, command).await {
+                    Err(error) if error.reason_code() == Reason::JournalBehind => {}
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
                     // A refusal also skips the task's other commands in the same request.

@@ -216,11 +216,12 @@ impl SendQueue {
         let message = Message { schema: message.schema.or(self.schema), ..*message };
         let len = message.encoded_len() as u64;
         if len > self.window.message_bytes_max {
-            let reason = format!(
+            let mut reason = format!(
                 "a message of `{len}` bytes is larger than {}, the broker's size limit; \
                  split it, or publish a reference to it",
                 self.window.message_bytes_max
             );
+            crate::reason::attach(&mut reason, crate::Reason::MessageTooLarge);
             return Err(Error::refused(danube_core::FaultKind::Invalid, &self.description, reason));
         }
         if self.bytes > 0 && self.bytes + len > self.window.bytes {

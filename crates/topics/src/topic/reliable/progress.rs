@@ -14,7 +14,7 @@ use super::history::HistoryWrite;
 use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
-use danube_core::{Fault, Offset, SubscriptionId, Tick, WalSyncMode};
+use danube_core::{Fault, Offset, Reason, SubscriptionId, Tick, WalSyncMode};
 use danube_store::{AppendError, Restatement, TopicLog, WriterWakeup};
 use danube_wire::peer::Copies;
 use std::sync::atomic::Ordering;
@@ -65,7 +65,10 @@ impl ProgressJournal {
         if let ProgressJournalState::InSync = self.journaled {
             match history(false) {
                 Ok(events) => return record(topic, log, completions, steps, events, waiting),
-                Err(_) => self.on_write_failed(now, topic),
+                Err(fault) => {
+                    tracing::warn!(topic = %topic.name, %fault, "cannot write to the history");
+                    self.on_write_failed(now, topic);
+                }
             }
         }
         // The rewrite will include these steps.
@@ -290,6 +293,7 @@ fn journal_behind_fault(topic: &TopicIdentity) -> Fault {
          retry after {RESTATE_DELAY_MS} ms",
         topic.name
     ))
+    .because(Reason::JournalBehind)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::topic::TopicDeps;
 use danube_catalog::WORKFLOWS_LEVEL;
 use danube_core::delivery::MANY_WAITS;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, Reason, TopicName};
 
 /// Maximum total size of the checkpoints, resume answers, park reasons and heads of logs of a
 /// partition's unfinished tasks, in bytes.
@@ -23,7 +23,8 @@ pub(super) fn check_value_bytes(topic: &TopicName, bytes: usize) -> Result<(), F
          answers; make them smaller, use steps and signals instead, or resume or cancel parked \
          tasks",
         VALUE_BYTES_MAX >> 20
-    )))
+    ))
+    .because(Reason::SavedStateFull))
 }
 
 fn allows_large_state(deps: &TopicDeps) -> bool {
@@ -58,7 +59,8 @@ fn check(topic: &TopicName, bytes: usize, allows_large_state: bool) -> Result<()
          in which a waiting task takes about 240 bytes; {way_to_more}, or let tasks finish or \
          cancel them",
         bytes_max >> 20
-    )))
+    ))
+    .because(Reason::SavedStateFull))
 }
 
 #[cfg(test)]

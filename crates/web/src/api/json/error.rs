@@ -18,15 +18,15 @@ pub(crate) struct Error {
     #[schemars(with = "String")]
     kind: FaultKind,
     message: String,
-    /// A machine-readable cause of the error: `non_reliable` if a pull was refused because the
-    /// topic does not store messages.
+    /// A stable code for the cause, such as `message_too_large` or `other`. More may be added.
+    /// Version 0.2.0 and earlier send only `non_reliable`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
+    reason: Option<String>,
 }
 
 impl From<Fault> for Error {
-    fn from(Fault { kind, message }: Fault) -> Error {
-        Error { kind, message, reason: None }
+    fn from(Fault { kind, message, reason }: Fault) -> Error {
+        Error { kind, message, reason: Some(reason.to_string()) }
     }
 }
 

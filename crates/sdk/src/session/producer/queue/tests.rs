@@ -159,6 +159,7 @@ impl ModelBroker {
 
     fn refuse(&mut self, first_sequence: u64, count: u32, refusal: Refusal) {
         self.responses.push_back(ModelResponse::Refusal(PublishRefusal {
+            reason_code: String::new(),
             producer: 1,
             first_sequence,
             count,
