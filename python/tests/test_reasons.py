@@ -52,9 +52,9 @@ class WithBroker(Case):
         with self.assertRaises(DanubeError) as raised:
             await self.broker.ctl("topics", "describe", "missing", "-o", "json")
         self.assertNotIn('{"error"', str(raised.exception))
-        for arguments, reason in (
-            (["ctl", "topics", "create", "/missing/events"], "other"),
-            (["produce", "--topic", JOBS, "--reliable", "--message", "x" * 500], "message_too_large"),
+        for arguments, kind, reason in (
+            (["ctl", "topics", "create", "/missing/events"], "not_found", "other"),
+            (["produce", "--topic", JOBS, "--reliable", "--message", "x" * 500], "invalid", "message_too_large"),
         ):
             with self.subTest(arguments[0]):
                 command = [self.broker._program, *arguments, "-o", "json", "--endpoint", self.broker.url]
@@ -62,7 +62,7 @@ class WithBroker(Case):
                 self.assertEqual((ran.returncode, ran.stdout), (1, ""), ran.stderr)
                 last_line = ran.stderr.splitlines()[-1]
                 self.assertRegex(last_line, r"^\{", ran.stderr)
-                self.assertEqual(json.loads(last_line), {"error": {"message": mock.ANY, "reason": reason}})
+                self.assertEqual(json.loads(last_line), {"error": {"kind": kind, "message": mock.ANY, "reason": reason}})
 
 
 class WithoutBroker(unittest.IsolatedAsyncioTestCase):

@@ -6,6 +6,7 @@ use crate::output::Format;
 use danube_core::text;
 use danube_core::{Fault, FaultKind, Reason};
 use danube_ops::{ErrorKind, OpError};
+use serde_json::json;
 use std::process::ExitCode;
 
 /// Process exit code of a command that ended early or failed.
@@ -32,15 +33,15 @@ pub struct Failure {
     pub message: String,
     /// Suggested remedy, printed after the message.
     pub help: Option<String>,
-    /// The reason code of a broker's refusal.
-    pub reason: Option<Reason>,
+    /// The kind and the reason code of a broker's refusal.
+    pub codes: Option<(FaultKind, Reason)>,
     /// The output format of the command.
     pub format: Format,
 }
 
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into(), help: None, reason: None, format: Format::Text }
+        Failure { exit, message: message.into(), help: None, codes: None, format: Format::Text }
     }
 
     pub fn refused(message: impl Into<String>) -> Failure {
@@ -85,10 +86,11 @@ impl Failure {
                 eprint_line!(" help: {help}");
             }
             // Not on stdout, where scripts take any document for a result.
-            if let (Some(reason), Format::Json | Format::Jsonl) = (self.reason, self.format) {
+            if let (Some((kind, reason)), Format::Json | Format::Jsonl) = (self.codes, self.format)
+            {
                 let message = text::message(&self.message);
-                let line = serde_json::json!({"error": {"message": message, "reason": reason}});
-                crate::stderr::print(format_args!("{line}\n"));
+                let error = json!({"kind": kind, "message": message, "reason": reason});
+                crate::stderr::print(format_args!("{}\n", json!({"error": error})));
             }
         }
         ExitCode::from(self.exit as u8)
@@ -112,6 +114,6 @@ impl From<OpError> for Failure {
             ErrorKind::Usage => Exit::Usage,
             ErrorKind::Unreachable => Exit::Unreachable,
         };
-        Failure { help: error.help, reason: error.reason, ..Failure::new(exit, error.message) }
+        Failure { help: error.help, codes: error.codes, ..Failure::new(exit, error.message) }
     }
 }

@@ -14,7 +14,11 @@ pub enum Wire {
 /// Converts an SDK error to a command failure. `context` describes the failed action.
 pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
     use danube_sdk::Error;
-    let is_refusal = matches!(error, Error::Refused { .. } | Error::NotSettled { .. });
+    let kind = match error {
+        Error::Refused { kind, .. } => Some(*kind),
+        Error::NotSettled { .. } => Some(FaultKind::Retry),
+        _ => None,
+    };
     let failure = match error {
         Error::Address { .. } | Error::Credentials { .. } => Failure::usage(error.to_string()),
         Error::Untrusted { .. } => Failure::unreachable(error.to_string()),
@@ -40,5 +44,5 @@ pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
         Error::Refused { reason, .. } => Failure::refused(format!("{context}: {reason}")),
         other => Failure::refused(format!("{context}: {other}")),
     };
-    Failure { reason: is_refusal.then(|| error.reason_code()), ..failure }
+    Failure { codes: kind.map(|kind| (kind, error.reason_code())), ..failure }
 }

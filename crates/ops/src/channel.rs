@@ -5,6 +5,7 @@
 use crate::error::OpError;
 use danube_core::Reason;
 use danube_wire::connect::{Cause, Channel, ConnectError, Connector, Credentials};
+use danube_wire::status::{kind_of, reason_code};
 use std::error::Error;
 use std::future::Future;
 use std::time::Duration;
@@ -107,7 +108,7 @@ pub fn error(context: &str, status: &Status) -> OpError {
     let message =
         if reason.starts_with(context) { reason.into() } else { format!("{context}: {reason}") };
     let mut error = OpError::refused(message);
-    error.reason = danube_wire::status::reason_code(status).map(Reason::from_code);
+    error.codes = reason_code(status).map(|code| (kind_of(status.code()), Reason::from_code(code)));
     error.not_found = status.code() == Code::NotFound;
     error.is_unauthenticated = status.code() == Code::Unauthenticated;
     error.is_denied = status.code() == Code::PermissionDenied;

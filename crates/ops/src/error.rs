@@ -30,8 +30,8 @@ pub struct OpError {
     pub is_unauthenticated: bool,
     /// Whether the broker responded with `PERMISSION_DENIED`.
     pub is_denied: bool,
-    /// The reason code, if a broker has sent one.
-    pub reason: Option<Reason>,
+    /// The kind and the reason code, if a broker has sent a code.
+    pub codes: Option<(FaultKind, Reason)>,
 }
 
 impl OpError {
@@ -43,7 +43,7 @@ impl OpError {
             not_found: false,
             is_unauthenticated: false,
             is_denied: false,
-            reason: None,
+            codes: None,
         }
     }
 

@@ -68,8 +68,8 @@ async fn settle(
     for (outcome, settled) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(settled) {
         if settled.is_stale && operation == Operation::ChangeVisibility {
             *outcome = Err(ErrorCode::MessageNotInflight.because(
-                "the message was deleted or dead-lettered, or a later receive has replaced this \
-                 receipt",
+                "the message was deleted or dead-lettered, or its receipt is outdated; receive the \
+                 message again",
             ));
         }
     }
