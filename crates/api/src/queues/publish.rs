@@ -95,16 +95,7 @@ async fn at_owner(
     {
         return Ok(results);
     }
-    // The rare steps are boxed to keep the future of every publish small.
-    let topic = if creates {
-        let delivery = match request.if_missing {
-            MissingTopic::CreateAs(delivery) => Some(delivery),
-            MissingTopic::Fail | MissingTopic::CreateQueue => None,
-        };
-        Box::pin(deps.create_topic(&name, delivery)).await?
-    } else {
-        deps.topics.get(&name).await?
-    };
+    let topic = open_topic(deps, &name, request.if_missing, has_subject.is_some()).await?;
     if request.must_store && topic.identity().delivery == Delivery::NonReliable {
         return Err(Fault::precondition(format!(
             "topic `{name}` stores no messages, because it is NonReliable; use a task_queue"
@@ -116,7 +107,10 @@ async fn at_owner(
              fsync_batch"
         )));
     }
-    if let Some(choice) = choice.as_ref().filter(|_| adopts) {
+    // The topic may have been created again since `adopts` was decided.
+    let lacks_subject =
+        || deps.catalog.view().topic(&name).is_some_and(|topic| topic.schema_subject.is_none());
+    if let Some(choice) = choice.as_ref().filter(|_| adopts || lacks_subject()) {
         Box::pin(schema::adopt(&deps.schemas, &name, &ANONYMOUS_NAME, choice)).await?;
     }
     // The validator's version wins, because the catalog may have one that it does not know yet.
@@ -136,6 +130,29 @@ async fn at_owner(
         return Box::pin(store_retries(deps, &caller, &topic, messages)).await;
     }
     store(deps, &caller.holder(), &topic, sequence, Source::Client, &messages).await
+}
+
+/// Loads a topic, or creates it as `if_missing` says. One that `exists` may expire while this
+/// waits for it.
+async fn open_topic(
+    deps: &QueueDeps,
+    name: &TopicName,
+    if_missing: MissingTopic,
+    exists: bool,
+) -> Result<TopicHandle, Fault> {
+    let delivery = match if_missing {
+        MissingTopic::Fail => return deps.topics.get(name).await,
+        MissingTopic::CreateAs(delivery) => Some(delivery),
+        MissingTopic::CreateQueue => None,
+    };
+    if exists {
+        match deps.topics.get(name).await {
+            Err(fault) if fault.kind == FaultKind::NotFound => {}
+            found => return found,
+        }
+    }
+    // The rare steps are boxed to keep the future of every publish small.
+    Box::pin(deps.create_topic(name, delivery)).await
 }
 
 /// Stores retries. The result is `Precondition` for one whose steps need an operator's decision, or

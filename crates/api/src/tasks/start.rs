@@ -80,7 +80,8 @@ async fn open_queue(deps: &TaskDeps, named: &NamedTask) -> Result<TopicHandle, F
         let why = format!("the partitions of `{}` have just changed; try again", named.queue);
         return Err(Fault::retry(why));
     }
-    deps.topics.get(&named.queue).await
+    // The queue may expire meanwhile. The next attempt then creates it.
+    deps.topics.get(&named.queue).await.map_err(danube_broker_topics::retry_if_not_found)
 }
 
 pub(super) async fn call(

@@ -14,6 +14,8 @@ use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::discovery_server::Discovery;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::proto::queue::PublishRequest;
+use danube_wire::proto::queue::queues_server::Queues;
 use futures::StreamExt;
 use futures::stream;
 use std::collections::BTreeMap;
@@ -144,6 +146,27 @@ async fn thousands_of_topics_expire_and_no_message_is_lost() {
     assert!(converged, "{:?} instead of {accepted:?}", retained());
     assert!(accepted.len() < TOPICS / 2, "most topics have expired");
     drop(parts);
+    fixture.stop().await;
+}
+
+#[tokio::test]
+async fn a_publish_that_waits_for_an_expiry_creates_the_topic_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let fixture = Fixture::open(dir.path()).await;
+    let parts = &fixture.parts;
+    let name = agent(0);
+    parts.topics.expire(fixture.now).await;
+    let expired = parts.topics.get_or_create_from_template(&name).await.unwrap().identity().id;
+    fixture.unload(&name).await;
+    let messages = vec![Default::default()];
+    let request = PublishRequest { topic: name.to_string(), messages, ..Default::default() };
+    // The expiry holds the topic while it waits for the catalog.
+    let ((), published) = futures::join!(
+        parts.topics.expire(Tick(2 * HOUR_MS)),
+        Queues::publish(&parts.queues, Request::new(request)),
+    );
+    assert!(published.unwrap().into_inner().results[0].id.is_some());
+    assert_ne!(parts.topics.id_of(&name).unwrap(), expired);
     fixture.stop().await;
 }
 
