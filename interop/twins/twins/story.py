@@ -8,6 +8,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from typing import Any, TypeVar
 
@@ -219,6 +220,18 @@ class Story:
             return side.client.tool(tool, **side.localize(arguments))
 
         return self.write(f"{tool} {arguments}", call, arguments.get("topic") or "")
+
+    def drift(self, side: Side) -> Any:
+        """Leaves out the authors of changes before the previous chapter.
+
+        A catalog remembers the last 1,000 changes of all stories, which reach the two sides in different orders.
+        """
+        response = side.client.tool("list_drift", owner=self.name)
+        since = min(self.chapter_times[-2:])
+        for found in response["drift"]:
+            if not found.get("changed_at") or datetime.fromisoformat(found["changed_at"]).timestamp() < since:
+                found.update(change=None, changed_at=None, changed_by=None)
+        return response
 
     def read_tool(self, tool: str, /, **arguments: Any) -> Any:
         def call(side: Side) -> Any:

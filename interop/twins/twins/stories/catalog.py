@@ -202,7 +202,7 @@ class Definitions(Story):
     def observe(self) -> None:
         self.read_tool("get_namespace_policies", namespace=self.name)
         self.read_tool("list_namespace_topics", namespace=self.name)
-        self.read_tool("list_drift", owner=self.name)
+        self.read("list the drift", self.drift)
         self.read_tool("list_bindings", scope="namespace", resource=f"/{self.name}")
         self.read_tool("get_template", pattern=self.pattern)
         self.read_tool("get_role", name=self.name)

@@ -1,7 +1,6 @@
 """Settings of a queue in use and of its deployment, manifests with their drift, and the retention of results."""
 
 import threading
-from datetime import datetime
 from typing import Any
 
 from ..differences import CIRCUMSTANCES
@@ -95,18 +94,6 @@ class Settings(PulledStory):
         with DEPLOYMENT_LOCK:
             self.tool("cluster_configure_wal", **{setting: self.one_of(50, 70, 90)})
             self.await_catalog()
-
-    def drift(self, side: Side) -> Any:
-        """Leaves out the authors of changes before the previous chapter.
-
-        A catalog remembers the last 1,000 changes of all stories, which reach the two sides in different orders.
-        """
-        response = side.client.tool("list_drift", owner=self.name)
-        since = min(self.chapter_times[-2:])
-        for found in response["drift"]:
-            if not found.get("changed_at") or datetime.fromisoformat(found["changed_at"]).timestamp() < since:
-                found.update(change=None, changed_at=None, changed_by=None)
-        return response
 
     def observe(self) -> None:
         def export(side: Side) -> list[str]:
