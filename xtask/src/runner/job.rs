@@ -16,6 +16,14 @@ use std::process::{Command, Stdio};
 pub const SEED_VARIABLES: [&str; 3] =
     ["DANUBE_TEST_SEED", "PROPTEST_RNG_SEED", "SHUTTLE_RANDOM_SEED"];
 
+/// The environment variable that has the suite and the step of a job.
+const STEP_VARIABLE: &str = "DANUBE_XTASK_STEP";
+
+/// Returns whether this process runs `step` of `suite`.
+pub fn is_current_step(suite: &str, step: &str) -> bool {
+    std::env::var(STEP_VARIABLE).is_ok_and(|current| current == format!("{suite} {step}"))
+}
+
 /// Returns the seed of the current `verify` or `soak` run. Only a step can call this.
 pub fn seed() -> Result<u64> {
     let seed = std::env::var(SEED_VARIABLES[0]).context("DANUBE_TEST_SEED is not set")?;
@@ -78,6 +86,7 @@ impl Launcher<'_> {
             .args([&result_file, &self.workspace.root, &self.workspace.target])
             .args(job.is_setup.then_some("--setup"))
             .envs(SEED_VARIABLES.map(|name| (name, self.seed.to_string())))
+            .env(STEP_VARIABLE, format!("{} {}", self.suite.name, job.step.name))
             .stdin(Stdio::null());
         for name in cargo_run_variables() {
             command.env_remove(name);

@@ -5,7 +5,7 @@ mod job;
 mod suite;
 
 pub use filter::TestFilter;
-pub use job::{JobOptions, SEED_VARIABLES, run_job, seed};
+pub use job::{JobOptions, SEED_VARIABLES, is_current_step, run_job, seed};
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
 use crate::report::{Outcome, Report, failure_messages, last_lines};

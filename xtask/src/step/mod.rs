@@ -10,6 +10,7 @@ mod fmt;
 mod fuzz;
 mod interop;
 mod lakehouse;
+mod long_tests;
 mod newcomer;
 mod outbox;
 mod package;
@@ -155,6 +156,7 @@ pub const SOAK: Suite = Suite {
             "lints and debug build of the exporter",
             lakehouse::build,
         ),
+        Step::new(Test, "long-tests", "the tests that are too long for `verify`", long_tests::run),
         Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
         Step::new(Test, "disasters", "power loss and damage with replication", soak::disasters)
             .needs(BINARY),

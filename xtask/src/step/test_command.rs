@@ -1,7 +1,9 @@
-//! Runs Rust, Python and TypeScript tests: all of them, or those that `verify --test` selects.
+//! Runs Rust, Python and TypeScript tests: those that `verify --test` selects, or else all but the
+//! [long ones](long_tests).
 //!
 //! A step may run several of these commands, so only the runner can tell that nothing has matched.
 
+use super::long_tests;
 use crate::node::Node;
 use crate::runner::TestFilter;
 use anyhow::{Result, bail};
@@ -15,7 +17,10 @@ pub const TYPESCRIPT_SUFFIX: &str = ".test.js";
 
 /// Runs the `cargo test` command that `cargo_test` returns, which must not contain `--`.
 pub fn rust<'a>(cargo_test: impl Fn() -> Cmd<'a>) -> Result<()> {
-    let Some(filter) = TestFilter::current() else { return Ok(cargo_test().run()?) };
+    let Some(filter) = TestFilter::current() else {
+        let long = long_tests::of_current_step().into_iter().flat_map(|name| ["--skip", name]);
+        return Ok(cargo_test().arg("--").args(long).run()?);
+    };
     if rust_matching(cargo_test, &filter.text)? {
         filter.record_match()?;
     }
@@ -46,8 +51,11 @@ fn python_with_filter(
 ) -> Result<()> {
     eprintln!("$ {} -m unittest {}", python.display(), arguments.join(" "));
     let script = include_str!("select_tests.py");
-    let only = filter.map(|filter| format!("--only={}", filter.text));
-    let unittest = cmd!(shell, "{python} -c {script} {arguments...} -v {only...}");
+    let selection = match filter {
+        Some(filter) => vec![format!("--only={}", filter.text)],
+        None => long_tests::of_current_step().iter().map(|name| format!("--long={name}")).collect(),
+    };
+    let unittest = cmd!(shell, "{python} -c {script} {arguments...} -v {selection...}");
     let status = Command::from(unittest).stdin(Stdio::null()).status()?;
     match (status.code(), filter) {
         (Some(0), Some(filter)) => filter.record_match(),
@@ -129,6 +137,7 @@ class Sample(unittest.TestCase):
 
         assert!(run_all(&["discover"]).is_err());
         run_all(&["test_sample", "--without=test_bad"])?;
+        run_all(&["test_sample", "--long=Sample.test_b"])?;
         assert!(run_all(&["discover", "--pattern", "missing*.py"]).is_err());
         shell.write_file("test_broken.py", "import missing")?;
         assert!(has_matched("good").is_err(), "a module that cannot be imported may have a match");

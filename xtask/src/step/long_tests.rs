@@ -1,0 +1,52 @@
+//! The tests that take too long for `verify`. The step `long-tests` of `soak` runs them, and so
+//! does `verify STEP --test NAME`.
+
+use crate::runner::is_current_step;
+use crate::workspace::Workspace;
+use anyhow::{Result, bail};
+use xshell::cmd;
+
+/// Returns each long test's step of `verify`, and a part of its name.
+fn entries() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let lines = include_str!("long_tests.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '))
+}
+
+/// Returns parts of the names of the tests that the running step leaves to `soak`.
+pub fn of_current_step() -> Vec<&'static str> {
+    let own = entries().filter(|(step, _)| is_current_step(super::VERIFY.name, step));
+    let names: Vec<_> = own.map(|(_, name)| name).collect();
+    if !names.is_empty() {
+        eprintln!("left to `cargo xtask soak long-tests`: {}", names.join(", "));
+    }
+    names
+}
+
+/// Runs every long test. An entry that matches no test fails.
+pub fn run(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    let mut failed = Vec::new();
+    for (step, name) in entries() {
+        if cmd!(shell, "cargo xtask verify {step} --test {name}").run().is_err() {
+            failed.push(name);
+        }
+    }
+    if !failed.is_empty() {
+        bail!("these long tests failed: {}", failed.join(", "));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::step::VERIFY;
+
+    #[test]
+    fn every_entry_names_a_step_and_a_test() {
+        for (step, name) in entries() {
+            assert!(VERIFY.steps.iter().any(|known| known.name == step), "{step}");
+            assert!(!name.is_empty() && !name.contains(' '), "{step} {name}");
+        }
+    }
+}
