@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn refused_messages_keep_the_phrases_that_released_libraries_look_for() {
-        let topic = "/default/t".parse().unwrap();
+        let topic = danube_core::TopicName::parse("/default/t").unwrap();
         let attributes = (0..20_000).map(|number| (number.to_string(), String::new())).collect();
         let message = StreamMessage { attributes, ..StreamMessage::default() };
         let too_many = limit::check_message_len(&topic, &message, 1 << 20).unwrap_err();
