@@ -2,7 +2,6 @@
 //!
 //! Commands return a [`Failure`] instead of calling `exit` or printing the error themselves.
 
-use crate::output::Format;
 use danube_core::text;
 use danube_core::{Fault, FaultKind, Reason};
 use danube_ops::{ErrorKind, OpError};
@@ -35,13 +34,13 @@ pub struct Failure {
     pub help: Option<String>,
     /// The kind and the reason code of a broker's refusal.
     pub codes: Option<(FaultKind, Reason)>,
-    /// The output format of the command.
-    pub format: Format,
+    /// Whether the output of the command is JSON.
+    pub is_json: bool,
 }
 
 impl Failure {
     fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into(), help: None, codes: None, format: Format::Text }
+        Failure { exit, message: message.into(), help: None, codes: None, is_json: false }
     }
 
     pub fn refused(message: impl Into<String>) -> Failure {
@@ -73,11 +72,6 @@ impl Failure {
         Failure { help: Some(help.into()), ..self }
     }
 
-    /// Sets the output format of the command that has failed.
-    pub fn in_format(self, format: Format) -> Failure {
-        Failure { format, ..self }
-    }
-
     /// Prints the error and turns it into the exit code.
     pub fn report(self) -> ExitCode {
         if !matches!(self.exit, Exit::PipeClosed | Exit::Pending) {
@@ -86,8 +80,7 @@ impl Failure {
                 eprint_line!(" help: {help}");
             }
             // Not on stdout, where scripts take any document for a result.
-            if let (Some((kind, reason)), Format::Json | Format::Jsonl) = (self.codes, self.format)
-            {
+            if let Some((kind, reason)) = self.codes.filter(|_| self.is_json) {
                 let message = text::message(&self.message);
                 let error = json!({"kind": kind, "message": message, "reason": reason});
                 crate::stderr::print(format_args!("{}\n", json!({"error": error})));

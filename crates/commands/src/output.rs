@@ -21,6 +21,13 @@ pub enum Format {
     Yaml,
 }
 
+impl Format {
+    /// Makes `failure` report itself as suits this format.
+    pub fn apply_to(self, failure: Failure) -> Failure {
+        Failure { is_json: matches!(self, Format::Json | Format::Jsonl), ..failure }
+    }
+}
+
 /// Writes `text` and a newline to stdout. Control characters are escaped in a way that keeps the
 /// value of a JSON or YAML document. Fails if the pipe is closed or the disk is full.
 pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {

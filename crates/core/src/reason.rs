@@ -5,45 +5,78 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
-/// Declares each reason with its code and the description for the reference.
-macro_rules! reasons {
-    ($($name:ident = $code:literal: $about:literal,)*) => {
-        /// The cause of an error, in more detail than its kind.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-        #[non_exhaustive]
-        pub enum Reason {
-            $(#[doc = $about] $name,)*
-            /// A cause without a code of its own, or with one that this version does not know.
-            #[default]
-            Other,
-        }
-
-        const REASONS: &[(Reason, &str, &str)] = &[$((Reason::$name, $code, $about),)*];
-    };
+/// The cause of an error, in more detail than its kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The request may have taken effect.
+    OutcomeUnknown,
+    /// The request has run, but its response was dropped.
+    ResponseDropped,
+    /// The topic is writing earlier acks to its journal again.
+    JournalBehind,
+    /// A limit on the publish rate is reached.
+    RateLimited,
+    /// A partition's tasks have saved as much state as they may.
+    SavedStateFull,
+    /// The message exceeds its topic's size limit.
+    MessageTooLarge,
+    /// The message has too many attributes.
+    TooManyAttributes,
+    /// The topic stores no messages, so none can be pulled.
+    NonReliable,
+    /// A cause without a code of its own, or with one that this version does not know.
+    #[default]
+    Other,
 }
 
-reasons! {
-    OutcomeUnknown = "outcome_unknown":
+/// Each reason before `Other`, with its code and its description in the reference.
+const REASONS: &[(Reason, &str, &str); Reason::Other as usize] = &[
+    (
+        Reason::OutcomeUnknown,
+        "outcome_unknown",
         "The request may have taken effect. Repeat it only if that does no harm, for example \
          with the same sequence number or signal id.",
-    ResponseDropped = "response_dropped":
+    ),
+    (
+        Reason::ResponseDropped,
+        "response_dropped",
         "The request has run, but the broker had no memory for the response. Read earlier \
          responses, or ask for less.",
-    JournalBehind = "journal_behind":
+    ),
+    (
+        Reason::JournalBehind,
+        "journal_behind",
         "The topic is writing earlier acks to its journal again. Repeat the request after a \
          second.",
-    RateLimited = "rate_limited":
+    ),
+    (
+        Reason::RateLimited,
+        "rate_limited",
         "The topic or the caller is at its `max_publish_rate`. Publish more slowly.",
-    SavedStateFull = "saved_state_full":
+    ),
+    (
+        Reason::SavedStateFull,
+        "saved_state_full",
         "The unfinished tasks of a partition have saved as much state as they may. Let tasks \
          finish, or cancel them.",
-    MessageTooLarge = "message_too_large":
+    ),
+    (
+        Reason::MessageTooLarge,
+        "message_too_large",
         "The message exceeds its topic's `max_message_size`. Publish a reference to the data.",
-    TooManyAttributes = "too_many_attributes":
+    ),
+    (
+        Reason::TooManyAttributes,
+        "too_many_attributes",
         "The message has more attributes than are allowed. Move some into the payload.",
-    NonReliable = "non_reliable":
+    ),
+    (
+        Reason::NonReliable,
+        "non_reliable",
         "An HTTP pull is refused because the topic stores no messages. Attach a consumer instead.",
-}
+    ),
+];
 
 impl Reason {
     /// Returns the code, such as `message_too_large`.

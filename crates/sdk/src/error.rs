@@ -4,7 +4,7 @@
 //! because one failure may be reported to many waiters.
 
 use crate::task_error::TaskError;
-use danube_core::FaultKind;
+use danube_core::{FaultKind, Reason};
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::proto::stream::Refusal;
 use danube_wire::status;
@@ -217,6 +217,17 @@ impl Error {
         }
     }
 
+    /// Returns the stable code of the cause of an [`Error::Refused`] or [`Error::NotSettled`], and
+    /// otherwise [`Reason::Other`].
+    pub fn reason_code(&self) -> Reason {
+        match self {
+            Error::Refused { reason, .. } | Error::NotSettled { reason, .. } => {
+                crate::reason::read(reason)
+            }
+            _ => Reason::Other,
+        }
+    }
+
     pub(crate) fn refused(kind: FaultKind, doing: &str, reason: impl Into<String>) -> Error {
         Error::Refused { kind, doing: doing.to_owned(), reason: reason.into() }
     }
@@ -348,6 +359,17 @@ mod tests {
                 let status = stream.message().await.unwrap_err();
                 let error = Error::from_status("http://h:1", "a call", &status);
                 assert!(matches!(error, Error::Unreachable { .. }), "{code} {page}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_code_is_the_brokers_whatever_its_text_says() {
+        for text in ["no", "no [reason: rate_limited]"] {
+            for reason in [Reason::Other, Reason::MessageTooLarge] {
+                let status = status::to_status(&danube_core::Fault::invalid(text).because(reason));
+                let error = Error::from_status("http://h:1", "a call", &status);
+                assert_eq!(error.reason_code(), reason);
             }
         }
     }

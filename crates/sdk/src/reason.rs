@@ -1,20 +1,19 @@
 //! Keeps the broker's reason code with an error.
 //!
-//! The variants of [`Error`] cannot gain a field without breaking the programs that match them. So
+//! The variants of `Error` cannot gain a field without breaking the programs that match them. So
 //! this library appends the code to their text, in a form that only this module writes and reads.
 
-use crate::Error;
 use danube_core::Reason;
 use danube_wire::proto::stream::BrokerFrame;
 
 const BEFORE_CODE: &str = " [reason: ";
 
-fn read(text: &str) -> Reason {
+pub(crate) fn read(text: &str) -> Reason {
     let parts = text.strip_suffix(']').and_then(|text| text.rsplit_once(BEFORE_CODE));
     parts.map_or(Reason::Other, |(_, code)| Reason::from_code(code))
 }
 
-/// Makes [`Error::reason_code`] return `reason` for an error with this text.
+/// Makes [`read`] return `reason` for this text.
 pub(crate) fn attach(text: &mut String, reason: Reason) {
     if read(text) != reason {
         text.push_str(&format!("{BEFORE_CODE}{reason}]"));
@@ -40,34 +39,10 @@ fn attach_code(text: &mut String, code: &str) {
     attach(text, reason);
 }
 
-impl Error {
-    /// Returns the stable code of the cause of an [`Error::Refused`] or [`Error::NotSettled`], and
-    /// otherwise [`Reason::Other`].
-    pub fn reason_code(&self) -> Reason {
-        match self {
-            Error::Refused { reason, .. } | Error::NotSettled { reason, .. } => read(reason),
-            _ => Reason::Other,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::Fault;
     use danube_wire::proto::stream::Settled;
-    use danube_wire::status::to_status;
-
-    #[test]
-    fn the_code_is_the_brokers_whatever_its_text_says() {
-        for text in ["no", "no [reason: rate_limited]"] {
-            for reason in [Reason::Other, Reason::MessageTooLarge] {
-                let status = to_status(&Fault::invalid(text).because(reason));
-                let error = Error::from_status("http://h:1", "a call", &status);
-                assert_eq!(error.reason_code(), reason);
-            }
-        }
-    }
 
     #[test]
     fn the_codes_of_a_frame_belong_to_its_failed_settlements() {

@@ -225,7 +225,7 @@ fn user_session(target: &Target) -> Session {
 /// pending changes each have their own exit code.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     let format = arguments.common.output;
-    run_action(arguments).await.map_err(|failure| failure.in_format(format))
+    run_action(arguments).await.map_err(|failure| format.apply_to(failure))
 }
 
 async fn run_action(arguments: Arguments) -> Result<(), Failure> {

@@ -131,7 +131,7 @@ impl Arguments {
 /// before `--count` messages arrive.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let format = arguments.output;
-    consume_all(arguments).await.map_err(|failure| failure.in_format(format))
+    consume_all(arguments).await.map_err(|failure| format.apply_to(failure))
 }
 
 async fn consume_all(arguments: Arguments) -> Result<(), Failure> {

@@ -142,7 +142,7 @@ fn merge_attributes(
 /// acknowledged exits with [`Exit::Partial`].
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let format = arguments.output;
-    produce_all(arguments).await.map_err(|failure| failure.in_format(format))
+    produce_all(arguments).await.map_err(|failure| format.apply_to(failure))
 }
 
 async fn produce_all(arguments: Arguments) -> Result<(), Failure> {
