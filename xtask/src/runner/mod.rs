@@ -121,6 +121,9 @@ fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
         return None;
     }
     let phase = running.first().or(pending.first())?.phase();
+    if phase == Phase::Solo && !running.is_empty() {
+        return None;
+    }
     let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
     pending.iter().position(|job| {
         job.phase() == phase
@@ -282,6 +285,15 @@ mod tests {
         assert_eq!(next_job(&[binary, setup, browser], &[clippy], 1), None);
         assert_eq!(next_job(&[browser], &[clippy], 3), None);
         assert_eq!(next_job(&[browser], &[], 3), Some(0));
+    }
+
+    #[test]
+    fn solo_steps_run_one_at_a_time() {
+        let [.., workers, twins] = jobs(&["workers", "twins"])[..] else {
+            panic!("expected two jobs")
+        };
+        assert_eq!(next_job(&[workers, twins], &[], 3), Some(0));
+        assert_eq!(next_job(&[twins], &[workers], 3), None);
     }
 
     #[test]

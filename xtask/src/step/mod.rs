@@ -80,9 +80,6 @@ pub const VERIFY: Suite = Suite {
             .alias("book")
             .setup(interop::setup_docs)
             .needs(BINARY),
-        Step::new(Test, "workers", "the rules for workers, on both packages", workers::run)
-            .setup(workers::setup)
-            .needs(BINARY),
         Step::new(Test, "outbox", "the outbox and Django's tasks on PostgreSQL", outbox::run)
             .setup(outbox::setup)
             .needs(BINARY),
@@ -137,6 +134,9 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "compare", "lints and types of the comparisons", compare::check::run)
             .setup(compare::check::setup),
         Step::new(Test, "newcomer", "the README's tour", newcomer::run).needs(BINARY),
+        Step::new(Solo, "workers", "the rules for workers, on both packages", workers::run)
+            .setup(workers::setup)
+            .needs(BINARY),
         Step::new(Solo, "twins", "a disturbed cluster against a standalone broker", interop::twins)
             .setup(interop::setup_twins)
             .needs(BINARY),
