@@ -36,6 +36,27 @@ compaction: {target_parquet_size_mb: 3}",
 }
 
 #[test]
+fn every_duration_and_size_takes_the_documented_forms() {
+    let page = include_str!("../../../docs/reference/input.md");
+    for (kind, section, key) in [
+        ("Size", "compaction", "target_parquet_size_mb"),
+        ("Duration", "compaction", "max_flush_interval_seconds"),
+        ("Duration", "snapshots", "max_age"),
+    ] {
+        let row = page.lines().find(|line| line.starts_with(&format!("| {kind} |"))).unwrap();
+        let examples = row.split('|').nth(2).unwrap();
+        let error = |form: &str| {
+            Config::parse(format!("{FILE}{section}: {{{key}: {form}}}").as_bytes()).err()
+        };
+        assert!(error("7x").unwrap().contains(key));
+        for form in examples.split('`').skip(1).step_by(2) {
+            let refusal = error(form).filter(|why| !why.contains("not a whole number of"));
+            assert_eq!(refusal, None, "{key}: {form}");
+        }
+    }
+}
+
+#[test]
 fn official_keys_without_effect_are_listed() {
     let config = with(
         "polling: {interval_seconds: 30}\nstorage: {backend: s3, options: {allow_http: true}}",
