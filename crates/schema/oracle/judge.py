@@ -6,7 +6,7 @@ Run by hand, in a virtual environment of its own; nothing of this is needed to b
     (mkdir -p /tmp/buf && cd /tmp/buf && npm install --ignore-scripts @bufbuild/buf-linux-x64)
     /tmp/oracle/bin/python judge.py --buf /tmp/buf/node_modules/@bufbuild/buf-linux-x64/bin/buf
 
-What is printed as a disagreement is explained in ../../../docs/reference/schemas.md, "Where others differ".
+What is printed as a disagreement is explained in ../../../docs/design/schemas.md, "Where others differ".
 """
 
 import argparse
