@@ -1,4 +1,4 @@
-//! Compares `docs/reference/limits.md` with the constants in the sources.
+//! Compares `docs/reference/limits.md` and `docs/design/bounds.md` with the sources' constants.
 
 use danube_broker::Resource;
 use quote::ToTokens;
@@ -8,6 +8,9 @@ use syn::visit::Visit;
 use syn::{BinOp, Expr, Lit};
 
 const PAGE: &str = include_str!("../../../../docs/reference/limits.md");
+const BOUNDS_PAGE: &str = include_str!("../../../../docs/design/bounds.md");
+/// The heading in [`BOUNDS_PAGE`] of the table that names the constants of the rows of [`PAGE`].
+const CONSTANTS_HEADING: &str = "\n## Constants of the users' limits\n";
 
 /// The constants of one source file, the fields of its struct literals, and its text without tests.
 #[derive(Default)]
@@ -80,26 +83,50 @@ fn value_of(row: &str) -> u64 {
     }
 }
 
-/// Returns each constant that a row names, by its file and its name, with the value of that row.
-fn documented() -> Vec<(PathBuf, String, u64)> {
+/// Returns each constant that the tables in `text` name in a last column `Constant`, by its file
+/// and its name, with the value that `value_of_row` finds for its row.
+fn constants_in(text: &str, value_of_row: fn(&str) -> u64) -> Vec<(PathBuf, String, u64)> {
     let mut found = Vec::new();
-    for row in PAGE.lines().filter(|line| line.starts_with('|')) {
-        let Some((_, constants)) = row.split_once("<!-- ") else { continue };
-        let value = value_of(row);
-        for constant in constants.trim_end_matches(" --> |").split(", ") {
-            let (module, name) = constant.split_once(' ').expect("a module and a name");
-            let path = crates().join(module.replacen('/', "/src/", 1) + ".rs");
-            found.push((path, name.to_owned(), value));
+    for table in text.split(" | Constant |\n").skip(1) {
+        for row in table.lines().skip(1).take_while(|line| line.starts_with('|')) {
+            let (_, constants) = row.rsplit_once(" | ").expect("a last column");
+            let value = value_of_row(row);
+            for constant in constants.trim_end_matches(" |").split(", ") {
+                let (module, name) =
+                    constant.trim_matches('`').split_once(' ').expect("a module and a name");
+                let path = crates().join(module.replacen('/', "/src/", 1) + ".rs");
+                found.push((path, name.to_owned(), value));
+            }
         }
     }
     found
 }
 
+/// Returns the value of the one row of [`PAGE`] that has the same first column as `row`.
+fn value_for_users(row: &str) -> u64 {
+    let label = row.split(" | ").next();
+    let mut rows = PAGE.lines().filter(|line| line.split(" | ").next() == label);
+    let found = rows.next().unwrap_or_else(|| panic!("limits.md has no row for {row}"));
+    assert!(rows.next().is_none(), "limits.md has several rows for {row}");
+    value_of(found)
+}
+
+fn user_limits() -> Vec<(PathBuf, String, u64)> {
+    let (_, table) = BOUNDS_PAGE.split_once(CONSTANTS_HEADING).expect("the heading");
+    constants_in(table, value_for_users)
+}
+
+fn internal_bounds() -> Vec<(PathBuf, String, u64)> {
+    let (tables, _) = BOUNDS_PAGE.split_once(CONSTANTS_HEADING).expect("the heading");
+    constants_in(tables, value_of)
+}
+
 #[test]
 fn every_documented_limit_has_the_value_of_its_constant() {
-    let documented = documented();
-    assert!(documented.len() > 100, "the tables of the page were not found");
-    for (path, name, value) in documented {
+    let (limits, bounds) = (user_limits(), internal_bounds());
+    assert!(limits.len() > 100, "the table of the limits' constants was not found");
+    assert!(bounds.len() > 50, "the tables of internal bounds were not found");
+    for (path, name, value) in limits.into_iter().chain(bounds) {
         let source = Source::read(&path);
         let actual = source.values.get(&name).and_then(|expression| source.evaluate(expression));
         assert_eq!(actual, Some(value), "{name} in {path:?}");
@@ -133,7 +160,7 @@ fn product_sources(directory: &Path, found: &mut Vec<PathBuf>) {
 #[test]
 fn every_limit_that_a_message_states_is_documented() {
     let documented: BTreeSet<_> =
-        documented().into_iter().map(|(path, name, _)| (path, name)).collect();
+        user_limits().into_iter().map(|(path, name, _)| (path, name)).collect();
     let mut paths = Vec::new();
     product_sources(&crates(), &mut paths);
     let mut missing = Vec::new();
@@ -147,5 +174,8 @@ fn every_limit_that_a_message_states_is_documented() {
         let stated = stated.map(|name| (path.clone(), name.clone()));
         missing.extend(stated.filter(|constant| !documented.contains(constant)));
     }
-    assert!(missing.is_empty(), "add these to docs/reference/limits.md: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "add these to docs/reference/limits.md and docs/design/bounds.md: {missing:#?}"
+    );
 }
