@@ -346,7 +346,7 @@ class Cluster(unittest.TestCase):
         self.danube(f"ctl topics delete /default/jobs --yes {self.endpoint}")
         self.danube(f"ctl cluster backup --to {backups} {self.endpoint}")
 
-        runbook = (ROOT / "docs" / "backup-and-recovery.md").read_text().replace("s3://backups/danube", backups)
+        runbook = (ROOT / "docs" / "recovery/restore-backup.md").read_text().replace("s3://backups/danube", backups)
         install, upgrade = map(helm_python.parse_set_string, re.findall(r"--set '?([^'\s]+)", runbook))
         with self.assertRaisesRegex(helm_python.HelmError, "A restore runs on one broker"):
             render({"restore": install["restore"]})

@@ -23,7 +23,7 @@ zoneLabel: ""
 clusterMode: false
 
 # Restores backups or shared storage onto one broker with an empty volume. It needs `brokers: 1`,
-# and `clusterMode` if more are to join; see docs/backup-and-recovery.md.
+# and `clusterMode` if more are to join; see docs/recovery/restore-backup.md.
 restore:
   # A URL such as s3://backups/danube. Mount a directory with `extraVolumes`.
   from: ""

@@ -1,11 +1,12 @@
-//! Backups of a cluster, and the commands of `docs/backup-and-recovery.md` that concern them.
+//! Backups of a cluster, and the commands of `docs/backup-and-recovery.md` and `docs/recovery/`
+//! that concern them.
 
 mod consistency;
 mod one_topic;
 mod standalone;
 
 use super::replication::files_below;
-use super::runbook::{PAGE, as_strs, block, run_script};
+use super::runbook::{PAGES, as_strs, block, run_script};
 use super::{Cluster, TIMEOUT, raft_address};
 use crate::harness::{Node, danube_ok, get};
 use danube_sdk::Client;
@@ -166,7 +167,7 @@ impl Cluster {
 
 #[test]
 fn a_backup_under_traffic_and_moves_is_restored_as_a_replicated_cluster() {
-    assert_eq!(PAGE.matches(MARK).count(), 3, "the tests of this file run every marked block");
+    assert_eq!(PAGES.matches(MARK).count(), 3, "the tests of this file run every marked block");
     let mut cluster = Cluster::start();
     let topics = [JOBS, "/default/mails", "/default/local"];
     let messages = Messages::at(&cluster.nodes[0]);
@@ -327,7 +328,7 @@ fn a_standalone_broker_becomes_a_replicated_cluster() {
     cluster.nodes[0].restart();
     cluster.grow_to_three(&flags[1..]);
     let configure = format!("danube ctl topics configure {JOBS} --persistence tier");
-    assert!(PAGE.contains(&configure));
+    assert!(PAGES.contains(&configure));
     cluster.ok(configure.trim_start_matches("danube ctl "));
     cluster.ok(&format!("cluster backup --to {}", url(&dir)));
     cluster.lose_owner_of(JOBS);

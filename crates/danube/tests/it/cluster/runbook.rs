@@ -1,15 +1,28 @@
-//! Runs the commands of `docs/backup-and-recovery.md` on a cluster, and checks after each procedure
+//! Runs the commands of the pages in `docs/recovery/` on a cluster, and checks after each procedure
 //! that it has every acknowledged message.
 //!
-//! Only the page's example addresses, paths and broker id are replaced.
+//! Only the pages' example addresses, paths and broker id are replaced.
 
 use super::{Cluster, raft_address};
 use crate::harness::{DANUBE, Node, Run};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-pub(super) const PAGE: &str = include_str!("../../../../../docs/backup-and-recovery.md");
-/// The attribute of the page's blocks that only this test runs.
+/// The backup guide and every recovery procedure.
+pub(super) const PAGES: &str = concat!(
+    include_str!("../../../../../docs/backup-and-recovery.md"),
+    include_str!("../../../../../docs/recovery/change-addresses.md"),
+    include_str!("../../../../../docs/recovery/lost-majority.md"),
+    include_str!("../../../../../docs/recovery/lost-object.md"),
+    include_str!("../../../../../docs/recovery/one-queue.md"),
+    include_str!("../../../../../docs/recovery/replace-disk.md"),
+    include_str!("../../../../../docs/recovery/restore-backup.md"),
+    include_str!("../../../../../docs/recovery/set-aside.md"),
+    include_str!("../../../../../docs/recovery/shared-storage.md"),
+    include_str!("../../../../../docs/recovery/snapshot.md"),
+    include_str!("../../../../../docs/recovery/standalone-to-cluster.md"),
+);
+/// The attribute of the pages' blocks that only this test runs.
 const MARK: &str = "tested-by=\"crates/danube/tests/it/cluster/runbook.rs\"";
 const LEDGER: &str = "/default/ledger";
 const EXAMPLE_ID: &str = "4935994736817759";
@@ -22,8 +35,9 @@ const PRELUDE: &str = r#"danube() {
 
 /// Returns the first block in a section whose opening fence contains `attribute`.
 pub(super) fn block(heading: &str, attribute: &str) -> &'static str {
-    let section = PAGE.split("\n## ").find(|section| section.starts_with(heading));
-    let fenced = section.expect("the page has the section").split("```").skip(1).step_by(2);
+    let mut sections = PAGES.split("\n#").map(|section| section.trim_start_matches(['#', ' ']));
+    let section = sections.find(|section| section.starts_with(heading));
+    let fenced = section.expect("a page has the section").split("```").skip(1).step_by(2);
     let mut blocks = fenced.filter_map(|block| block.split_once('\n'));
     blocks.find(|(fence, _)| fence.contains(attribute)).expect("the section has the block").1
 }
@@ -211,6 +225,6 @@ fn the_runbook_keeps_every_acknowledged_message_of_a_cluster() {
     operator.publish_and_check("on-the-survivor");
     operator.restore();
     operator.publish_and_check("after-the-restore");
-    assert_eq!(operator.sections.len(), PAGE.matches(MARK).count(), "every marked block has run");
-    assert!(!PAGE.contains("not-run="));
+    assert_eq!(operator.sections.len(), PAGES.matches(MARK).count(), "every marked block has run");
+    assert!(!PAGES.contains("not-run="));
 }
