@@ -18,7 +18,7 @@ JUMP = 1 << 32
 
 class Manual(unittest.TestCase):
     def test_it_states_exactly_the_allowed_differences(self):
-        page = (REPOSITORY / "docs/cluster.md").read_text()
+        page = (REPOSITORY / "docs/reference/behaviour/cluster.md").read_text()
         section = page.split("### What may change\n")[1].split("\n#")[0]
         _header, *rows = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
         self.assertEqual(rows, [each.value for each in Allowed])

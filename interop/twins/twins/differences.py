@@ -1,4 +1,7 @@
-"""Compares two responses. `Allowed` is the whole list of what may differ, and docs/cluster.md states it."""
+"""Compares two responses. `Allowed` is the whole list of what may differ.
+
+docs/reference/behaviour/cluster.md states the same list.
+"""
 
 import time
 from collections.abc import Iterator
