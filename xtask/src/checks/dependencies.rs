@@ -354,7 +354,8 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
         for dependency in &package.dependencies {
             let name = dependency.name.as_str();
             let (is_allowed, kind) = if repo.packages.iter().any(|other| other.name == name) {
-                (allowed.internal.contains(&name), "")
+                let unifies_features = dependency.is_dev && name == "workspace-hack";
+                (allowed.internal.contains(&name) || unifies_features, "")
             } else {
                 let is_listed = allowed.external.is_none_or(|external| external.contains(&name));
                 let is_allowed = (is_listed || dependency.is_dev) && !is_forbidden(allowed, name);

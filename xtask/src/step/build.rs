@@ -26,7 +26,7 @@ pub fn shell(workspace: &Workspace) -> Result<Shell> {
 pub fn broker(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
     // An example makes Cargo apply the features of dev-dependencies, such as `fault-points`.
-    // Without one, the tests would compile most crates again. It is only type-checked.
+    // Without one, the tests would compile most crates again.
     cmd!(shell, "cargo build --locked --workspace --bin danube --example record_surface").run()?;
     let binary = debug_binary(workspace);
     if !binary.is_file() {
@@ -35,10 +35,19 @@ pub fn broker(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-/// Builds all Rust tests. Clippy checks the examples and benchmarks.
+/// Builds all Rust tests, and checks that a plain `cargo test` can use that build.
 pub fn tests(workspace: &Workspace) -> Result<()> {
     let shell = shell(workspace)?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?)
+    cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
+    let plain = workspace.shell()?;
+    let progress = cmd!(plain, "cargo test --locked --tests --no-run").read_stderr()?;
+    if progress.contains("Compiling") {
+        bail!(
+            "a plain `cargo test` compiles crates again; add the features that differ to \
+             xtask/workspace-hack/Cargo.toml\n{progress}"
+        );
+    }
+    Ok(())
 }
 
 /// Runs the doc tests. They belong to the build phase, because compiling them is most of the work.
