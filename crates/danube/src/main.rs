@@ -117,9 +117,17 @@ fn workers() -> usize {
 
 /// Raises the soft limit on open files, usually 1,024, to the hard limit.
 fn raise_open_file_limit() {
+    /// `OPEN_MAX` of macOS. Its hard limit is usually infinite, but the kernel does not grant that.
+    const MACOS_OPEN_FILES: u64 = 10_240;
     let limit = getrlimit(Resource::Nofile);
+    let current = if cfg!(target_os = "macos") {
+        let granted = limit.maximum.unwrap_or(u64::MAX).min(MACOS_OPEN_FILES);
+        limit.current.map(|current| current.max(granted))
+    } else {
+        limit.maximum
+    };
     // On failure the broker works within the old limit.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, ..limit });
 }
 
 async fn run(command: Command) -> Result<(), Failure> {

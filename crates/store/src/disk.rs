@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 pub(crate) mod aligned;
 pub(crate) mod huge_page;
+mod macos;
 mod scratch;
 mod uncached;
 
@@ -395,6 +396,9 @@ impl DiskFile for File {
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
+        if cfg!(target_os = "macos") {
+            return macos::preallocate(self, len);
+        }
         Ok(rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, len)?)
     }
 

@@ -2,6 +2,9 @@
 //!
 //! The tests run the real binary as a child process. Unit tests live next to the code they test.
 
+// Some helpers are used only by the tests that need Linux.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod apply;
 mod bad_input;
 mod bench;
@@ -9,6 +12,7 @@ mod browser_origin;
 mod cases;
 mod cli;
 mod cli_usability;
+#[cfg(target_os = "linux")]
 mod cluster;
 mod config;
 mod connections;
@@ -18,10 +22,12 @@ mod crash_many_topics;
 mod ctl;
 mod demo;
 mod deploy;
+#[cfg(target_os = "linux")]
 mod disk_full;
 mod doctor;
 mod edge;
 mod export;
+#[cfg(target_os = "linux")]
 mod failing_disk;
 mod file_modes;
 mod harness;

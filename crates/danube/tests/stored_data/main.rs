@@ -4,6 +4,9 @@
 //! The script `compat/data/record.sh` created the archives with the released binaries. Read it to
 //! see what each archive contains.
 
+// Some helpers are used only by the tests that need Linux.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod archive;
 mod backup;
 mod cluster;

@@ -1,12 +1,12 @@
 //! Direct reads (`O_DIRECT`) that bypass the page cache, for large sequential reads of data that is
 //! needed only once.
 
-use super::{DIRECT_ALIGN, DiskFile};
-use std::fs::File;
+use super::DiskFile;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+#[cfg(target_os = "linux")]
+use {super::DIRECT_ALIGN, std::fs::File, std::os::unix::fs::FileExt};
 
 /// A file opened for direct reads that bypass the page cache.
 pub trait UncachedFile: Send + Sync {
@@ -34,6 +34,7 @@ impl UncachedFile for Arc<dyn DiskFile> {
 }
 
 /// An operating system file opened with `O_DIRECT`.
+#[cfg(target_os = "linux")]
 struct OsUncachedFile {
     direct: File,
     /// A second handle to the same file, without `O_DIRECT` and with kernel read-ahead disabled.
@@ -59,6 +60,7 @@ pub(super) fn open(_path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+#[cfg(target_os = "linux")]
 impl UncachedFile for OsUncachedFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
@@ -78,7 +80,6 @@ impl UncachedFile for OsUncachedFile {
         Ok(filled)
     }
 
-    #[cfg(target_os = "linux")]
     fn is_in_cache(&self, at: u64) -> bool {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
         let mut byte = [0];
@@ -86,14 +87,10 @@ impl UncachedFile for OsUncachedFile {
         // If the probe is unsupported, report a hit, so that the caller uses ordinary reads.
         preadv2(&self.ordinary, into, at, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN)
     }
-
-    #[cfg(not(target_os = "linux"))]
-    fn is_in_cache(&self, _at: u64) -> bool {
-        true
-    }
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use crate::disk::huge_page::{HUGE_PAGE_BYTES, HugePageBuffer};
@@ -101,7 +98,6 @@ mod tests {
     use std::fs;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn direct_reads_see_recent_writes_and_stop_at_the_end_of_the_file() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("f");

@@ -74,7 +74,7 @@ pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Dur
     Ok(took)
 }
 
-/// Evicts the files under `dir` from the page cache and returns their paths.
+/// Returns the paths of the files under `dir`. On Linux, also evicts them from the page cache.
 pub fn evict_from_page_cache(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let fail = io("journal files");
     let mut files = Vec::new();
@@ -88,8 +88,9 @@ pub fn evict_from_page_cache(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
             }
             let file = File::open(&path).map_err(&fail)?;
             file.sync_all().map_err(&fail)?;
-            let advice = rustix::fs::Advice::DontNeed;
-            rustix::fs::fadvise(&file, 0, None, advice).map_err(|error| fail(error.into()))?;
+            #[cfg(target_os = "linux")]
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
+                .map_err(|error| fail(error.into()))?;
             files.push(path);
         }
     }

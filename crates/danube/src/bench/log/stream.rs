@@ -61,7 +61,11 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             target: Target::AtLeast(0.7),
         },
         Row {
-            name: "cold sequential read",
+            name: if cfg!(target_os = "linux") {
+                "cold sequential read"
+            } else {
+                "cached sequential read"
+            },
             limit_name: "cat of the same files",
             unit: "MB/s",
             engine: rate(&mut reads),

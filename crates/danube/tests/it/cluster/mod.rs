@@ -2,66 +2,45 @@
 
 mod attacks;
 mod backup;
-#[cfg(target_os = "linux")]
 mod bursts;
-#[cfg(target_os = "linux")]
 mod confirmations;
 mod damage;
-#[cfg(target_os = "linux")]
 mod disasters;
 mod failover;
-#[cfg(target_os = "linux")]
 mod faults;
-#[cfg(target_os = "linux")]
 mod former_owner;
-#[cfg(target_os = "linux")]
 mod forwarding;
-#[cfg(target_os = "linux")]
 mod health;
-#[cfg(target_os = "linux")]
 mod history;
-#[cfg(target_os = "linux")]
 mod lab;
 mod late_commits;
-#[cfg(target_os = "linux")]
 mod links;
-#[cfg(target_os = "linux")]
 mod lossy;
-#[cfg(target_os = "linux")]
 mod lost_steps;
-#[cfg(target_os = "linux")]
 mod member_changes;
 mod membership;
 mod mounts;
-#[cfg(target_os = "linux")]
 mod moves;
 mod operating;
 mod operator_errors;
 mod partitions;
-#[cfg(target_os = "linux")]
 mod power;
 mod publish_consume;
 mod publish_read;
 mod pull;
 mod queue_state;
 mod reconnecting;
-#[cfg(target_os = "linux")]
 mod repair;
 mod replication;
 mod replication_reports;
 mod restore;
 mod rollback;
 mod runbook;
-#[cfg(target_os = "linux")]
 mod space;
-#[cfg(target_os = "linux")]
 mod sync_rounds;
 mod tasks;
-#[cfg(target_os = "linux")]
 mod traffic;
-#[cfg(target_os = "linux")]
 mod unsynced_tail;
-#[cfg(target_os = "linux")]
 mod upgrade;
 
 use crate::harness::{Node, Run, danube};
@@ -98,11 +77,7 @@ fn raft_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     let process = std::process::id();
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
-    if cfg!(target_os = "linux") {
-        format!("127.252.{}.{}:{}", process >> 8 & 0xff, process & 0xff, 7650 + count)
-    } else {
-        format!("127.0.0.1:{}", 7650 + count)
-    }
+    format!("127.252.{}.{}:{}", process >> 8 & 0xff, process & 0xff, 7650 + count)
 }
 
 impl Cluster {

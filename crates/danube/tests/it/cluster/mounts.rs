@@ -3,18 +3,15 @@
 use super::Cluster;
 use super::operator_errors::{JOBS, assert_has};
 use crate::harness::{Node, danube};
-#[cfg(target_os = "linux")]
 use crate::tasks::results::Finished;
 use std::os::unix::fs::symlink;
 
 /// A shared directory that each of three brokers reaches through a link of its own.
-#[cfg(target_os = "linux")]
 struct Mounts {
     volume: tempfile::TempDir,
     machines: [tempfile::TempDir; 3],
 }
 
-#[cfg(target_os = "linux")]
 impl Mounts {
     fn new() -> Mounts {
         let temp_dir = || tempfile::tempdir().expect("a temporary directory");
@@ -48,7 +45,6 @@ impl Mounts {
 }
 
 /// Loses the owner's mount while it runs or while it is down, and mounts it again later.
-#[cfg(target_os = "linux")]
 fn lose_the_mount_of_the_owner(restarts: bool) {
     let mounts = Mounts::new();
     let mut cluster = mounts.start_cluster();
@@ -85,7 +81,6 @@ fn lose_the_mount_of_the_owner(restarts: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg(target_os = "linux")]
 async fn a_queue_leaves_a_broker_without_its_mount_only_with_its_results() {
     let mounts = Mounts::new();
     let mut cluster = mounts.start_cluster();
@@ -106,7 +101,6 @@ async fn a_queue_leaves_a_broker_without_its_mount_only_with_its_results() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[cfg(target_os = "linux")]
 async fn a_topic_leaves_a_broker_without_its_mount_only_with_its_dead_letters() {
     let mounts = Mounts::new();
     let mut cluster = mounts.start_cluster();
@@ -146,19 +140,16 @@ async fn a_topic_leaves_a_broker_without_its_mount_only_with_its_dead_letters() 
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn the_topics_of_a_broker_that_loses_its_mount_move_and_it_gets_none() {
     lose_the_mount_of_the_owner(false);
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn the_topics_of_a_broker_that_starts_without_its_mount_fail_over() {
     lose_the_mount_of_the_owner(true);
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_branch_of_a_deleted_branch_that_was_never_uploaded_does_not_fail_over_empty() {
     let mounts = Mounts::new();
     let mut cluster = mounts.start_cluster();

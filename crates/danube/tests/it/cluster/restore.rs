@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const QUEUE: &str = "/default/queue";
 /// A path that names a different directory in each working directory.
-#[cfg(target_os = "linux")]
 const RELATIVE_ROOT: &str = "/proc/self/cwd/shared";
 
 /// Consumes and acknowledges the next message of [`QUEUE`].
@@ -91,7 +90,6 @@ fn a_copy_has_the_topics_of_all_brokers_while_they_move_and_leaves_the_cluster_a
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_path_that_names_separate_directories_is_refused_and_a_later_broker_is_reported() {
     let machines = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let shared = machines.each_ref().map(|machine| machine.path().join("shared"));
