@@ -15,14 +15,7 @@ const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// Returns a directory that has these programs of `package`. Each is a script that runs the real
 /// one with the libraries that this machine lacks. The directory's parent can be moved.
 pub fn programs(workspace: &Workspace, package: &str, names: &[&str]) -> Result<PathBuf> {
-    unpack(workspace, package, names, |shell| {
-        if download(shell, package).is_err() {
-            // A new machine has no package lists yet.
-            cmd!(shell, "apt-get update -qq").run()?;
-            download(shell, package)?;
-        }
-        Ok(())
-    })
+    unpack(workspace, package, names, |shell| download_or_update(shell, package))
 }
 
 /// Like [`programs`], from a given release of Debian. The package must need no library that this
@@ -60,6 +53,24 @@ pub fn programs_of_release(
     })
 }
 
+/// Like [`programs`], for the C compiler for ARM Linux. The parent of the returned directory is the
+/// compiler's `--sysroot`.
+pub fn arm_compiler(workspace: &Workspace, names: &[&str]) -> Result<PathBuf> {
+    const COMPILER: &str = "gcc-aarch64-linux-gnu";
+    unpack(workspace, COMPILER, names, |shell| {
+        download_or_update(shell, COMPILER)?;
+        // The compiler looks for its parts only beside itself, even if the machine has them.
+        let tree =
+            cmd!(shell, "apt-cache depends --recurse --important {COMPILER} libc6-dev-arm64-cross")
+                .read()?;
+        let parts = tree
+            .lines()
+            .filter(|line| line.starts_with(char::is_alphabetic))
+            .filter(|name| name.ends_with("-aarch64-linux-gnu") || name.ends_with("-arm64-cross"));
+        Ok(cmd!(shell, "apt-get download -qq {parts...}").run()?)
+    })
+}
+
 /// Unpacks the archives that `fetch` puts into its shell's directory, unless that was done before.
 fn unpack(
     workspace: &Workspace,
@@ -88,6 +99,15 @@ fn unpack(
         write_script(&shell, &scripts.join(name), &program)?;
     }
     Ok(scripts)
+}
+
+fn download_or_update(shell: &Shell, package: &str) -> Result<()> {
+    if download(shell, package).is_err() {
+        // A new machine has no package lists yet.
+        cmd!(shell, "apt-get update -qq").run()?;
+        download(shell, package)?;
+    }
+    Ok(())
 }
 
 fn download(shell: &Shell, package: &str) -> Result<()> {

@@ -55,7 +55,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     Ok(())
 }
 
-fn run_page(
+/// Runs `blocks` in `folder`, with the directories `binaries` first on the PATH.
+pub fn run_page(
     workspace: &Workspace,
     name: &str,
     folder: &Path,

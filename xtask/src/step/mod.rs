@@ -14,6 +14,7 @@ mod long_tests;
 mod newcomer;
 mod outbox;
 mod package;
+mod platforms;
 mod release;
 mod released;
 mod soak;
@@ -223,6 +224,11 @@ pub const SOAK: Suite = Suite {
             soak::cluster_simulation,
         ),
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
+        Step::new(Test, "macos", "Rust lints for macOS", platforms::macos),
+        Step::new(Test, "arm", "the README's example and the log on emulated ARM", platforms::arm)
+            .setup(interop::setup_docs),
+        Step::new(Test, "platforms", "selects `macos` and `arm`", |_| Ok(()))
+            .needs(&["macos", "arm"]),
         Step::new(Test, "release", "the optimised build, its tour and the packages", release::run)
             .setup(package::setup),
     ],
