@@ -1,12 +1,12 @@
 // Whole programs: the code of the guide and the README, and the `danube-tasks` command.
 
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { run, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
-import { CLI, connect, launch, puppet, sharedBroker } from "./support.js";
+import { CLI, connect, launch, localBroker as docsBroker, puppet, sharedBroker } from "./support.js";
 
 const broker = await sharedBroker();
 const source = (path) => join(process.env.PACKAGE_SOURCE, path);
@@ -17,37 +17,56 @@ writeFileSync(
   module.exports = { hang: worker("hang", () => new Promise(() => console.log("hanging"))) };`,
 );
 
-test("the typed calls and the examples in the docs compile strictly, and these print what they show", async (t) => {
-  const guides = ["clients/typescript", "clients/bullmq", "clients/production", "tasks/steps"].map(
-    (name) => `../docs/${name}.md`,
-  );
-  const pages = ["README.md", ...guides, "../README.md", "../docs/quick-start.md"]
-    .map((page) => readFileSync(source(page), "utf8"))
-    .join("");
-  const blocks = pages.matchAll(/^```ts(?: file=(\w+)\.ts)?\n(.*?)^```\n(?:\n```text\n(.*?)^```)?/gms);
-  const examples = [...blocks].map(([, module, code, output], index) => ({
-    name: module ?? `example${index}`,
+/** Returns the TypeScript blocks of some pages. A block with `file=` is a module of workers, and any other a program. */
+function examplesOf(pages, folder) {
+  const text = pages.map((page) => readFileSync(source(page), "utf8")).join("");
+  const blocks = text.matchAll(/^```ts(?: file=(\w+)\.ts)?\n(.*?)^```\n(?:\n```text(?: shows)?\n(.*?)^```)?/gms);
+  const examples = [...blocks].map(([, module, code, output = ""], index) => ({
+    name: join(folder, module ?? `example${index}`),
     module,
     code,
     output,
   }));
-  assert.equal(examples.length, pages.split("```ts").length - 1);
-  for (const { name, code } of examples)
-    writeFileSync(`${name}.ts`, code.replaceAll("http://127.0.0.1:8080", broker.url));
+  assert.equal(examples.length, text.split("```ts").length - 1);
+  return examples;
+}
+
+async function runExamples(t, examples) {
+  const own = await docsBroker();
+  t.after(() => own.close());
+  const env = { DANUBE_HTTP_ADDR: own.url };
+  for (const { name, module, output } of examples) {
+    const file = `${name}.${process.features.typescript ? "ts" : "js"}`;
+    writeFileSync(file, readFileSync(file, "utf8").replaceAll("http://127.0.0.1:8080", own.url));
+    if (module) await launch(t, [CLI, "worker", file, "--url", own.url], { env }).prints(" started on ");
+    else assert.deepEqual(await launch(t, [file], { env }).ended, { code: 0, output });
+  }
+}
+
+test("the typed calls and the examples in the docs compile strictly, and these print what they show", async (t) => {
+  const guides = ["typescript", "bullmq", "production"].map((name) => `../docs/clients/${name}.md`);
+  // Each group of pages has its own folder and broker, because they reuse the names of files and queues.
+  const groups = [
+    ["README.md", ...guides, "../README.md"],
+    ["../docs/quick-start.md"],
+    ...readdirSync(source("../docs/tasks")).map((name) => [`../docs/tasks/${name}`]),
+  ].map((pages, index) => ({ pages, examples: examplesOf(pages, `pages${index}`) }));
+  const all = groups.flatMap(({ examples }) => examples);
+  for (const { name, code } of all) {
+    mkdirSync(dirname(name), { recursive: true });
+    writeFileSync(`${name}.ts`, code);
+  }
   const flags =
     "--strict --module nodenext --target es2022 --rewriteRelativeImportExtensions --skipDefaultLibCheck".split(" ");
   const tsc = launch(t, [
     source("node_modules/typescript/bin/tsc"),
     ...flags,
-    ...examples.map(({ name }) => `${name}.ts`),
+    ...all.map(({ name }) => `${name}.ts`),
     "typed-calls.mts",
   ]);
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
-  for (const { name, module, output } of examples) {
-    const file = `${name}.${process.features.typescript ? "ts" : "js"}`;
-    if (module) await launch(t, [CLI, "worker", file, "--url", broker.url]).prints(" started on ");
-    else assert.deepEqual(await launch(t, [file]).ended, { code: 0, output });
-  }
+  for (const { pages, examples } of groups)
+    if (examples.length > 0) await t.test(pages.join(", "), (t) => runExamples(t, examples));
 });
 
 test("a CommonJS project compiles with `module: node16`, and shares its classes with ES modules", async (t) => {
