@@ -226,7 +226,7 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
         Step::new(Test, "macos", "Rust lints for macOS", platforms::macos),
         Step::new(Test, "arm", "the README's example and the log on emulated ARM", platforms::arm)
-            .setup(interop::setup_docs),
+            .setup(interop::setup_python_tasks),
         Step::new(Test, "platforms", "selects `macos` and `arm`", |_| Ok(()))
             .needs(&["macos", "arm"]),
         Step::new(Test, "release", "the optimised build, its tour and the packages", release::run)
