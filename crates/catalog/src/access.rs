@@ -183,10 +183,11 @@ pub const CALLS: &[Access] = &[
     row("/danube.task.v1.Tasks/SignalTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/StartTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ResolveTask", Produce, Topic, Read),
-    // For these two, `ReadPayload` is enough too.
+    // `ReadSteps` and `ExportTasks` also accept the permission `ReadPayload`.
     row("/danube.task.v1.Tasks/ReadSteps", Consume, Topic, Read),
     row("/danube.task.v1.Tasks/ExportTasks", Consume, Topic, Read),
-    // Accepting can repeat a payment, so neither a worker nor a producer may do it.
+    // Accepting a change of a workflow's code can repeat a step, such as a payment, so neither a
+    // worker nor a producer may do it.
     row("/danube.task.v1.Tasks/AcceptChange", ManageTopic, Topic, Destructive),
     row("/danube.task.v1.Tasks/ReadOutput", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/IssueTaskToken", Produce, Topic, Read),

@@ -32,12 +32,12 @@ pub struct BackupState {
     pub last_number: u64,
     pub running: Option<RunningBackup>,
     pub schedule: Option<BackupSchedule>,
-    /// When the schedule's next backup is due.
+    /// When the next scheduled backup is due.
     pub due_at: Option<WallMs>,
     pub last_good: Option<GoodBackup>,
     /// Set if a backup has failed since the last good one.
     pub last_failure: Option<FailedBackup>,
-    /// Needs format level 21.
+    /// The state of restores of single topics. Needs format level 21.
     #[serde(skip_serializing_if = "TopicRestores::is_default")]
     pub restores: TopicRestores,
 }
@@ -62,9 +62,9 @@ pub struct BackupSchedule {
 #[serde(deny_unknown_fields)]
 pub struct RunningBackup {
     pub number: u64,
-    /// The URL of its location, without options.
+    /// The URL of the backup's location, without options.
     pub location: String,
-    /// The broker that coordinates it.
+    /// The broker that coordinates the backup.
     pub broker: NodeId,
     pub begun_at: WallMs,
     pub is_scheduled: bool,
@@ -78,7 +78,7 @@ pub struct GoodBackup {
     /// The backup has everything that was acknowledged before this time.
     pub begun_at: WallMs,
     pub size: BackupSize,
-    /// What endangers the backups in its location.
+    /// Warnings about conditions that endanger the backups in this backup's location.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -86,9 +86,9 @@ pub struct GoodBackup {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupSize {
-    /// What a restore downloads.
+    /// The number of bytes that a restore of the backup downloads.
     pub bytes: u64,
-    /// The part of `bytes` that the location did not have yet.
+    /// The part of `bytes` that was uploaded, because the backup location did not have it yet.
     pub uploaded_bytes: u64,
 }
 
@@ -160,10 +160,11 @@ impl Catalog {
         Arc::make_mut(&mut self.backups)
     }
 
-    /// Returns the catalog of one broker that has restored this one from a backup.
+    /// Converts a backup's catalog into the catalog of the single broker that restores the backup.
     ///
-    /// As the first member of a cluster, that broker replicates from the start, so its topics keep
-    /// their persistence and get their copies as brokers join. Otherwise they get `wal`.
+    /// If the restored broker is the first member of a cluster, it replicates from the start, so
+    /// its topics keep their persistence and get replicas as brokers join. Otherwise the topics get
+    /// the persistence `wal`.
     #[must_use]
     pub fn restored_from_backup(self, starts_cluster: bool) -> Catalog {
         let had_copies = self.replicates() || !self.topics_in_remote_logs().is_empty();

@@ -291,7 +291,8 @@ impl<'a> LoadModel<'a> {
     ) -> BTreeMap<NodeId, Vec<(f64, PlacementGroup<'a>)>> {
         let catalog = self.catalog;
         let stays = |(name, topic): &(&TopicName, &Topic)| {
-            // The reunion would undo the move of a part, or would have to follow it.
+            // A placement group that is split across brokers is not rebalanced. The move that
+            // reunites the group would undo the balancer's move, or would have to follow it.
             let is_split = catalog.moves_groups()
                 && catalog.group_of(topic.id).any(|(_, member)| member.owner != topic.owner);
             // Moving it could keep its topic from ever being gathered and expired.

@@ -77,8 +77,8 @@ pub struct LostOffsets {
     pub end: Offset,
 }
 
-/// Where the log ended that a successor restored. The former owner has acknowledged nothing after
-/// it, unless its remote log went back in time.
+/// The end of the log that a successor restored in a failover. The former owner has acknowledged
+/// nothing after this point, unless its remote log was rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoredEnd {

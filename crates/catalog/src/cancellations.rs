@@ -1,9 +1,10 @@
 //! Decides whether a cancellation reaches a task.
 //!
-//! A tombstone applies on its own topic. If its caller may cancel in the whole namespace, that of a
-//! task also applies to its descendants on the task queues there, so that it covers a queue which
-//! gets its first one later. It stops at the namespace, or a tenant could learn what another has
-//! cancelled by naming it as a parent.
+//! A tombstone, the record of a cancellation, applies on its own topic. If the caller may cancel in
+//! the whole namespace, a task's tombstone also applies to the task's descendants on all task
+//! queues there, including a queue that gets its first descendant later. A tombstone never applies
+//! outside its namespace, or a tenant could learn that another's task was cancelled by naming that
+//! task as a parent.
 
 use crate::{Catalog, Tombstone, Topic, TopicRole};
 use danube_core::intent::Intent;

@@ -1,6 +1,6 @@
-//! The internal topics that accompany a queue or partition: its history, the steps and output of
-//! its tasks, and what their retries need. Each is named after the id of its queue, and is created
-//! on first use.
+//! Companions: the internal topics that hold a queue's or partition's task history, steps and
+//! output, and what retries of its tasks need. Each is named after the id of its queue, and is
+//! created on first use.
 //!
 //! Invariant: a companion is as durable as its queue, is in its placement group, and is deleted
 //! with it.
@@ -14,7 +14,8 @@ use std::fmt;
 
 /// The format level of task results, permanent errors and workers' retry policies.
 pub const RESULTS_LEVEL: u32 = 18;
-/// The format level of yes-or-no questions, and of the record of who has acted on a task.
+/// The format level from which a task can wait for a yes-or-no answer, and brokers record who has
+/// acted on a task.
 pub const TASK_EVENTS_LEVEL: u32 = 20;
 /// The format level of durable steps and task output.
 pub const STEPS_LEVEL: u32 = 20;
@@ -34,11 +35,12 @@ pub enum Companion {
     History,
     /// The step logs of tasks.
     Steps,
-    /// What tasks have emitted.
+    /// The output that tasks have streamed while running.
     Output,
     /// Copies of the step logs of dead tasks, which last as long as their dead letters.
     DeadSteps,
-    /// Copies of those events of the history that lead from a dead child to its retry's result.
+    /// Archived history events that link a dead-lettered child task to its retry and to that
+    /// retry's result.
     Retries,
 }
 
@@ -75,11 +77,12 @@ impl Companion {
         }
     }
 
-    /// Returns whether `topic`, which has the name of such a companion, is one.
+    /// Returns whether `topic`, whose name is reserved for a companion topic of this kind, really
+    /// is one.
     ///
     /// Earlier versions let users create dead-letter topics in the system namespace. Those have
-    /// settings, which a companion never has. Stored changes were applied without this distinction
-    /// for histories.
+    /// settings, which a companion topic never has. History topics are exempt from this test,
+    /// because stored catalog changes were applied to them without it.
     pub(crate) fn includes(self, topic: &Topic) -> bool {
         self == Companion::History || topic.settings.is_none()
     }
@@ -88,12 +91,14 @@ impl Companion {
         let policy = QueuePolicy::parse(&queue.overrides.queue).unwrap_or_default();
         let retention_time_ms = match self {
             Companion::History => finished_kept_ms(&policy),
-            // A record's age does not show whether a task still needs it, so the owner decides.
+            // No time limit: a step's age does not show whether its task still needs it, so the
+            // owning broker decides when to delete it.
             Companion::Steps => 0,
             Companion::Output => policy.keep_output_ms.max(KEPT_MS_MIN),
-            // The owner follows the retention of the dead-letter topics.
+            // No time limit: the owning broker applies the retention of the dead-letter topics.
             Companion::DeadSteps => 0,
-            // They are for parents, whose queues are not known.
+            // These records serve parent tasks, whose queues are not known, so the default
+            // retention of dead letters applies.
             Companion::Retries => DEAD_LETTERS_KEPT_MS,
         };
         TopicOverrides {
@@ -137,7 +142,8 @@ impl Catalog {
     /// Returns a companion of a queue or partition, if it has been created.
     pub fn companion(&self, queue: TopicId, kind: Companion) -> Option<&Topic> {
         if self.topic_by_id(queue).is_some_and(|(name, _)| !is_companion_topic(name)) {
-            // This saves building the name and searching for it.
+            // Looking in the queue's placement group saves building the companion topic's name and
+            // searching for it.
             let found =
                 self.group_of(queue).find(|(name, _)| Companion::of(name) == Some((kind, queue)));
             return found.map(|(_, companion)| companion);

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct DeadLetterSources {
-    /// For each target, its source topics and partitions, keyed by text for a search by prefix.
+    /// For each dead-letter topic, its source topics and partitions, keyed by their names as text
+    /// to allow a prefix search.
     topics: Index<TopicName, String, TopicName>,
     templates: Index<TopicName, TopicPattern>,
 }

@@ -1,13 +1,15 @@
-//! Remembers where deleted task queues ended, so that a later queue of the same name continues
-//! after them. A task's id is its topic and offset.
+//! Remembers the end offsets of deleted task queues, so that a later queue of the same name
+//! continues after them and reuses no task id (topic and offset). When a queue's record is evicted,
+//! its end is folded into its namespace's *floor*, the lowest offset at which new queues there
+//! begin.
 //!
 //! Only a queue's owner knows its end, and only once it has stopped the queue. A deletion therefore
 //! records an upper bound, and the owner [replaces it](crate::change::RecordQueueEnds) afterwards.
 //!
 //! The cancellations of a deleted queue's tasks are kept too, for their descendants elsewhere.
 //!
-//! Invariant: no task of a deleted queue has an offset at or above the end that is recorded for its
-//! name, or above its namespace's floor once the name is forgotten.
+//! Invariant: no task of a deleted queue has an offset at or above the end that is recorded for the
+//! queue's name, or above its namespace's offset floor once that record is evicted.
 
 use crate::{Catalog, Map, SYSTEM_NAMESPACE, Tombstone, Tombstones, Topic};
 use danube_core::ids::{NodeId, Offset, TopicId, WallMs};
@@ -20,19 +22,21 @@ use serde::{Deserialize, Serialize};
 pub const QUEUE_ENDS_LEVEL: u32 = 20;
 /// Maximum number of deleted queues and partitions that a namespace remembers by name.
 const DELETED_QUEUES_MAX: usize = 2_048;
-/// Maximum number of deleted namespaces whose floors are remembered by name.
+/// Maximum number of deleted namespaces whose offset floors (the lowest start offset of new queues)
+/// are remembered by name.
 const DELETED_NAMESPACES_MAX: usize = 16_384;
 /// Maximum number of cancelled tasks of deleted queues that a namespace remembers.
 const DELETED_TOMBSTONES_MAX: usize = 4_096;
 /// Offsets that are skipped when a queue's end is unknown: more than a queue can have used.
 const UNKNOWN_END_GAP: u64 = 1 << 40;
 
-/// The ends of the deleted queues of all namespaces.
+/// The end offsets of the deleted queues of all namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeletedQueues {
     namespaces: Map<NamespaceName, NamespaceEnds>,
-    /// The highest floor of the deleted namespaces that are forgotten.
+    /// The highest end offset in the deleted namespaces whose records were evicted. The queues of
+    /// new namespaces begin there.
     floor: u64,
     /// When the catalog was last restored with `--restore-unique-ids`. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,9 +47,11 @@ pub(crate) struct DeletedQueues {
 #[serde(deny_unknown_fields)]
 struct NamespaceEnds {
     queues: Map<TopicName, DeletedQueue>,
-    /// The highest end of the queues that are forgotten.
+    /// The highest end offset of the deleted queues whose records were evicted. New queues begin
+    /// there.
     floor: u64,
-    /// The tombstones of the queues' tasks that cover the namespace.
+    /// The cancellations of the deleted queues' tasks that apply to descendants in the whole
+    /// namespace.
     #[serde(default, skip_serializing_if = "Tombstones::is_empty")]
     cancelled: Tombstones,
 }
@@ -53,7 +59,8 @@ struct NamespaceEnds {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DeletedQueue {
-    /// The queue's end. While that is `awaited`, an offset that the queue is known to have reached.
+    /// The queue's end offset. Until its owner has reported that (see `awaited`), an offset that
+    /// the queue is known to have reached.
     end: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<AwaitedEnd>,
@@ -85,7 +92,8 @@ impl NamespaceEnds {
         self.queues.remove_mut(name);
     }
 
-    /// Forgets the queue that raises the floor least.
+    /// Evicts the record of the deleted queue with the lowest end, which raises the start offset of
+    /// new queues least.
     fn forget_lowest(&mut self) {
         let lowest = self.queues.iter().min_by_key(|(_, queue)| queue.bound());
         if let Some(name) = lowest.map(|(name, _)| name.clone()) {
@@ -111,7 +119,8 @@ impl DeletedQueues {
         self.namespaces.get(&name.namespace())?.queues.get(name)
     }
 
-    /// Changes the record of a namespace, which is stored only while it says something.
+    /// Applies `change` to a namespace's record of deleted queues, and removes the record if it is
+    /// then empty.
     fn update(&mut self, namespace: &NamespaceName, change: impl FnOnce(&mut NamespaceEnds)) {
         let mut ends = self.namespaces.get(namespace).cloned().unwrap_or_default();
         change(&mut ends);
@@ -132,8 +141,8 @@ impl Topic {
 }
 
 impl Catalog {
-    /// Returns whether `id` belongs to a task of a deleted queue. Below the floor of a namespace,
-    /// this is also true of ids that were never used.
+    /// Returns whether `id` belongs to a task of a deleted queue. Below the offset at which the
+    /// namespace's new queues begin, this is also true of ids that were never used.
     pub fn is_of_deleted_queue(&self, id: &TaskId) -> bool {
         match self.topic(&id.topic).filter(|topic| topic.delivery == Delivery::Reliable) {
             Some(topic) => id.offset < topic.ids_from,
@@ -141,7 +150,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the tombstone of the task `id` of a deleted queue. `text` is that id.
+    /// Returns the tombstone of the task `id` of a deleted queue. `text` is `id` as a string.
     pub(crate) fn deleted_tombstone(&self, id: &TaskId, text: &str) -> Option<&Tombstone> {
         if self.deleted_queues.is_empty() {
             return None;
@@ -243,10 +252,11 @@ impl Catalog {
 
     /// Makes the new `topic` continue after the deleted queues that may have had its name.
     ///
-    /// A topic of any intent continues a queue that is remembered by name, because a producer that
-    /// outlives a queue creates it again without an intent. The floor applies only to queues, and
-    /// not to branches, whose shared tasks it would hide. After a restore with unique ids, it
-    /// applies to the new messages of all topics of clients.
+    /// A topic of any intent continues the offsets of a deleted queue that is remembered by name,
+    /// because a producer that outlives a queue creates it again without an intent. The namespace's
+    /// offset floor applies only to queues. It does not apply to branches, where it would hide the
+    /// tasks shared with the source. After a restore with unique ids, the floor applies to the new
+    /// messages of all topics of clients.
     pub(crate) fn continue_deleted_queue(&mut self, name: &TopicName, topic: &mut Topic) {
         if self.deleted_queues.is_empty() || topic.delivery != Delivery::Reliable {
             return;
@@ -279,7 +289,8 @@ impl Catalog {
         }
     }
 
-    /// Replaces the bound of a deleted queue with its `end`, if that is awaited from `owner`.
+    /// Replaces the estimated end offset of a deleted queue with its real `end`, if `owner` is the
+    /// broker that must report it.
     pub(crate) fn record_queue_end(
         &mut self,
         name: &TopicName,
@@ -303,7 +314,8 @@ impl Catalog {
         });
     }
 
-    /// Reduces the record of a namespace that has just been removed to its floor.
+    /// Shrinks the record of a namespace that has just been removed to its offset floor: the
+    /// highest end of its deleted queues.
     pub(crate) fn remember_namespace(&mut self, name: &NamespaceName) {
         if !self.deleted_queues.namespaces.contains_key(name) {
             return;
@@ -325,7 +337,8 @@ impl Catalog {
         }
     }
 
-    /// Gives a new namespace the floor of the forgotten ones, because it may be one of them.
+    /// Makes the queues of a new namespace begin after those of all deleted namespaces whose
+    /// records were evicted, because it may reuse one of their names.
     pub(crate) fn continue_deleted_namespace(&mut self, name: &NamespaceName) {
         let floor = self.deleted_queues.floor;
         if floor > 0 && !self.deleted_queues.namespaces.contains_key(name) {
@@ -333,7 +346,8 @@ impl Catalog {
         }
     }
 
-    /// Raises the floor of every known namespace, after a restore that may have lost whole queues.
+    /// Raises the offset at which new queues begin in every known namespace, after a restore that
+    /// may have lost whole queues.
     pub(crate) fn skip_lost_queues(&mut self) {
         self.raise_floors(|floor| floor.saturating_add(UNKNOWN_END_GAP));
     }
@@ -344,7 +358,8 @@ impl Catalog {
         }
     }
 
-    /// Sets the floor of every known namespace to `raise` of the highest end that it records.
+    /// Sets the offset at which new queues begin in every known namespace, by applying `raise` to
+    /// the highest end offset recorded there.
     pub(crate) fn raise_floors(&mut self, raise: impl Fn(u64) -> u64) {
         if self.level < QUEUE_ENDS_LEVEL {
             return;

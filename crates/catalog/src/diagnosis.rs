@@ -192,7 +192,7 @@ impl Catalog {
     }
 
     /// Describes a broker that responds although it is declared dead. Its disk can still be
-    /// reached, so no loss is advised.
+    /// reached, so the remedy does not suggest accepting data loss.
     fn out_of_service(&self, node: NodeId, seconds: u64) -> Finding {
         let mut what =
             format!("Broker {node} responds, but has been out of service for {seconds} s.");

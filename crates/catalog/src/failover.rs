@@ -22,11 +22,11 @@ pub(crate) type PlacementGroup<'a> = Vec<NamedTopic<'a>>;
 /// Which placement groups of a broker fail over.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Selection<'a> {
-    /// Those that remote storage has.
+    /// The placement groups that can be restored from remote storage.
     Recoverable,
-    /// All but audit logs, accepting the loss of data.
+    /// All placement groups except audit logs, accepting the loss of data.
     Forced,
-    /// Those that move with this topic, accepting the loss of data.
+    /// The placement groups that move with this topic, accepting the loss of data.
     ForcedTopic(&'a TopicName),
 }
 
@@ -46,7 +46,7 @@ impl Selection<'_> {
     }
 }
 
-/// Returns the members that store messages, if there are any.
+/// Returns the topics of a placement group that store messages, if there are any.
 fn stored_members(mut group: PlacementGroup<'_>) -> Option<PlacementGroup<'_>> {
     group.retain(|(_, topic)| !topic.is_stateless());
     (!group.is_empty()).then_some(group)
@@ -94,7 +94,8 @@ impl Catalog {
         Box::new(pinned.map(|(name, _)| name).filter(|name| !is_audit_topic(name)))
     }
 
-    /// Returns the number of [pinned topics](Self::pinned_topics) of `broker`.
+    /// Returns the number of [pinned topics](Self::pinned_topics) of `broker`, whose messages only
+    /// its disk has.
     pub fn pinned_count(&self, broker: NodeId) -> usize {
         if self.moves_groups() {
             self.list_len(List::Pinned(broker)) as usize
@@ -121,8 +122,8 @@ impl Catalog {
         suffixes.any(|suffix| suffix.unshipped_from.is_some())
     }
 
-    /// Returns whether `node` has an unrecovered suffix of one of `topics`. Copying the topic there
-    /// would overwrite it.
+    /// Returns whether `node` still has unreplicated messages of one of `topics` from an earlier
+    /// failover. Copying the topic to `node` would overwrite them.
     pub(crate) fn has_suffix_of<'a>(
         &self,
         node: NodeId,
@@ -189,10 +190,10 @@ impl Catalog {
         loads
     }
 
-    /// Chooses a successor for each selected group of `broker` that has no usable one yet. A part
-    /// of a split group goes to its queue. Other groups go to a broker that need not copy their
-    /// segments, then to the one with the fewest partitions of the same topic, and then with the
-    /// fewest topics.
+    /// Chooses a successor for each selected placement group of `broker` that has no usable one
+    /// yet. Topics that are separated from their queue go to the queue's broker. Other groups
+    /// prefer a broker that need not copy their segments, then the one with the fewest partitions
+    /// of the same topic, then the one with the fewest topics.
     fn choose_failovers<'a>(
         &'a self,
         broker: NodeId,

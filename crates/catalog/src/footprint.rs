@@ -22,7 +22,8 @@ const PAIR_BYTES: u64 = 96;
 /// The amounts that a namespace, or all of them together, keep in the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Footprint {
-    /// Topics, with each partition counted as one, together with its companions.
+    /// The number of topics. Each partition counts as one, together with its internal companion
+    /// topics.
     pub topics: u64,
     /// Schema subjects that have a version.
     pub subjects: u64,
@@ -39,7 +40,7 @@ pub struct Footprint {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Footprints {
     total: Footprint,
-    /// Has no entry for a namespace that keeps nothing.
+    /// The catalog usage of each namespace. A namespace that stores nothing has no entry.
     by_namespace: Map<NamespaceName, Footprint>,
 }
 
@@ -48,26 +49,27 @@ pub(crate) fn namespace_of_subject(name: &SubjectName) -> Option<NamespaceName> 
     NamespaceName::parse(name.as_str().split_once('/')?.0).ok()
 }
 
-/// Returns the size with which a schema version counts.
+/// Returns the bytes that a schema version counts against the catalog's limits.
 pub(crate) fn schema_bytes(definition: &str, description: &str, tags: &[String]) -> u64 {
     let tags: usize = tags.iter().map(String::len).sum();
     (definition.len() + description.len() + tags) as u64
 }
 
-/// Returns the size with which a recorded consumer counts.
+/// Returns the bytes that a recorded consumer counts against the catalog's limits.
 pub fn consumer_bytes(key_filters: &[String]) -> u64 {
     let filters = key_filters.iter().map(|filter| KEY_FILTER_BYTES + filter.len() as u64);
     CONSUMER_BYTES + KEY_FILTER_COPIES * filters.sum::<u64>()
 }
 
-/// Returns the size with which a subscription counts, including its consumers.
+/// Returns the bytes that a subscription and its consumers count against the catalog's limits.
 pub(crate) fn subscription_bytes(subscription: &Subscription) -> u64 {
     let consumers = subscription.consumers.values();
     SUBSCRIPTION_BYTES + consumers.map(|record| consumer_bytes(&record.key_filters)).sum::<u64>()
 }
 
-/// A companion counts as nothing. Brokers create it in their own namespace, where no share would
-/// stop one tenant's companions from using up the limit.
+/// Returns 1, or 0 for a queue's internal companion topic. Brokers create companions in the system
+/// namespace, where no per-tenant quota would stop one tenant's companions from using up the topic
+/// limit.
 fn topic_count(name: &TopicName) -> u64 {
     (!is_companion_topic(name)).into()
 }
@@ -77,13 +79,14 @@ fn pair_bytes(name: &str, value: &str) -> u64 {
 }
 
 impl TopicOverrides {
-    /// Returns the size with which the schedules, queue settings and labels count.
+    /// Returns the bytes that the schedules, queue settings and labels count against the catalog's
+    /// limits.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes_of(|_, _| true)
     }
 
-    /// Like [`bytes`](Self::bytes), for the entries that `is_counted` selects by their group, such
-    /// as `labels`, and their name.
+    /// Returns the part of [`bytes`](Self::bytes) for the settings that `is_counted` selects by
+    /// their group, such as `labels`, and their name.
     pub(crate) fn bytes_of(&self, is_counted: impl Fn(&str, &str) -> bool) -> u64 {
         let mut bytes = 0;
         for (group, pairs) in [("labels", &self.labels), ("queue", &self.queue)] {
@@ -113,7 +116,8 @@ impl Topic {
         key_filters: &[String],
     ) -> u64 {
         let bytes = consumer_bytes(key_filters);
-        // A subscription for replies is not stored either.
+        // The catalog does not store a subscription for replies, so count the subscription's memory
+        // too.
         let Some(subscription) = self.subscriptions.get(subscription) else {
             return SUBSCRIPTION_BYTES + bytes;
         };
@@ -145,7 +149,7 @@ impl Footprints {
         self.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
-    /// Counts a topic with all that it has.
+    /// Adds a topic, and everything that its record holds, to the usage counts.
     pub(crate) fn add_topic(&mut self, name: &TopicName, topic: &Topic) {
         let subscriptions = topic.subscriptions.values().map(subscription_bytes).sum();
         self.resize_subscriptions(name, 0, subscriptions);
@@ -196,7 +200,8 @@ impl Footprints {
         });
     }
 
-    /// Counts a new version. `is_only` says that the subject has no other.
+    /// Adds a new schema version to the usage counts. `is_only` says that its subject has no other
+    /// version.
     pub(crate) fn add_version(
         &mut self,
         name: &SubjectName,
@@ -210,7 +215,8 @@ impl Footprints {
         });
     }
 
-    /// Counts a deleted version. `was_only` says that the subject has no other.
+    /// Removes a deleted schema version from the usage counts. `was_only` says that its subject has
+    /// no other version.
     pub(crate) fn remove_version(
         &mut self,
         name: &SubjectName,

@@ -10,7 +10,8 @@ use danube_core::ids::TopicId;
 use danube_core::name::TopicName;
 use std::sync::Arc;
 
-/// The members of each group that has several: the queue, then dead-letter topics, then companions.
+/// The members of each placement group with more than one topic: the queue, then dead-letter
+/// topics, then internal companion topics.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Groups(IdMap<Arc<[TopicId]>>);
 
@@ -42,7 +43,7 @@ impl Groups {
             let others = names_in_group(&key).filter(|name| name != added.0);
             let other = others.filter_map(|name| topics.id_of(&name)).find(is_member);
             members.extend(other.into_iter().flat_map(|other| self.members(other)));
-            // A restore may add the companions before their queue.
+            // A restore may add a queue's internal companion topics before the queue.
             let companions = Companion::ALL.iter().filter_map(|kind| topics.id_of(&kind.topic(id)));
             members.extend(companions.filter(is_member));
         }
@@ -55,7 +56,7 @@ impl Groups {
         self.store(topics, rest);
     }
 
-    /// Returns the members of the group of `id`, which is one of them.
+    /// Returns the members of the placement group of the topic `id`, including `id`.
     pub(crate) fn members(&self, id: TopicId) -> impl Iterator<Item = TopicId> + Clone {
         let several = self.0.get(id.0).map_or(&[][..], |members| members);
         several.iter().copied().chain(several.is_empty().then_some(id))
@@ -76,8 +77,8 @@ impl Groups {
     }
 }
 
-/// Returns the name that identifies the group of a topic. A topic that has a reserved name but
-/// accompanies no queue is in no group.
+/// Returns the name that identifies a topic's placement group. A topic whose name is reserved for a
+/// queue's companion topic, but that belongs to no queue, is in no group.
 fn key_of(topics: &TopicTable, (name, topic): NamedTopic<'_>) -> Option<TopicName> {
     let mut queue = name;
     if let Some((kind, id)) = Companion::of(name)
@@ -92,7 +93,8 @@ fn key_of(topics: &TopicTable, (name, topic): NamedTopic<'_>) -> Option<TopicNam
     Some(if is_later_partition(queue) { queue.clone() } else { queue.placement_group() })
 }
 
-/// Returns the names that the members of the group `key` can have, other than companions.
+/// Returns the names that the members of the placement group `key` can have, except those of
+/// internal companion topics.
 pub(crate) fn names_in_group(key: &TopicName) -> impl Iterator<Item = TopicName> {
     let suffixes = ["", "-dlq", "-part-0", "-dlq-part-0"].into_iter();
     suffixes.filter_map(|suffix| TopicName::parse(&[key.as_str(), suffix].concat()).ok())

@@ -193,7 +193,8 @@ pub struct Catalog {
     owner_index: OwnerIndex,
     templates: Map<TopicPattern, Template>,
     pauses: Pauses,
-    /// Index of what names each dead-letter topic, derived from `topics` and `templates`.
+    /// Index from each dead-letter topic to the topics and templates that use it, derived from
+    /// `topics` and `templates`.
     dead_letter_sources: DeadLetterSources,
     security: Security,
     deleted_queues: DeletedQueues,
@@ -586,7 +587,7 @@ impl Catalog {
         Ok(self.add_topic(name, topic))
     }
 
-    /// Adds a complete record and its index entries. Its name and ID must be free.
+    /// Adds a complete topic record and its index entries. The topic's name and ID must be unused.
     pub(crate) fn add_topic(&mut self, name: &TopicName, topic: Topic) -> TopicRef {
         let id = topic.id;
         self.count_owned(topic.owner, 1);

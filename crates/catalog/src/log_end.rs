@@ -1,5 +1,6 @@
-//! The fsynced and the uploaded end of each cluster broker's log. They change every few seconds
-//! under load, so readers that copy the catalog can tell such a change from any other.
+//! The positions up to which each cluster broker's log is fsynced and uploaded. They change every
+//! few seconds under load, so this module lets code that copies the catalog tell such a change from
+//! any other.
 
 use crate::Catalog;
 use danube_core::ids::NodeId;
@@ -29,7 +30,8 @@ impl Catalog {
         self.brokers.get(&node).map_or(0, |broker| broker.uploaded_end)
     }
 
-    /// Returns a log sequence number that every current copy of the disk of `node` reaches.
+    /// Returns a log sequence number that the log of `node` is known to have reached. A copy of its
+    /// disk that ends earlier is outdated.
     pub fn known_end_of(&self, node: NodeId) -> u64 {
         self.log_end_of(node).max(self.uploaded_end_of(node))
     }

@@ -1,7 +1,8 @@
 //! An index of the topics by owner, and by the move or failover that they are in or need. It is
 //! derived from the topics and never stored.
 //!
-//! It is updated at the end of each command, so a change reads it before it writes to topics.
+//! The index is updated only at the end of each catalog command, so a change must read it before
+//! modifying topics.
 
 use crate::id_map::IdSet;
 use crate::topic_table::NamedTopic;
@@ -9,7 +10,8 @@ use crate::{BrokerState, Catalog, Map, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 
-/// A list of topics. Unless stated otherwise, the broker is their owner.
+/// The key of one list of topics in the index. Unless a variant says otherwise, its broker is the
+/// topics' owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum List {
     Owned(NodeId),
@@ -26,8 +28,8 @@ pub(crate) enum List {
         successor: NodeId,
         accepts_loss: bool,
     },
-    /// The members of groups whose queue is on another broker. With `is_in_transit`, the member or
-    /// its queue is changing owner.
+    /// The members of placement groups whose queue is on another broker. With `is_in_transit`, the
+    /// member or its queue is changing owner.
     Separated {
         owner: NodeId,
         queue_owner: NodeId,
@@ -35,7 +37,7 @@ pub(crate) enum List {
     },
 }
 
-/// The lists that are not empty.
+/// The IDs of the topics in each list of the index. Empty lists are not stored.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct OwnerIndex(Map<List, IdSet>);
 
@@ -75,7 +77,8 @@ pub(crate) fn fails_over<'a>(mut stored: impl Iterator<Item = NamedTopic<'a>> + 
     }) || stored.any(|(_, topic)| topic.failover.is_some())
 }
 
-/// Returns the lists that a topic is in. Each kind of list has a fixed position.
+/// Returns the index lists that a topic belongs in. Each kind of list has a fixed position in the
+/// array.
 fn lists_of(catalog: &Catalog, id: TopicId) -> [Option<List>; 5] {
     let Some((name, topic)) = catalog.topic_by_id(id) else { return [None; 5] };
     let owner = topic.owner;
@@ -139,7 +142,8 @@ impl Catalog {
             || self.brokers().any(|(_, broker)| broker.state == BrokerState::Draining)
     }
 
-    /// Returns the companions and dead-letter topics that are not on the broker of their queue.
+    /// Returns the internal companion topics and dead-letter topics that are not on the broker of
+    /// their queue.
     pub fn separated_topics(&self) -> impl Iterator<Item = (&TopicName, &Topic)> {
         self.listed_where(|list| matches!(list, List::Separated { .. }))
     }
@@ -165,7 +169,7 @@ impl Catalog {
         self.lists().filter(move |list| selects(*list)).flat_map(|list| self.listed(list))
     }
 
-    /// Returns the lists that are not empty.
+    /// Returns the keys of the index lists that contain a topic.
     pub(crate) fn lists(&self) -> impl Iterator<Item = List> {
         self.owner_index.0.keys().copied()
     }

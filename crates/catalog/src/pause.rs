@@ -54,7 +54,7 @@ impl Catalog {
         } else {
             self.pauses.insert_mut(base.clone(), pause);
         }
-        // Their owners must resolve their settings again.
+        // Mark the partitions as changed, so that their owners resolve their settings again.
         for partition in self.partitions(base) {
             self.topic_mut(&partition);
         }

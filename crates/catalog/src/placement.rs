@@ -53,7 +53,8 @@ impl<'a> PartitionCounts<'a> {
         }
     }
 
-    /// Returns whether the name alone shows that there is nothing to count, as for most queues.
+    /// Returns whether the name of `member` alone shows that it belongs to no partitioned topic, so
+    /// that there are no partitions to count. This holds for most queues.
     fn is_unpartitioned(&self, member: &TopicName) -> bool {
         self.catalog.moves_groups()
             && !member.is_dead_letter()
@@ -164,13 +165,15 @@ impl Catalog {
         )
     }
 
-    /// Returns the owner of a new topic in the group of `member`. If groups move as units, the new
-    /// topic joins a pending move. Otherwise it waits at the target.
+    /// Returns the owner for a new topic in the placement group of `member`. If groups move as a
+    /// whole, that is the current owner, and the new topic joins any pending move. Otherwise it is
+    /// the target of such a move.
     pub(crate) fn owner_of_new_member(&self, member: &Topic) -> NodeId {
         if self.moves_groups() { member.owner } else { member.eventual_owner() }
     }
 
-    /// Returns the broker that will have the queue from which the topic `id` is separated.
+    /// If the topic `id` is on another broker than the queue of its placement group, returns the
+    /// broker that will own that queue after any pending move or failover.
     pub(crate) fn reunion_target(&self, id: TopicId) -> Option<NodeId> {
         let queue = self.distant_queue_of(id).filter(|_| self.moves_groups())?;
         Some(queue.failover.map_or(queue.eventual_owner(), |failover| failover.successor))

@@ -92,12 +92,13 @@ impl Catalog {
         }
     }
 
-    /// Returns the failures after which the catalog still has a quorum. No log survives more.
+    /// Returns the failures after which the catalog still has a quorum. This caps the redundancy of
+    /// every log, because a failover needs the catalog.
     pub fn quorum_redundancy(&self, members: &[RaftMemberStatus]) -> Redundancy {
         let spare = spare_voters(members).unwrap_or(0);
         let voters = members.iter().filter(|member| member.is_voter && member.is_alive);
         let zones: Vec<_> = voters.map(|voter| self.zone(voter.node)).collect();
-        // A voter without a zone may be in any of them.
+        // A voter without a configured zone may be in any zone, so it counts for each.
         let voters_in = |zone: &Option<&str>| {
             zones.iter().filter(|other| other.is_none() || *other == zone).count()
         };

@@ -27,27 +27,30 @@ const REPLACE_AFTER_MS: u64 = 30_000;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Replication {
     pub is_disabled: bool,
-    /// Set when a broker leaves a replicating cluster, which then continues even with fewer than
-    /// three.
+    /// Set when a broker leaves a replicating cluster, which then keeps replicating even with fewer
+    /// than three brokers.
     pub is_active: bool,
     /// By the owner of the log. A set without members only remembers its last epoch.
     pub sets: BTreeMap<NodeId, ReplicaSet>,
     pub zones: BTreeMap<NodeId, String>,
     /// Unreachable brokers whose disks an operator has declared lost.
     pub lost: BTreeSet<NodeId>,
-    /// By the owner of the log. An entry outlives that broker, since a replica may return much
-    /// later.
+    /// The accepted data loss of each log, keyed by the log's owner. An entry outlives that broker,
+    /// since a replica may return much later.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub accepted_losses: BTreeMap<NodeId, AcceptedLoss>,
 }
 
-/// Records that a log went on without its owner and without some of its replicas.
+/// Records that a broker's log was recovered without its owner and without some of its replicas, so
+/// acknowledged writes may be lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AcceptedLoss {
-    /// Replicas of earlier epochs may have acknowledged writes that were left behind.
+    /// The first epoch of the replica set after the loss. Replicas of earlier epochs may hold
+    /// acknowledged writes that the log now lacks.
     epoch: u64,
-    /// The brokers whose replicas were available, so that nothing of theirs was left behind.
+    /// The brokers whose replicas were available in the recovery, so that none of their writes was
+    /// lost.
     survivors: BTreeSet<NodeId>,
 }
 
@@ -145,8 +148,9 @@ impl Catalog {
         }
     }
 
-    /// Returns whether a majority of the brokers with the log of `successor` are alive and have
-    /// that of `owner` too. In a failover, they adopt its segments by hard links.
+    /// Returns whether a majority of the brokers that replicate the log of `successor` are alive
+    /// and also replicate the log of `owner`. In a failover, they adopt the owner's segments by
+    /// hard links.
     pub(crate) fn shares_replicas(&self, owner: NodeId, successor: NodeId) -> bool {
         self.replica_set(owner).zip(self.replica_set(successor)).is_some_and(|(from, to)| {
             let shared = from.members.intersection(&to.members);
@@ -220,7 +224,8 @@ impl Catalog {
         }
     }
 
-    /// Replaces the replica set of `owner`, and notes whether that leaves writes behind.
+    /// Replaces the replica set of `owner`, and records an accepted loss if the new set may lack
+    /// acknowledged writes.
     pub(crate) fn set_replicas(&mut self, owner: NodeId, after: ReplicaSet) {
         let before = self.recorded_replica_set(owner);
         if after.is_incomplete && after.epoch > before.epoch && self.is_declared_dead(owner) {
@@ -232,7 +237,8 @@ impl Catalog {
         self.replication_mut().sets.insert(owner, after);
     }
 
-    /// Notes that topics of `owner` continue empty, if no replica of its log is available.
+    /// Records an accepted loss if no replica of the log of `owner` is available, in which case its
+    /// topics continue empty.
     pub(crate) fn accept_loss_of_all_replicas(&mut self, owner: NodeId) {
         if let Some(set) = self.replica_set(owner)
             && set.members.iter().all(|member| self.is_declared_dead(*member))
@@ -253,8 +259,9 @@ impl Catalog {
         self.replication_mut().accepted_losses.insert(owner, AcceptedLoss { epoch, survivors });
     }
 
-    /// Returns whether the replica on `node`, from `epoch`, may have acknowledged writes that the
-    /// log of `owner` went on without. The owner's own replica has nothing that its log lacks.
+    /// Returns whether the replica on `node`, from `epoch`, may hold acknowledged writes that were
+    /// lost when the log of `owner` was recovered. The owner's own replica has nothing that its log
+    /// lacks.
     pub fn was_replica_left_behind(&self, node: NodeId, owner: NodeId, epoch: u64) -> bool {
         self.replication.accepted_losses.get(&owner).is_some_and(|loss| {
             node != owner && (1..loss.epoch).contains(&epoch) && !loss.survivors.contains(&node)

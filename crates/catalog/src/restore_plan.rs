@@ -14,14 +14,14 @@ pub struct RestorePlan {
     target: TopicName,
     /// The name in the backup of each restored topic, by its new name.
     sources: BTreeMap<TopicName, TopicName>,
-    /// The dead-letter topics that stay as they are.
+    /// The existing dead-letter topics that the restore does not replace.
     kept: BTreeSet<TopicName>,
 }
 
-/// A partition or companion whose log is copied.
+/// A partition or internal companion topic whose log is copied from the backup.
 #[derive(Debug)]
 pub struct PlannedLog {
-    /// Its record in the backup.
+    /// The topic's record in the backup's catalog.
     pub stored: Topic,
     pub name: TopicName,
     pub restored: Topic,
@@ -41,8 +41,8 @@ fn check_name(name: &TopicName) -> Result<(), Fault> {
 }
 
 impl RestorePlan {
-    /// Plans to restore `source` as `target`, with its own dead-letter topic and with any other
-    /// that it names and `current` lacks.
+    /// Plans to restore the topic `source` as `target`, with its default dead-letter topic and with
+    /// any other dead-letter topic that it uses and the `current` catalog lacks.
     ///
     /// # Errors
     /// `NotFound` if the backup lacks the topic, `Precondition` if that stores no messages, or
@@ -102,7 +102,7 @@ impl RestorePlan {
         self.sources.keys().cloned().collect()
     }
 
-    /// Leaves out the dead-letter topic `name`.
+    /// Excludes the dead-letter topic `name` from the restore, so that the existing one stays.
     pub fn keep_existing(&mut self, name: &TopicName) {
         self.sources.remove(name);
         self.kept.insert(name.clone());
@@ -141,8 +141,9 @@ impl RestorePlan {
     /// `Invalid` if the new name is too long for a partition.
     pub fn logs(&self, current: &Catalog, now: WallMs) -> Result<Vec<PlannedLog>, Fault> {
         let mut logs = self.logs_from(current.reserved_topic_ids().start)?;
-        // The companions continue at the same offset as their queue, whose name the catalog
-        // remembers. A second restore thus repeats none of their offsets either.
+        // A queue's internal companion topics continue at the same offset as the queue, whose end
+        // the catalog remembers by name. A second restore therefore repeats none of their offsets
+        // either.
         let reached = logs
             .iter()
             .flat_map(|log| [log.stored.reached_offset(), current.reached_under_name(&log.name)]);
@@ -199,7 +200,7 @@ impl RestorePlan {
         Ok(logs)
     }
 
-    /// Returns the change that makes the copied `logs` topics.
+    /// Returns the catalog change that turns the copied `logs` into topics.
     ///
     /// # Errors
     /// `NotFound` if neither catalog has the namespace, or `Precondition` if a schema's id has
@@ -219,7 +220,8 @@ impl RestorePlan {
             if let Some(count) = self.backup.partition_count(source) {
                 content.partitioned.insert(target.clone(), count);
             }
-            // An operator may have paused the empty topic, to inspect the restored one first.
+            // Keep an existing pause: an operator may have paused the empty topic in order to
+            // inspect the restored one before delivery begins.
             let mut pause = self.backup.pause(source).cloned().unwrap_or_default();
             pause.since = pause.since.or(current.pause(target).and_then(|pause| pause.since));
             content.pauses.insert(target.clone(), pause);
@@ -242,8 +244,9 @@ impl RestorePlan {
             .collect()
     }
 
-    /// Returns the deleted subjects of the topics, and the deleted versions that those reference.
-    /// A subject that is in use gets no other version back, which could become its latest.
+    /// Returns the restored topics' schema subjects that have been deleted since the backup, and
+    /// the deleted versions that those reference. An existing subject gets back only referenced
+    /// versions, because another could become its latest.
     fn missing_schemas(&self, current: &Catalog) -> Result<BTreeMap<SubjectName, Subject>, Fault> {
         let mut wanted: Vec<(&SubjectName, &u32)> = Vec::new();
         for (name, subject) in self.subjects() {
@@ -268,13 +271,15 @@ impl RestorePlan {
 }
 
 fn with_id(stored: &Topic, id: TopicId) -> Topic {
-    // A backup in progress takes a new topic with the first epoch for one that began empty.
+    // Raise the epoch, because a backup in progress assumes that a new topic in its first epoch
+    // began empty.
     let epoch = Epoch(stored.epoch.0.saturating_add(1));
     Topic { id, epoch, moving_to: None, failover: None, ..stored.clone() }
 }
 
-/// Keeps what must not go back in time with a replaced topic: how far its schedules have fired, and
-/// changes to its webhooks, whose former addresses and secrets may no longer be trusted.
+/// Carries over from the replaced topic what a restore must not roll back: how far its schedules
+/// have fired, and its current webhooks, whose former addresses and secrets may no longer be
+/// trusted.
 fn continue_replaced(restored: &mut Topic, replaced: &Topic, now: WallMs) {
     let Some(former) = &mut restored.restored_from else { return };
     for (name, schedule) in &restored.overrides.schedules {
@@ -295,7 +300,8 @@ fn continue_replaced(restored: &mut Topic, replaced: &Topic, now: WallMs) {
     }
 }
 
-/// Detaches a topic from its former name, which may be in use.
+/// Prepares a topic for a restore under a new name: drops its template and schedules, and redirects
+/// its default dead-letter topic. The former name may still be in use.
 fn rename(topic: &mut Topic, source: &TopicName, target: &TopicName) {
     topic.template = None;
     topic.overrides.schedules.clear();

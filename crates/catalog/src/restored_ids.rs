@@ -1,9 +1,9 @@
 //! Chooses where offsets and ids continue after a restore.
 //!
-//! A restore of a backup writes nothing, so it cannot learn what earlier restores have given out.
-//! It takes its numbers from the clock instead, which counts faster than a broker uses them. A
-//! counter that is ahead of the clock advances to the clock's reading plus whole periods, so that
-//! two restores still differ by the time between them.
+//! A restore writes nothing to the backup location, so it cannot learn which offsets and ids
+//! earlier restores have assigned. It derives them from the clock instead, which counts faster than
+//! a broker uses them. A counter that is ahead of the clock advances to the clock's reading plus a
+//! multiple of a fixed period, so that two restores still differ by the time between them.
 
 use crate::{Catalog, Topic};
 use danube_core::position::Rfc3339;
@@ -19,17 +19,21 @@ pub(crate) const LOST_LOG_OFFSET_GAP: u64 = 1 << 40;
 /// IDs skipped after a lost log. An outdated catalog could otherwise reuse topic, schema or
 /// subscription IDs that the log already contains.
 pub(crate) const LOST_LOG_ID_GAP: u32 = 1 << 20;
-/// 2025-01-01, from when the clock counts.
+/// 2025-01-01, the zero point of the clock from which a restore derives offsets and ids.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// 2090-01-01. Until then, offsets leave room for 500 lost logs below 2^53.
+/// 2090-01-01, the last time from which a restore derives offsets. Until then, they stay below 2^53
+/// even after the gaps of 500 lost logs.
 const END_MS: u64 = 3_786_912_000_000;
-/// More than one partition sustains. Ids advance by one each millisecond.
+/// How fast clock-derived offsets advance, which is faster than one partition can store messages.
+/// Ids advance by one each millisecond.
 const OFFSETS_PER_MS: u64 = 4_096;
-/// The period of topic, subscription and schema ids. The first two have only 32 bits.
+/// After a restore, topic, subscription and schema ids equal the clock modulo this period. Topic
+/// and subscription ids have only 32 bits.
 const ID_PERIOD: u64 = 1 << 22;
-/// The period of schema versions, which some clients read as signed 32-bit integers.
+/// After a restore, schema versions equal the clock modulo this period. Some clients read them as
+/// signed 32-bit integers.
 const VERSION_PERIOD: u64 = 1 << 20;
-/// More versions than a subject gets after a backup.
+/// The schema version numbers that a restore skips: more than a subject gets after a backup.
 const VERSION_GAP: u64 = 1 << 16;
 
 /// Returns the first of `clock`, `clock + period` and so on that is at least `value`.
@@ -38,7 +42,8 @@ fn advance(value: u64, clock: u64, period: u64) -> u64 {
     clock.saturating_add(periods.saturating_mul(period))
 }
 
-/// Advances a 32-bit counter by less than `period`, and leaves room for its use.
+/// Advances a 32-bit counter until it equals the clock modulo `period`. Fails if too few ids would
+/// remain.
 fn advance_u32(value: u64, now: WallMs, period: u64) -> Result<u32, Fault> {
     let next = u32::try_from(advance(value, clock_ms(now) % period, period)).ok();
     next.filter(|next| *next < u32::MAX - 2 * LOST_LOG_ID_GAP).ok_or_else(|| {
@@ -84,16 +89,18 @@ impl Topic {
 }
 
 impl Catalog {
-    /// Skips the ids of the queues and schemas that were created after this catalog was stored. It
-    /// is enough for a restore that takes its location over, because the next one continues there.
+    /// Skips the ids of the queues and schemas that were created after this catalog was stored.
+    /// That is enough if the restored broker goes on writing to the same storage location, because
+    /// the next restore continues from what it has written.
     pub fn skip_ids_of_lost_objects(&mut self, now: WallMs) {
         self.raise_floors(|floor| advance_offset(floor, now));
         self.raise_floor_of_new_namespaces(|floor| offset_after_restore(Offset(floor), now).0);
         self.next_schema.0 = advance(self.next_schema.0, clock_ms(now), ID_PERIOD);
     }
 
-    /// Advances the offsets and ids, for a restore that leaves no trace in its location.
-    /// [`AcceptLog`](crate::change::AcceptLog) must follow, and adds its gaps.
+    /// Advances the offsets and ids past those of other restores, for a restore that writes nothing
+    /// to its storage location. [`AcceptLog`](crate::change::AcceptLog) must follow, and skips
+    /// further offsets and ids.
     ///
     /// # Errors
     /// `Exhausted` if a counter has no room left. The catalog must then be discarded.
@@ -101,7 +108,8 @@ impl Catalog {
         self.level = self.level.max(RESTORED_IDS_LEVEL);
         self.skip_ids_of_lost_objects(now);
         self.next_topic.0 = advance_u32(self.next_topic.0.into(), now, ID_PERIOD)?;
-        // Otherwise `AcceptLog` would raise the topics of every restore to this same offset.
+        // Start from the offsets that earlier lost logs have skipped. Otherwise `AcceptLog` would
+        // raise the topics of every restore to the same offset.
         let lowest = self.logs_lost.saturating_mul(LOST_LOG_OFFSET_GAP);
         let reliable = self.topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable);
         let names: Vec<TopicName> = reliable.map(|(name, _)| name.clone()).collect();
@@ -114,8 +122,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Also advances the numbers that programs may expect to be small: schema versions, and the
-    /// offsets of topics that are neither in the backup nor queues. Call it after
+    /// Advances the numbers that programs may expect to be small: schema versions, and the offsets
+    /// of topics that are neither in the backup nor queues. Call it after
     /// [`skip_ids_of_other_restores`](Self::skip_ids_of_other_restores).
     ///
     /// # Errors
@@ -132,8 +140,9 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns where `NonReliable` topics begin within the offsets of one broker start. Restores
-    /// repeat the numbers of starts.
+    /// Returns a clock-derived shift for `NonReliable` topics within the offset range of one broker
+    /// start. It is needed because two restores of a backup repeat the same start numbers, and so
+    /// the same ranges.
     pub fn volatile_offset_shift(&self) -> u64 {
         let elapsed_ms = self.deleted_queues.restored_at.map_or(0, clock_ms);
         elapsed_ms * OFFSETS_PER_MS % (LOST_LOG_OFFSET_GAP / 2)

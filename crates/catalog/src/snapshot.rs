@@ -98,7 +98,7 @@ struct Snapshot {
     // Format level 17:
     #[serde(default, skip_serializing_if = "Replication::is_default")]
     replication: Replication,
-    // Format level 20:
+    // Fields added in format level 20:
     #[serde(default, skip_serializing_if = "DeletedQueues::is_empty")]
     deleted_queues: DeletedQueues,
     #[serde(default, skip_serializing_if = "Map::is_empty")]
@@ -234,8 +234,8 @@ impl Catalog {
         }
     }
 
-    /// Decodes a snapshot written by [`Catalog::encode`], and the deltas that follow it. If
-    /// some may have been lost, [`Catalog::split_at_gap`] tells whether changes are missing.
+    /// Decodes a snapshot written by [`Catalog::encode`], and the deltas that follow it. If some
+    /// deltas may have been lost, [`Catalog::split_at_gap`] tells whether changes are missing.
     ///
     /// # Errors
     /// [`Unsupported`](crate::FaultKind::Unsupported), naming the required format level, if a later

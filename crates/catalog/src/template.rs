@@ -130,8 +130,8 @@ impl Catalog {
         template.expires_after_idle_ms.filter(|_| may_expire)
     }
 
-    /// Like [`expires_after_idle_ms`](Self::expires_after_idle_ms), but `None` while a pause keeps
-    /// the topic. A pause does not change where new subscriptions start.
+    /// Returns the topic's [idle expiry time](Self::expires_after_idle_ms), or `None` while a pause
+    /// keeps the topic from expiring. A pause does not change where new subscriptions start.
     pub fn unpaused_expiry_ms(&self, topic: &TopicName) -> Option<u64> {
         self.expires_after_idle_ms(topic).filter(|_| self.pause(&topic.base()).is_none())
     }

@@ -33,8 +33,8 @@ pub struct Tombstone {
     /// Who cancelled the tree. Empty if that is not known. Needs format level 20.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
-    /// Whether it also applies to the task's descendants on the other task queues of the namespace.
-    /// Needs format level 20.
+    /// Whether the cancellation also applies to the task's descendants on the other task queues of
+    /// the namespace. Needs format level 20.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub covers_namespace: bool,
 }
@@ -84,8 +84,8 @@ impl Tombstones {
         self.by_number.last().map_or(1, |(number, _)| number.saturating_add(1))
     }
 
-    /// Adds a tombstone for `root` unless one that reaches as far exists. Then evicts tombstones
-    /// that are older than `kept_from` or exceed [`TOMBSTONES_MAX`].
+    /// Adds a tombstone for `root` unless one with at least the same scope exists. Then evicts
+    /// tombstones that are older than `kept_from` or exceed [`TOMBSTONES_MAX`].
     pub(crate) fn add(
         &mut self,
         root: &str,
@@ -117,7 +117,8 @@ impl Tombstones {
         }
     }
 
-    /// Adds those of `other` that cover the namespace, and keeps the latest `len_max` of all.
+    /// Adds the namespace-wide tombstones of `other`, and keeps only the latest `len_max`
+    /// tombstones.
     pub(crate) fn adopt(&mut self, other: &Tombstones, len_max: usize) {
         for tombstone in other.by_number.values() {
             if tombstone.covers_namespace && self.get(&tombstone.root).is_none() {
@@ -131,8 +132,9 @@ impl Tombstones {
         }
     }
 
-    /// Cancels the cancelled tasks of the partition `former` under their ids in `renamed` too. The
-    /// former ids stay while there is room, because descendants name them.
+    /// Copies the tombstones of tasks of the partition `former` to their task ids under its new
+    /// name `renamed`. The old tombstones stay until they are evicted, because descendants refer to
+    /// the old ids.
     pub(crate) fn repeat_under(&mut self, former: &TopicName, renamed: &TopicName) {
         for tombstone in Vec::from(self.clone()) {
             let Tombstone { root, reason, by, covers_namespace, at, .. } = tombstone;

@@ -79,7 +79,8 @@ pub struct Topic {
     /// offsets is lost, so that offsets are not reused.
     #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub first_offset: Offset,
-    /// Lower offsets are the ids of tasks of deleted queues. Needs format level 20.
+    /// The lowest offset that identifies a task of this topic. Lower offsets belong to tasks of
+    /// deleted queues. Needs format level 20.
     #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
     pub ids_from: Offset,
     /// The topic's end offset when its last subscription was deleted. Messages from here on were
@@ -97,8 +98,9 @@ pub struct Topic {
     /// The topic's former IDs, if it was restored from a backup. Needs format level 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<Box<FormerIds>>,
-    /// Whether its tasks may have names or successors. That fixes the partitions of its queue, and
-    /// allows only one [runner](Self::runner). Needs format level 21.
+    /// Whether the topic may have named or continued tasks (sessions). Its queue's partition count
+    /// then cannot change, and only [one subscription](Self::runner) may run its tasks. Needs
+    /// format level 21.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_names: bool,
     /// The ID that the next new subscription will get.
@@ -108,26 +110,29 @@ pub struct Topic {
 // Every broker keeps one for each topic of the cluster, loaded or not.
 const _: () = assert!(size_of::<Topic>() <= 384);
 
-/// How a topic that was restored from a backup relates to what did not go back in time.
+/// Links a topic that was restored from a backup to state that the restore did not roll back, such
+/// as exports and dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FormerIds {
-    /// Its ID before any restore.
+    /// The topic's ID before any restore.
     pub original: TopicId,
-    /// Its first ID under its present name.
+    /// The first ID that the topic had under its present name.
     pub under_name: TopicId,
-    /// Its earlier names, each with the offset below which its tasks had ids under that name.
+    /// The topic's earlier names, each with the offset below which its tasks had ids under that
+    /// name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub names: BTreeMap<TopicName, Offset>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undone: Vec<UndoneFailures>,
-    /// Until when the topic that it replaced had fired each schedule.
+    /// For each schedule, the time up to which it had fired on the topic that the restore replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fired_until: BTreeMap<String, WallMs>,
 }
 
-/// The dead letters that a topic stored between a queue's backup and its restore. Those of their
-/// tasks that the backup has are unfinished in it, and run again without a replay.
+/// The dead letters that were stored between a queue's backup and its restore. If the backup
+/// contains such a task, the task is unfinished there, and runs again without a replay of its dead
+/// letter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UndoneFailures {
@@ -169,7 +174,7 @@ impl Topic {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
     }
 
-    /// Returns the subscriptions that run its tasks, which are all but those of exporters.
+    /// Returns the subscriptions that run the topic's tasks, which are all but those of exporters.
     pub(crate) fn runners(&self) -> impl Iterator<Item = (&SubscriptionName, &Subscription)> {
         self.subscriptions.iter().filter(|(name, _)| !name.is_export())
     }
@@ -196,8 +201,9 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the lowest offset at which the new subscription `name` may start. The tasks of a
-    /// deleted subscription have ended, and their names may have passed to others.
+    /// Returns the lowest offset at which the new subscription `name` may start. In a queue with
+    /// named tasks, the tasks of a deleted subscription have ended, and other tasks may have their
+    /// names by now.
     pub fn lowest_start(&self, name: &SubscriptionName) -> Offset {
         let will_run_names = self.has_names && !self.is_subscribed() && !name.is_export();
         if will_run_names { self.unsubscribed_from } else { Offset(0) }
@@ -545,7 +551,8 @@ impl Subscription {
         self.kind == SubscriptionType::KeyShared && self.consumers.size() >= CONSUMERS_MAX
     }
 
-    /// Returns the record that gives way when the consumer `name` is recorded.
+    /// Returns the consumer record that recording `name` replaces: its own, or the oldest if the
+    /// subscription is at its limit.
     pub(crate) fn replaced_by(&self, name: &ConsumerName) -> Option<(&ConsumerName, &Consumer)> {
         let own = self.consumers.get_key_value(name);
         if own.is_some() || self.consumers.size() < CONSUMERS_MAX {
@@ -563,7 +570,8 @@ pub struct Consumer {
     pub key_filters: Vec<String>,
     /// When the consumer first attached, or when this record last changed.
     pub attached_at: WallMs,
-    /// The token whose revocation frees the consumer's place. Needs format level 20.
+    /// The consumer's access token. Revoking it frees the consumer's slot in the subscription.
+    /// Needs format level 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Arc<IssuedToken>>,
 }

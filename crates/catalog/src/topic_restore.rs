@@ -1,7 +1,8 @@
 //! The restore of topics from a backup, while it is in progress.
 //!
-//! It reserves topic ids, under which one broker writes the logs before the topics exist. It also
-//! blocks the topics' names, so that nothing is acknowledged there which its end would replace.
+//! A restore reserves topic ids, under which one broker writes the logs before the topics exist. It
+//! also blocks the topics' names, so that no write is acknowledged on a topic that the restore is
+//! about to replace.
 //!
 //! Invariant: at most one restore is in progress, and it ends when its broker restarts or is
 //! declared dead. Reserved ids that it has not used then count as deleted.
@@ -29,7 +30,7 @@ pub struct TopicRestores {
 pub struct RunningRestore {
     pub broker: NodeId,
     pub incarnation: Incarnation,
-    /// Without partition suffixes.
+    /// The names of the topics being restored, without partition suffixes.
     pub names: BTreeSet<TopicName>,
     pub ids: Range<TopicId>,
 }
@@ -64,13 +65,15 @@ impl Topic {
         self.restored_from.as_ref().map_or(self.id, |ids| ids.under_name)
     }
 
-    /// Returns whether `id` named one of its tasks before a restore under another name.
+    /// Returns whether `id` identified a task of this topic before the topic was restored under
+    /// another name.
     pub fn had_id(&self, id: &TaskId) -> bool {
         let end = self.restored_from.as_ref().and_then(|former| former.names.get(&id.topic));
         end.is_some_and(|end| (self.ids_from..*end).contains(&id.offset))
     }
 
-    /// Returns until when the topic that this one has replaced had fired `schedule`.
+    /// Returns the time up to which `schedule` had fired on the topic that this restored topic
+    /// replaced.
     pub fn fired_before_restore(&self, schedule: &str) -> Option<WallMs> {
         self.restored_from.as_ref()?.fired_until.get(schedule).copied()
     }

@@ -35,8 +35,8 @@ impl Catalog {
             return TopicRole::Audit;
         }
         let topic = self.topic(name);
-        // Earlier versions let users create dead-letter topics in the system namespace.
-        // Those have settings, which a companion never has.
+        // Earlier versions let users create dead-letter topics in the system namespace. Those have
+        // settings, which a queue's internal companion topic never has.
         if is_companion_topic(name) && topic.is_none_or(|topic| topic.settings.is_none()) {
             return TopicRole::Companion;
         }
@@ -66,8 +66,8 @@ impl Catalog {
         }
     }
 
-    /// Checks that clients may publish to the topic `name`. Brokers write companions and audit logs
-    /// without this check.
+    /// Checks that clients may publish to the topic `name`. Brokers write the internal companion
+    /// topics of queues, and audit logs, without this check.
     ///
     /// # Errors
     /// `Precondition` for a companion, and `Denied` for an audit log.
@@ -99,7 +99,8 @@ impl Catalog {
             return self.has_source_in_namespace(target, Some(pattern));
         }
         let sources = &self.dead_letter_sources;
-        // Once all its sources are gone, the origin of its messages is unknown.
+        // Once all source topics of a dead-letter topic are gone, the origin of its messages is
+        // unknown.
         !sources.contains(target)
             || sources.topics(target, fixed_prefix(pattern)).any(|of| pattern.matches(&of.base()))
             || sources.templates(target).any(|template| overlaps(template, pattern))
@@ -137,7 +138,7 @@ impl Catalog {
         let has_topic = sources.topics(target, prefix).any(|source| {
             pattern.is_none_or(|pattern| pattern.matches(&source.base())) && !is_own_target(source)
         });
-        // A template without a namespace is the cluster administrator's, and covers all of them.
+        // A template without a namespace is the cluster administrator's, and covers all namespaces.
         has_topic
             || sources.templates(target).any(|template| {
                 template.namespace().is_none_or(|own| own == namespace)
@@ -153,7 +154,8 @@ fn was_created_for_dead_letters(name: &TopicName, topic: &Topic) -> bool {
     let has_settings = topic.settings.as_ref().is_some_and(|settings| {
         settings.intent == Intent::EventStream && settings.poison_policy == PoisonPolicy::Block
     });
-    // A branch copies its source's settings, and a partition those of a name that ends in `-dlq`.
+    // Branches and partitions can have these settings for other reasons: a branch copies them from
+    // its source, and a partition gets them if its topic's name ends in `-dlq`.
     has_settings && topic.branch_of.is_none() && name.partition().is_none()
 }
 

@@ -1,5 +1,5 @@
-//! The records of all topics, by ID and by name. A change of a record leaves the index of names
-//! alone, so it compares no text.
+//! The records of all topics, by ID and by name. Updating a record does not touch the index of
+//! names, so it needs no string comparisons.
 
 use crate::id_map::IdMap;
 use crate::{Map, Topic};

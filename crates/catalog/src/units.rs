@@ -72,7 +72,8 @@ impl Catalog {
             })
     }
 
-    /// Returns the units of `topics`, each once.
+    /// Returns the units (sets of topics that change owner together) that contain `topics`, each
+    /// once.
     pub(crate) fn units<'a>(
         &'a self,
         topics: impl Iterator<Item = NamedTopic<'a>>,
@@ -85,7 +86,7 @@ impl Catalog {
         })
     }
 
-    /// Applies `update` to each member of the unit of the topic `id`.
+    /// Applies `update` to the topic `id` and to each topic that changes owner together with it.
     pub(crate) fn update_unit(&mut self, id: TopicId, mut update: impl FnMut(&mut Topic)) {
         let members: Vec<_> = self.unit_of(id).map(|(_, member)| member.id).collect();
         for member in members {
@@ -93,7 +94,8 @@ impl Catalog {
         }
     }
 
-    /// Restores this module's invariant and the owner index after a change to the catalog `before`.
+    /// After a change to the catalog `before`, gives topics that change owner together the same
+    /// move or failover again, and updates the owner index.
     pub(crate) fn align_units(&mut self, before: &Catalog, now: WallMs) {
         let mut changed = self.topics.changed_since(&before.topics);
         if self.moves_groups() && !before.moves_groups() {
@@ -114,8 +116,9 @@ impl Catalog {
         self.index_owners(before, &topics);
     }
 
-    /// Returns whether the unit of the topic `id` is changing owner, and either its members
-    /// disagree on that or one has gone to another broker since `before`.
+    /// Returns whether the pending move or failover of the topic `id` must restart: the topics that
+    /// go with it disagree on the transfer, or one of them has gone to another broker since
+    /// `before`.
     fn must_restart(&self, before: &Catalog, id: TopicId) -> bool {
         let mut members = self.unit_of(id).map(|(_, member)| member);
         if let Some(failover) = members.clone().find_map(|member| member.failover) {
@@ -134,12 +137,14 @@ impl Catalog {
             || before.unit_of(moving.id).any(has_left)
     }
 
-    /// Starts the failover of a unit anew for all its members, or else its move.
+    /// Restarts the pending failover, or else the pending move, of the topic `id` and all topics
+    /// that go with it.
     fn restart_transfer(&mut self, id: TopicId, now: WallMs) {
         let failing = self.unit_of(id).find_map(|(_, topic)| Some((topic.owner, topic.failover?)));
         let target = self.unit_of(id).find_map(|(_, member)| member.moving_to);
         if let Some((owner, failover)) = failing {
-            // A copy would overwrite the successor's suffix, so the leader must choose another one.
+            // If the successor still has unreplicated messages of these topics, a copy would
+            // overwrite them, so the leader must choose another successor.
             let has_suffix = self.has_suffix_of(failover.successor, self.unit_of(id));
             let attempt = self.count_failover(owner);
             let failover = (!has_suffix).then_some(Failover { attempt, ..failover });

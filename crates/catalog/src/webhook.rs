@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The format level that adds webhooks.
 pub const WEBHOOK_LEVEL: u32 = 19;
-/// The format level that adds a webhook's origin, its replaced secrets and its pause.
+/// The format level from which a webhook has a seed for its message ids, keeps replaced secrets and
+/// can be paused.
 pub const WEBHOOK_STATE_LEVEL: u32 = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +22,9 @@ pub struct Webhook {
     /// The principal that last set the webhook, on a broker that requires tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
-    /// Absent if the webhook was created below [`WEBHOOK_STATE_LEVEL`]. Such a webhook sends task
-    /// ids as its message ids, and retries without jitter.
+    /// The values that were fixed at the webhook's creation. Absent if it was created below
+    /// [`WEBHOOK_STATE_LEVEL`]. Such a webhook sends task ids as its message ids, and retries
+    /// without jitter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<WebhookOrigin>,
     /// When the webhook was last set, unless that was below [`WEBHOOK_STATE_LEVEL`].

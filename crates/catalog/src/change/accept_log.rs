@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted empty log"];
 
-/// That many gaps of offsets stay below 2^53.
+/// Maximum number of accepted losses of a log. Each loss skips a range of offsets, and this many
+/// ranges keep offsets below 2^53.
 const LOSSES_MAX: u64 = 8_191;
 
 /// Adopts a log that does not match the catalog, after an operator has accepted the data loss.
@@ -34,8 +35,9 @@ pub struct AcceptLog {
     pub last_start: Incarnation,
     /// Whether the log is empty. If so, subscriptions restart at the next published message.
     pub is_empty: bool,
-    /// Whether the log reaches the recorded end of its upload. That record then stays, so that a
-    /// failover still notices a remote log that went back in time.
+    /// Whether the accepted log reaches the position that the catalog records as uploaded. The
+    /// catalog then keeps that position, so that a failover still detects a remote log that was
+    /// rolled back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_complete: bool,
 }
@@ -84,7 +86,8 @@ impl AcceptLog {
                 record.start = first;
             }
         }
-        // A member's catalog has not gone back with its log. A restored broker's has.
+        // A restored standalone broker's catalog was rolled back with its log, so it may have lost
+        // whole queues. A cluster member's catalog was not rolled back.
         if stamp.node.is_alone() {
             catalog.skip_lost_queues();
         }

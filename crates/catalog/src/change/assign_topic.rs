@@ -20,8 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// Assigns a topic to a broker, either immediately or once its owner releases it. Each change of
 /// owner starts a new epoch, which fences writes from earlier ones.
 ///
-/// A move is scheduled for the topic's whole [unit](Catalog::move_unit). Naming the present owner
-/// cancels it.
+/// A move is scheduled for the topic's whole [unit](Catalog::move_unit): the members of its
+/// placement group on the same broker. Naming the present owner cancels the move.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -111,8 +111,8 @@ pub(super) fn assigned(catalog: &Catalog, id: TopicId) -> Outcome {
 }
 
 impl Catalog {
-    /// Returns the moves that bring the partitions of `base` and their companions to the owner
-    /// of the first partition. Only a broker that has them all can expire the topic.
+    /// Returns the moves that bring the partitions of `base` and their internal companion topics to
+    /// the owner of the first partition. Only a broker that owns them all can expire the topic.
     pub fn plan_gather(&self, base: &TopicName) -> Vec<AssignTopic> {
         let names = self.partitions(base);
         let mut partitions = names.iter().filter_map(|name| self.topic(name)).peekable();
@@ -120,7 +120,8 @@ impl Catalog {
         partitions
             .flat_map(|topic| {
                 let companions = self.companions(topic.id).map(|(_, companion)| companion);
-                // A companion in the partition's unit needs no move of its own.
+                // A companion topic that moves together with its partition needs no move of its
+                // own.
                 let moves_alone = move |companion: &&Topic| {
                     !self.moves_groups() || companion.owner != topic.owner
                 };

@@ -16,7 +16,8 @@ pub(super) const OUTCOMES: &[&str] = &["assigned or skipped", "too many: invalid
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AssignTopics {
-    /// One entry is enough for each [unit](Catalog::move_unit).
+    /// The moves. One entry is enough for each [unit](Catalog::move_unit) of topics that move
+    /// together.
     pub moves: Vec<AssignTopic>,
 }
 
@@ -29,9 +30,9 @@ impl AssignTopics {
 }
 
 impl Catalog {
-    /// Returns up to [`OWNER_CHANGES_MAX`] moves that bring the companions and dead-letter topics
-    /// that `owner` has to the broker of their queue. A group waits while it is changing owner, and
-    /// while that broker cannot take it.
+    /// Returns up to [`OWNER_CHANGES_MAX`] moves that bring the internal companion topics and
+    /// dead-letter topics on `owner` to the broker of their queue. A placement group is skipped
+    /// while it is changing owner, and while that broker cannot take it.
     pub fn plan_reunion(&self, owner: NodeId) -> Vec<AssignTopic> {
         if !self.moves_groups() {
             return Vec::new();

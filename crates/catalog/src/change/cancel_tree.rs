@@ -51,7 +51,8 @@ impl CancelTree {
         )))
     }
 
-    /// Returns the tombstones that the partition `name` has once this change is applied `at`.
+    /// Returns the tombstones that the partition `name` has after this change is applied at the
+    /// time `at`.
     pub(super) fn tombstones_after(
         &self,
         name: &TopicName,

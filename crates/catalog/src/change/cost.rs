@@ -4,8 +4,8 @@ use super::Change;
 use crate::Catalog;
 
 impl Change {
-    /// Returns whether the change leaves the settings of all topics as they are, so that nothing
-    /// that follows from those needs to be checked.
+    /// Returns whether the change affects only brokers and topic ownership. It leaves all topic
+    /// settings as they are, so state that is derived from settings needs no check.
     pub(super) fn changes_only_owners(&self) -> bool {
         matches!(
             self,

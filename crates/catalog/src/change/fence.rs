@@ -1,8 +1,9 @@
 //! Keeps a deletion whose outcome was unknown from being applied later.
 //!
-//! A proposal that has timed out may still be on its way to the leader. It therefore names the
-//! catalog's last incarnation, and is refused after the next one. Its proposer starts one to settle
-//! the outcome, and so does the proposer's restart.
+//! A proposal that has timed out may still be on its way to the leader. It therefore carries the
+//! catalog's latest incarnation (the number that is granted to each broker start), and is refused
+//! once a newer one is granted. The proposer takes a new incarnation to settle the outcome, and
+//! also when it restarts.
 
 use super::{Change, Command, UnusedTopic};
 use crate::Catalog;
@@ -17,7 +18,8 @@ pub const FENCE_LEVEL: u32 = 21;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fence {
-    /// The [last incarnation](Catalog::incarnation) of any broker.
+    /// The [last incarnation](Catalog::incarnation) that the catalog has granted to any broker. A
+    /// newer one invalidates the command.
     pub incarnation: Incarnation,
     /// A topic that the proposer has found empty, and that must be unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -20,7 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// Starts failover of topics that would otherwise wait for their owner's disk, after an operator
 /// accepts the data loss. They resume from remote storage, or empty.
 ///
-/// It is bounded like [`LoseBroker`](super::LoseBroker), and must be repeated in the same way.
+/// One change covers a limited number of topics, so it must be proposed again until none is left,
+/// like [`LoseBroker`](super::LoseBroker).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForceMove {

@@ -10,7 +10,7 @@ use danube_core::WallMs;
 use danube_core::name::{NamespaceName, SubscriptionName, TopicName};
 use std::collections::BTreeSet;
 
-/// What a change adds to the footprint of one namespace.
+/// What a change adds to one namespace's usage of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Growth {
     pub namespace: NamespaceName,
@@ -61,8 +61,8 @@ impl Catalog {
         (growth.namespace.as_str() != SYSTEM_NAMESPACE).then_some(growth)
     }
 
-    /// Returns the growth by a dead-letter topic that `change` would create. That topic can be in
-    /// another namespace than its source.
+    /// Returns the catalog usage of a dead-letter topic that `change` would create. That topic can
+    /// be in another namespace than its source.
     pub fn dead_letter_growth(&self, change: &Change) -> Option<Growth> {
         let target = match change {
             Change::CreateTopic(create) if self.partitions(&create.name).is_empty() => {
@@ -104,7 +104,8 @@ impl Catalog {
             .any(|topic| !topic.subscriptions.is_empty() && !topic.subscriptions.contains_key(name))
     }
 
-    /// A partition that a producer creates gets the webhook subscriptions of the first.
+    /// Returns the catalog usage that a new topic adds. A partition that a producer creates also
+    /// gets the webhook subscriptions of the first partition.
     fn growth_of_topic(&self, create: &CreateTopic) -> Growth {
         let mut growth = of_topics(&create.name, create.partitions.unwrap_or(1) as usize);
         growth.added.state_bytes = growth.added.topics * create.origin(self).overrides.bytes();
@@ -117,7 +118,8 @@ impl Catalog {
         growth
     }
 
-    /// What is replaced or cleared is deducted, so a change that frees memory adds nothing.
+    /// Returns the catalog usage that new topic settings add. Replaced and cleared settings are
+    /// deducted, so a change that frees memory adds nothing.
     fn growth_of_overrides(&self, configure: &ConfigureTopic) -> Growth {
         let ConfigureTopic { topic: base, set, clear } = configure;
         let cleared = clear.iter().filter_map(|name| name.split_once('.'));
@@ -135,7 +137,8 @@ impl Catalog {
         Growth { namespace: base.namespace(), added }
     }
 
-    /// A subscription counts in each partition that lacks it.
+    /// Returns the catalog usage that a subscription adds: it counts once for each partition that
+    /// lacks it.
     fn growth_of_subscription(&self, base: &TopicName, name: &SubscriptionName) -> Growth {
         let partitions = self.partitions(base);
         let topics = partitions.iter().filter_map(|partition| self.topic(partition));
@@ -143,7 +146,8 @@ impl Catalog {
         of_subscriptions(base, missing as u64 * SUBSCRIPTION_BYTES)
     }
 
-    /// The record that a consumer replaces is deducted, so a known consumer can always return.
+    /// Returns the catalog usage that an attaching consumer adds. The record that it replaces is
+    /// deducted, so a known consumer can always reconnect.
     fn growth_of_consumer(&self, attach: &AttachConsumer) -> Option<Growth> {
         let (name, topic) = self.topic_by_id(attach.topic)?;
         let consumer = consumer_bytes(&attach.key_filters);
@@ -154,8 +158,8 @@ impl Catalog {
         Some(of_subscriptions(name, bytes))
     }
 
-    /// A new partition gets the tombstones, overrides and subscriptions of the first, without
-    /// consumers.
+    /// Returns the catalog usage that new partitions add. Each gets the tombstones, overrides and
+    /// subscriptions of the first partition, without consumers.
     fn growth_of_partitions(&self, add: &AddPartitions) -> Growth {
         let existing = self.partitions(&add.topic);
         let count = (add.partitions as usize).saturating_sub(existing.len());
@@ -170,7 +174,8 @@ impl Catalog {
         growth
     }
 
-    /// Evicted tombstones are deducted, because only a cancellation evicts any.
+    /// Returns the catalog usage that a cancellation adds. The tombstones that it evicts are
+    /// deducted, because nothing else evicts any.
     fn growth_of_cancellation(&self, cancel: &CancelTree, now: WallMs) -> Growth {
         let mut added = Footprint::default();
         for name in self.partitions(&cancel.topic) {
@@ -187,7 +192,8 @@ fn of_subscriptions(topic: &TopicName, subscription_bytes: u64) -> Growth {
     Growth { namespace: topic.namespace(), added }
 }
 
-/// A count above the limit on partitions is left to the change, which refuses it as invalid.
+/// Returns the catalog usage that `count` topics add. A count above the limit on partitions adds
+/// nothing, so that the change itself refuses it as invalid.
 fn of_topics(name: &TopicName, count: usize) -> Growth {
     let is_valid = count <= super::create_topic::PARTITIONS_MAX as usize;
     let topics = if is_valid { count as u64 } else { 0 };

@@ -191,7 +191,7 @@ pub struct Command {
     /// Requester to record in the audit trail, if any. Requires format level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// What keeps the command from being applied late. Requires [`FENCE_LEVEL`].
+    /// A precondition that keeps a delayed command from being applied. Requires [`FENCE_LEVEL`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Box<Fence>>,
     pub change: Change,
@@ -800,7 +800,8 @@ impl Catalog {
         }
         let mut next = self.clone();
         if command.level >= crate::QUEUE_ENDS_LEVEL {
-            // The command that raises the level may be the one that deletes a queue.
+            // Raise the format level first: this command may itself delete a queue, whose end
+            // offset is recorded only at the new level.
             next.level = next.level.max(command.level);
         }
         let outcome = command.change.apply(&mut next, command.stamp)?;

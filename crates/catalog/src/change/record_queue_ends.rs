@@ -1,4 +1,4 @@
-//! Records where deleted task queues ended, and tells which other changes depend on that record.
+//! Records the end offsets of deleted task queues, and identifies the changes that depend on them.
 
 use super::{Change, Command, Outcome, Stamp};
 use crate::{Catalog, QUEUE_ENDS_LEVEL};
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &["recorded or skipped"];
 
-/// Reports the ends of deleted queues that the proposer owned and has stopped. A queue whose name
-/// is in use again is skipped, so the change is idempotent.
+/// Reports the end offsets of deleted queues that the proposer owned and has stopped. A queue whose
+/// name is in use again is skipped, so the change is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecordQueueEnds {
@@ -22,7 +22,7 @@ pub struct RecordQueueEnds {
 pub struct QueueEnd {
     pub name: TopicName,
     pub topic: TopicId,
-    /// The offset that its next message would have got.
+    /// The offset that the deleted queue's next message would have got.
     pub end: Offset,
 }
 
@@ -36,11 +36,12 @@ impl RecordQueueEnds {
 }
 
 impl Catalog {
-    /// Raises the level of a command that ends a queue, so that the end is recorded. A cluster
-    /// whose upgrade is not finalized records none.
+    /// Raises the format level of a command that ends a queue, so that the queue's end offset is
+    /// recorded. A cluster whose upgrade is not finalized records no end offsets.
     #[must_use]
     pub fn with_queue_ends(&self, mut command: Command) -> Command {
-        // A cluster is always at the level that its operator has chosen.
+        // Only a standalone broker raises its format level here. A cluster stays at the level that
+        // its operator has chosen.
         if self.level < QUEUE_ENDS_LEVEL
             && command.stamp.node.is_alone()
             && self.accepts_level(QUEUE_ENDS_LEVEL)
@@ -69,8 +70,9 @@ impl Catalog {
         }
     }
 
-    /// Returns whether `change` would reuse the name of a queue whose end is about to be reported.
-    /// The change is safe at once, but the new topic would then skip far ahead.
+    /// Returns whether `change` would reuse the name of a deleted queue whose end offset is about
+    /// to be reported. Applying the change at once is safe, but the new topic's offsets would then
+    /// skip far ahead.
     pub fn should_await_queue_end(&self, change: &Change) -> bool {
         let is_awaited = |name: &TopicName| {
             let base = name.base();

@@ -1,4 +1,4 @@
-//! Completes the moves of whole units.
+//! Completes topic moves, for all members of a placement group on one broker at once.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -13,15 +13,17 @@ pub(super) const OUTCOMES: &[&str] = &["released or skipped", "too many: invalid
 /// Transfers [units](Catalog::move_unit) from the proposer to the broker that has received their
 /// logs. Each group is released whole or skipped whole, and the outcome counts the released topics.
 ///
-/// A skip is final: a delayed duplicate is skipped too, so the owner may resume serving the group.
+/// Skipping a group is final: a delayed duplicate of this change skips it too, so the owner may
+/// resume serving the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseTopics {
     pub to: NodeId,
     /// The proposer's incarnation. All groups are skipped if it has restarted since.
     pub incarnation: Incarnation,
-    /// All members of each unit, and at most [`OWNER_CHANGES_MAX`](crate::OWNER_CHANGES_MAX) topics
-    /// in total. Members that have been deleted are ignored.
+    /// The topics to release, with one complete list for each group that moves together, and at
+    /// most [`OWNER_CHANGES_MAX`](crate::OWNER_CHANGES_MAX) topics in total. Deleted topics are
+    /// ignored.
     pub groups: Vec<Vec<ReleasedTopic>>,
 }
 
@@ -67,10 +69,12 @@ impl ReleaseTopics {
             .iter()
             .flat_map(|id| catalog.unit_of(*id))
             .all(|(_, member)| ids.binary_search(&member.id).is_ok());
-        // `LoseBroker` cancels only so many moves at a time, and may not have reached this one.
+        // The move's target may be dead: `LoseBroker` cancels a limited number of moves at a time,
+        // and may not have reached this one.
         let is_target_dead = !catalog.brokers.is_empty() && catalog.is_declared_dead(self.to);
         if is_target_dead || !is_whole {
-            // Either obstacle could disappear, so only a new assignment makes the skip final.
+            // The target could return, or the group become complete. Cancel or reschedule the move,
+            // so that a delayed duplicate of this release cannot apply.
             let to = if is_target_dead { stamp.node } else { self.to };
             for id in ids {
                 catalog.update_unit(id, |member| member.schedule_move(to, stamp.at));

@@ -18,9 +18,11 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RestoreTopics {
-    /// Blocks `names` and reserves `count` topic ids. `number` must be the next one.
+    /// Blocks the use of the topic `names` and reserves `count` topic ids. `number` must be the
+    /// next restore number.
     Begin { number: u64, incarnation: Incarnation, names: BTreeSet<TopicName>, count: u32 },
-    /// Replaces any topics of the blocked names with those of `content`, which the proposer owns.
+    /// Adds the restored topics in `content`, with the proposer as their owner. They replace any
+    /// topics under the names that `Begin` has blocked.
     Finish { number: u64, topic: TopicName, content: Box<RestoredContent> },
     /// Ensures that a `Begin` or `Finish` whose outcome is unknown has no later effect.
     Abandon { number: u64 },
@@ -30,13 +32,14 @@ pub enum RestoreTopics {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoredContent {
-    /// Partitions and companions, under reserved ids.
+    /// The restored partitions and their internal companion topics, under the ids that the restore
+    /// has reserved.
     pub topics: BTreeMap<TopicName, Topic>,
     pub partitioned: BTreeMap<TopicName, u32>,
     pub pauses: BTreeMap<TopicName, Pause>,
-    /// Each is added unless it exists.
+    /// The namespaces of the restored topics. Each is added unless it exists.
     pub namespaces: BTreeMap<NamespaceName, Namespace>,
-    /// Each version is added unless it exists.
+    /// The schema subjects that the restored topics need. Each version is added unless it exists.
     pub subjects: BTreeMap<SubjectName, Subject>,
 }
 
@@ -84,7 +87,7 @@ fn check_accepts_topics(catalog: &Catalog, node: NodeId) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Returns the next topic id after the skipped ones.
+/// Advances the topic id counter by `count`, and returns its new value.
 fn skip_ids(catalog: &mut Catalog, count: u32) -> Result<TopicId, Fault> {
     let next = catalog.next_topic.0.checked_add(count);
     catalog.next_topic.0 = next.ok_or_else(|| Fault::exhausted("all topic IDs have been used"))?;
@@ -102,7 +105,8 @@ fn finish(
     };
     check_accepts_topics(catalog, stamp.node)?;
     catalog.end_restore();
-    // Brokers, and comparisons of stored catalogs, notice new topics by this counter.
+    // Advance the topic id counter, because brokers, and comparisons of stored catalogs, detect new
+    // topics by it.
     skip_ids(catalog, 1)?;
     for name in &running.names {
         for partition in catalog.partitions(name) {
@@ -199,7 +203,8 @@ fn add_versions(
 }
 
 impl Catalog {
-    /// Checks that the id and the version numbers of a backup's subject mean nothing else here.
+    /// Checks that the id and the version numbers of a backup's schema subject do not identify
+    /// another schema in this catalog.
     pub(crate) fn check_same_subject(
         &self,
         name: &SubjectName,

@@ -21,7 +21,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[serde(deny_unknown_fields)]
 pub struct SetPaused {
     pub topic: TopicName,
-    /// `None` stands for the whole topic.
+    /// The subscription to pause or resume, or `None` for the whole topic.
     pub subscription: Option<SubscriptionName>,
     pub is_paused: bool,
 }

@@ -17,7 +17,7 @@ const SECRET_OVERLAP_MS: u64 = 24 * 3_600_000;
 /// Maximum number of replaced secrets that sign a webhook's requests.
 const REPLACED_SECRETS_MAX: usize = 4;
 
-// Stored commands depend on these three values.
+// The result of replaying stored catalog commands depends on the three retry constants below.
 /// For how long a new webhook retries a message.
 const RETRY_SPAN_MS: u64 = 3 * 24 * 3_600_000;
 /// The longest delay between two attempts of a new webhook.
@@ -101,7 +101,8 @@ impl WebhookUpdate {
     }
 }
 
-/// Returns the secrets that sign beside `secret`, once that is the secret of `current`.
+/// Returns the earlier secrets that still sign requests after the webhook `current` gets the new
+/// `secret`.
 fn replaced_secrets(current: &Webhook, secret: &Secret, now: WallMs) -> Vec<ReplacedSecret> {
     let until = WallMs(now.0.saturating_add(SECRET_OVERLAP_MS));
     let latest = ReplacedSecret { secret: current.secret.clone(), until };

@@ -16,14 +16,16 @@ pub(super) const OUTCOMES: &[&str] = &["taken over or skipped", "stale incarnati
 /// Offsets skipped on failover: more than an owner can assign while cut off from remote storage.
 /// Two million such gaps stay below 2^53, so every client can represent them exactly.
 const UNSHIPPED_OFFSETS: u64 = 1 << 32;
-/// The format level from which [`TakeOver::log_end`] must reach the old owner's uploaded end.
+/// The format level from which a takeover checks that the restored log ([`TakeOver::log_end`])
+/// reaches the position that the old owner had recorded as uploaded.
 const END_CHECK_LEVEL: u32 = 21;
 
 /// Transfers topics to the proposer, which has fenced the old owner's log in remote storage and
 /// copied them. Topics whose failover was superseded are skipped, so the change is idempotent.
 ///
-/// A topic is also skipped if the restored log went back in time and that loss was not accepted.
-/// The proposer checks this too, but its catalog replica may lack the owner's last record.
+/// A topic is also skipped if the restored log was rolled back and that loss was not accepted. The
+/// proposer checks this too, but its catalog replica may lack the last upload position that the old
+/// owner recorded.
 ///
 /// The members of a [unit](Catalog::move_unit) that store messages are transferred together or not
 /// at all.
@@ -82,7 +84,7 @@ impl TakeOver {
             buffer.is_some_and(|buffer| buffer.on_wait_timeout == OnWaitTimeout::Fail);
         let mut moved = 0;
         for copied in self.whole_units(catalog, stamp.node) {
-            // This fails for a topic that is listed a second time.
+            // A topic that is listed twice has no pending failover the second time, and is skipped.
             let Some((topic, failover)) = self.pending(catalog, copied, stamp.node) else {
                 continue;
             };
@@ -128,7 +130,8 @@ impl TakeOver {
         (is_current && !loses_data).then_some((topic, failover))
     }
 
-    /// Returns the copied topics, except those of units that would leave stored messages behind.
+    /// Returns the copied topics that `successor` may take over. A placement group is left out if
+    /// one of its members on the old owner stores messages and was not copied.
     fn whole_units(&self, catalog: &Catalog, successor: NodeId) -> Vec<&CopiedTopic> {
         let mut valid: Vec<_> = self
             .topics

@@ -1,5 +1,5 @@
-//! The changes that a queue's workers cause: its companions, their subscription and retry
-//! policy.
+//! The catalog changes that a queue's workers cause: creating the queue's internal companion
+//! topics, and setting the workers' subscription and retry policy.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, Companion, ObjectKey, Topic, is_companion_topic};
@@ -27,9 +27,11 @@ pub enum UpdateQueue {
     KeepOutput { topic: TopicId },
     /// Creates the topic for the logs of dead tasks in a queue or partition, unless it exists.
     KeepDeadSteps { topic: TopicId },
-    /// Creates the topic for the retries of children in a queue or partition, unless it exists.
+    /// Creates the topic that archives the retries of child tasks in a queue or partition, unless
+    /// it exists.
     KeepRetries { topic: TopicId },
-    /// Marks all partitions of a queue as having sessions, before its first name or successor.
+    /// Marks all partitions of a queue as having sessions, before the queue gets its first named or
+    /// continued task.
     KeepNames { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
@@ -55,8 +57,8 @@ pub enum RetryDecision {
 }
 
 impl Catalog {
-    /// Checks that the queue `base` may have sessions. With two subscriptions, a name's task could
-    /// be finished in one and running in the other.
+    /// Checks that the queue `base` may have sessions (named or continued tasks). With two
+    /// subscriptions, a named task could be finished in one and running in the other.
     pub fn check_one_runner(&self, base: &TopicName) -> Result<(), Fault> {
         for topic in self.partitions(base).iter().filter_map(|name| self.topic(name)) {
             let mut names = topic.runners().map(|(name, _)| name);
@@ -125,7 +127,8 @@ impl Catalog {
 }
 
 impl UpdateQueue {
-    /// Returns the change that creates a companion of the queue or partition `topic`.
+    /// Returns the change that creates an internal companion topic for the queue or partition
+    /// `topic`.
     pub fn keep(kind: Companion, topic: TopicId) -> UpdateQueue {
         match kind {
             Companion::History => UpdateQueue::KeepHistory { topic },
@@ -148,7 +151,8 @@ impl UpdateQueue {
         let found = catalog
             .topic_by_id(id)
             .filter(|(name, queue)| !queue.is_stateless() && !is_companion_topic(name));
-        // Dead letters that are newer than the backup name offsets of the lost companions.
+        // A restored queue's new companion topics begin at its first unused offset, because dead
+        // letters that are newer than the backup refer to offsets in the lost companion topics.
         let restored = found.map(|(_, queue)| queue).filter(|queue| queue.restored_from.is_some());
         let first_unused = restored.map(|queue| queue.first_offset);
         let (name, owner) = found

@@ -6,9 +6,10 @@ use danube_core::ids::NodeId;
 
 /// How many more brokers each part of a cluster can lose.
 pub(super) struct FaultTolerance {
-    /// `None` without a quorum.
+    /// How many more voters the catalog can lose, or `None` if it has no quorum.
     catalog: Option<usize>,
-    /// The number for the weakest log. `None` if shared storage has all logs.
+    /// How many more replicas the least replicated log can lose. `None` if shared storage has all
+    /// logs.
     logs: Option<usize>,
     /// Whether a topic is, or by default would be, only on its owner's disk.
     has_local_topics: bool,
@@ -52,7 +53,7 @@ impl Catalog {
         let live_copies =
             |owner| self.recorded_replica_set(owner).members.into_iter().filter(is_alive).count();
         let owners = self.brokers().map(|(owner, _)| owner).filter(is_in_use);
-        // Further members are joining or leaving.
+        // Replicas beyond `COPIES` are joining or leaving, so they do not count.
         let fewest = owners.map(live_copies).min().unwrap_or(0).min(COPIES);
         fewest.saturating_sub(COPIES / 2 + 1)
     }

@@ -8,7 +8,7 @@ use super::node::{Node, NodeValue, SourceLocation};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Incomplete {
     pub(super) problem: Problem,
-    /// Whether a forced apply may prune all the same.
+    /// Whether a forced apply may prune although this file looks truncated.
     pub(super) may_be_forced: bool,
 }
 

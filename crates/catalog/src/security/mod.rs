@@ -35,7 +35,8 @@ pub const BINDINGS_MAX: usize = 10_000;
 pub const BINDING_ROLES_MAX: usize = 32;
 /// Maximum number of revoked token subjects.
 pub const REVOKED_MAX: usize = 10_000;
-/// The format level from which the tokens of leases and of stored consumers are recorded.
+/// The format level from which brokers record the access token behind each lease and stored
+/// consumer.
 pub const HOLDER_TOKENS_LEVEL: u32 = 20;
 
 /// An access right that the requester of a catalog change must hold.
@@ -247,8 +248,8 @@ impl Catalog {
         self.security.bindings.get(key)
     }
 
-    /// Returns whether a record of the token `recorded` also serves for the valid token `current`,
-    /// because the next revocation covers both or neither.
+    /// Returns whether the stored token identity `recorded` can stand in for the valid token
+    /// `current`, because the next revocation covers both or neither.
     pub fn stands_for(&self, recorded: &IssuedToken, current: &IssuedToken) -> bool {
         recorded.subject == current.subject
             && !self.is_revoked(&recorded.subject, recorded.issued_at)

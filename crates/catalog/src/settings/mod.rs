@@ -210,7 +210,8 @@ impl TopicSettings {
     /// Decides what `topic` retains, for its own log and for every copy of it.
     ///
     /// Some intents keep all messages until the topic has a subscription other than an exporter's.
-    /// One counts only if it `is_protected`: the log knows it, and keeps its unfinished messages.
+    /// A subscription counts only if it `is_protected`: the log knows it, and keeps its unfinished
+    /// messages.
     pub fn retention(
         &self,
         topic: &Topic,

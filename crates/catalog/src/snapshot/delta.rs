@@ -1,10 +1,10 @@
 //! Deltas: what has changed between two states of a large catalog, for a log in remote storage.
 //!
-//! The states of one log generation are numbered. A numbered snapshot, followed by the bytes of any
-//! deltas, is itself a snapshot that [`Catalog::decode`] reads.
+//! The catalog states that one log generation uploads are numbered. A numbered snapshot, followed
+//! by the bytes of any deltas, is itself a snapshot that [`Catalog::decode`] reads.
 //!
-//! Invariant: unless the numbers have a gap, the result is a state that the catalog really had.
-//! Deltas hold whole entries, so a gap affects only the entries that did not change again.
+//! Invariant: unless a delta is missing, decoding gives a state that the catalog really had. Deltas
+//! hold whole entries, so a missing one affects only the entries that did not change again.
 
 use super::{PACKED_TOPICS, Snapshot, compress, gap, unpack};
 use crate::applied::{DeclaredObjects, TrailEntry};
@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::mem::take;
 
-/// The format level from which remote logs may hold deltas and outlines.
+/// The format level from which remote logs may hold catalog deltas and outlines (summaries of ids
+/// and epochs) instead of full snapshots.
 pub(super) const DELTA_LEVEL: u32 = 21;
 /// Precedes each record. JSON cannot contain this byte.
 pub(super) const SEPARATOR: u8 = 0x1e;
@@ -29,7 +30,8 @@ pub(super) const SEPARATOR: u8 = 0x1e;
 #[serde(deny_unknown_fields)]
 struct Record {
     number: u64,
-    /// The compressed [`Delta`] that leads to this state. `None` numbers the snapshot itself.
+    /// The compressed [`Delta`] that leads to state `number`. `None` in the record that only gives
+    /// the number of the base snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     packed: Option<String>,
 }
@@ -83,7 +85,7 @@ impl<K: Ord + Clone, V: PartialEq + Clone> MapDelta<K, V> {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Delta {
-    /// The later state without the parts below, which can be large.
+    /// The new catalog state, without the potentially large parts, which have fields of their own.
     rest: Snapshot,
     topics: MapDelta<TopicName, Topic>,
     partitioned: MapDelta<TopicName, u32>,
@@ -92,9 +94,9 @@ struct Delta {
     owners: MapDelta<String, DeclaredObjects>,
     trail: MapDelta<u64, TrailEntry>,
     tails: BTreeMap<NodeId, MapDelta<TopicId, UnreplicatedSuffix>>,
-    /// `None` if unchanged.
+    /// The new security state, or `None` if it is unchanged.
     security: Option<Security>,
-    /// `None` if unchanged.
+    /// The new record of deleted queues, or `None` if it is unchanged.
     deleted_queues: Option<DeletedQueues>,
 }
 
@@ -201,7 +203,7 @@ pub(super) fn apply_records<'a>(
 }
 
 impl Catalog {
-    /// What a catalog may lack if its deltas have a gap, for the operator.
+    /// The warning that tells the operator what a catalog may lack if some of its deltas are lost.
     pub const GAP_WARNING: &str = "several catalog deltas in a row are lost. Topics, \
         subscriptions, schemas, limits and permissions that changed only in those may be missing \
         or outdated, and deleted ones may be back";
@@ -224,9 +226,9 @@ impl Catalog {
         None
     }
 
-    /// Applies the deltas after the gap in `stored` to this catalog, which may come from another
-    /// log and have the lost changes. Does nothing if this catalog is the later one. `is_newest`
-    /// decides that if the contents do not.
+    /// Applies the deltas that follow a lost one in `stored` to this catalog, which may come from
+    /// another broker's log and have the lost changes. Does nothing if this catalog is newer than
+    /// `stored`. If their contents do not show which is newer, `is_newest` says that `stored` is.
     ///
     /// # Errors
     /// As [`Catalog::decode`].
@@ -247,8 +249,8 @@ impl Catalog {
         self.level >= DELTA_LEVEL && self.topic_count() >= PACKED_TOPICS
     }
 
-    /// Like [`Catalog::encode_with_len`]. If every broker can read deltas, the snapshot records
-    /// that it is state `number`.
+    /// Encodes a snapshot as [`Catalog::encode_with_len`] does. If every broker can read deltas,
+    /// the snapshot records its state `number`, from which later deltas continue.
     pub fn encode_numbered(&self, number: u64) -> (Vec<u8>, usize) {
         let (mut bytes, len) = self.encode_with_len();
         if self.level >= DELTA_LEVEL {

@@ -1,6 +1,8 @@
-//! Makes a snapshot consistent again after deltas were applied to it across a gap.
+//! Makes a snapshot consistent again after deltas were applied to it although earlier ones were
+//! lost.
 //!
-//! Invariant: a topic is removed only if a later one proves that it had been deleted.
+//! Invariant: a topic is removed only if a newer, conflicting topic proves that it had been
+//! deleted.
 
 use super::Snapshot;
 use crate::Namespace;
@@ -23,7 +25,8 @@ pub(super) fn repair(snapshot: &mut Snapshot) {
     snapshot.partitioned = counts.into_iter().collect();
 }
 
-/// A topic cannot be both plain and partitioned, so the older of the two was deleted in the gap.
+/// Where a plain and a partitioned topic have the same name, removes the older. The two cannot
+/// coexist, so a lost delta must have deleted it.
 fn remove_replaced_topics(snapshot: &mut Snapshot) {
     let mut replaced = Vec::new();
     for (name, partition) in snapshot.topics.iter() {

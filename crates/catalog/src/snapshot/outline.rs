@@ -1,7 +1,9 @@
-//! Outlines: the part of the catalog that a log in replicas stores.
+//! Outlines: summaries of the catalog's ids and topic epochs, which a replicated log stores instead
+//! of a full snapshot.
 //!
-//! No cluster is restored from replicas. Their readers only check whether the cluster's catalog has
-//! gone back to before the log, by [`Catalog::is_ahead_of`] and by the epochs of topics.
+//! An outline is enough because no cluster is restored from replicas. A broker that reads a
+//! replicated log only checks whether the cluster's catalog was rolled back to a state older than
+//! the log, by [`Catalog::is_ahead_of`] and by the epochs of topics.
 
 use super::delta::DELTA_LEVEL;
 use super::{compress, unpack};

@@ -47,7 +47,7 @@ pub struct Manifest {
     pub owner: String,
     /// The declared objects, in creation order.
     pub objects: Vec<DeclaredObject>,
-    /// The files that look cut short. They can be applied, but restrict pruning.
+    /// The manifest files that look truncated. They can be applied, but restrict pruning.
     incomplete: Vec<Incomplete>,
 }
 
