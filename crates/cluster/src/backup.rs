@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the location may take to answer the first requests of a backup.
 const CHECK_TIMEOUT: Duration = LONG_RETRY_TIMEOUT.saturating_add(Duration::from_secs(45));
-/// How many backups a command begins, if brokers fail during them.
+/// Maximum number of attempts that one backup command makes if broker failures interrupt them.
 const RUNS_PER_COMMAND: u32 = 3;
 
 /// Runs the backups that this broker coordinates.
@@ -46,7 +46,7 @@ pub struct Backups {
     /// This broker's data directory and log directory.
     own_dirs: Vec<PathBuf>,
     stopping: CancellationToken,
-    /// Held from before this broker begins a backup until after it has ended it.
+    /// The lock that this broker holds from before it begins a backup until after it has ended it.
     turn: Arc<Mutex<()>>,
 }
 
@@ -66,7 +66,8 @@ fn open(storage: &Storage) -> Result<BackupStore, Fault> {
     location.and_then(|location| BackupStore::open(&location)).map_err(failed_at(storage))
 }
 
-/// Returns the conversion of an error at a location into a fault without that location's secrets.
+/// Returns a function that converts an error from the backup location into a fault, with the
+/// location's secrets redacted.
 fn failed_at<E: std::fmt::Display>(storage: &Storage) -> impl Fn(E) -> Fault {
     |error| Fault::precondition(text::message(&storage.redact(&error.to_string())))
 }
@@ -111,7 +112,8 @@ impl Backups {
         let location = store.location();
         let probed = location.open_with(Retries::Long).map_err(failed_at(storage))?;
         let mut report = probe_for_backups(&probed).await;
-        // A bucket with a retention period may refuse deletions. The expiry reports that.
+        // A bucket with a retention period may refuse deletions. That is reported later, when
+        // expired backups are deleted.
         report.0.retain(|finding| finding.check != ProbeCheck::Delete);
         let Some(fault) = report.fault() else { return Ok(()) };
         Err(failed_at(storage)(format!(
@@ -128,7 +130,7 @@ impl Backups {
         let begin = UpdateBackups::Begin { number, after, location, is_scheduled: false };
         if self.catalog.commit(begin).await.is_ok() {
             let why = text::message(&fault.message);
-            // Without a quorum, it is recorded later as abandoned.
+            // If this fails for lack of a quorum, the backup is recorded later as abandoned.
             let _ = self.catalog.commit(UpdateBackups::Fail { number, why }).await;
         }
     }
@@ -217,14 +219,15 @@ impl Backups {
                     new_schedule: None,
                 };
                 drop(view);
-                // The catalog and the broker's log have the outcome.
+                // The result can be ignored: the backup's outcome is in the catalog and in the
+                // broker's log output.
                 let _ = Arc::clone(&self).run_once(request, turn).await;
             }
         }
     }
 
     /// Records the running backup as failed if its coordinator no longer runs it. The caller must
-    /// hold this broker's turn.
+    /// hold this broker's backup lock, `turn`.
     async fn end_abandoned(&self) -> Result<(), Fault> {
         let view = self.catalog.view();
         let Some(running) = &view.backups().running else { return Ok(()) };

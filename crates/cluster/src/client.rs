@@ -45,14 +45,16 @@ const SLOWEST_LINK_BYTES_PER_S: usize = 16 << 10;
 /// Maximum size of a response from another broker, in bytes.
 const RESPONSE_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
 
-/// Calls the other brokers of the cluster. Calls wait for the end of a [`SnapshotPause`].
+/// Calls the other brokers of the cluster. Calls wait while a backup takes its snapshots (see
+/// [`SnapshotPause`]).
 pub struct Peers {
     catalog: CatalogClient,
     /// `None` on a standalone broker, where every call fails.
     links: Option<Arc<PeerConnections>>,
-    /// For calls that carry messages, which would delay the others on a slow link.
+    /// Separate connections for calls that carry messages, which would delay other calls on a slow
+    /// link.
     bulk_links: Option<PeerConnections>,
-    /// For the streams that are relayed for clients.
+    /// Per-caller connections for the streams that this broker relays for clients.
     lanes: Option<Arc<Lanes>>,
     /// Open tunnels, by the URL of the other broker.
     tunnels: Mutex<HashMap<String, Arc<Tunnel>>>,
@@ -60,7 +62,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// The connections for a caller's relayed streams count against its share of `slots`.
+    /// Creates the client. The connections for a caller's relayed streams count against that
+    /// caller's share of the connection limit, `slots`.
     pub fn new(
         catalog: CatalogClient,
         links: Option<Arc<PeerConnections>>,
@@ -94,7 +97,8 @@ impl Peers {
         self.call_with_messages(to, 0, rpc).await
     }
 
-    /// Like [`call`](Self::call), for a request with `bytes` of messages.
+    /// Makes a [`call`](Self::call) that carries `bytes` of messages, on a separate connection and
+    /// with a timeout that grows with the size.
     pub(crate) async fn call_with_messages<T, F>(
         &self,
         to: NodeId,
@@ -108,8 +112,8 @@ impl Peers {
         self.send(to, bytes, rpc).await
     }
 
-    /// Like [`call`](Self::call), but also during a backup's pause. Only for the methods that
-    /// are answered then.
+    /// Makes a [`call`](Self::call) even while a backup has paused calls between brokers. Only for
+    /// the methods that are answered during that pause.
     pub(crate) async fn call_unpaused<T, F>(
         &self,
         to: NodeId,
@@ -175,8 +179,8 @@ impl Peers {
         self.forward_unpaused(url, path, request, budget).await
     }
 
-    /// Like [`forward`](Self::forward), but also during a backup's pause. Only for queries and the
-    /// calls of clients.
+    /// Forwards a call as [`forward`](Self::forward) does, even while a backup has paused calls
+    /// between brokers. Only for queries and the calls of clients.
     pub(crate) async fn forward_unpaused(
         &self,
         url: &str,
@@ -197,7 +201,8 @@ impl Peers {
         client.forward(path, request).await
     }
 
-    /// Returns the lane for a stream of `holder`, or `None` on a standalone broker.
+    /// Returns a handle to the connections on which the streams of the caller `holder` are relayed,
+    /// or `None` on a standalone broker.
     pub(crate) fn lane(&self, holder: &Holder) -> Option<LaneUse> {
         self.lanes.as_ref().map(|lanes| lanes.enter(holder))
     }
@@ -230,7 +235,8 @@ impl RemoteTopics for Peers {
         let bytes = copies.records.iter().map(Bytes::len).sum();
         let published = self.call_with_messages(owner, bytes, |mut peer| async move {
             match peer.publish(copies).await {
-                // Repeating would not help, for example if another task has the copy's name.
+                // Pass this refusal on as final. A retry would not help, for example if another
+                // task already has the name of the copied task.
                 Err(status) if status.code() == tonic::Code::FailedPrecondition => {
                     Ok(Response::new(Err(danube_wire::status::from_status(&status))))
                 }
@@ -274,7 +280,7 @@ pub(crate) fn owner_unreachable(why: &str) -> Status {
     owner_unreachable_after(&Fault::retry(why))
 }
 
-/// Like [`owner_unreachable`], and keeps the reason code of `why`.
+/// Returns the same status as [`owner_unreachable`], with the reason code of `why`.
 fn owner_unreachable_after(why: &Fault) -> Status {
     let message = format!("the broker that serves the topic is unreachable: {why}");
     let mut status = danube_wire::status::to_status(&Fault::retry(message).because(why.reason));

@@ -39,7 +39,7 @@ const SHUTDOWN_REASON: &str = "sigterm_drain";
 /// Seconds for which the local log must fail or stall before the broker gives up its topics.
 const DISK_FAILURE_SECS: u32 = 10;
 
-/// Selects the topics to move. A companion is selected by the name of its queue.
+/// Selects the topics to move. An internal companion topic is selected by the name of its queue.
 pub type Selection = Arc<dyn Fn(&TopicName) -> bool + Send + Sync>;
 
 /// The result of [`run`].
@@ -115,7 +115,8 @@ pub async fn move_topics(
     if !wait_limit.is_zero()
         && timeout(wait_limit, drive(catalog, PacedMoves::new(moves, pace))).await.is_err()
     {
-        // This broker may have been frozen while its topics failed over.
+        // Catch up with the catalog before reporting: this broker may have been frozen while its
+        // topics failed over.
         let _ = timeout(CATCH_UP_TIMEOUT, catalog.current_view()).await;
     }
     let view = catalog.view();
@@ -142,7 +143,8 @@ pub(crate) async fn request(catalog: &CatalogClient, moves: &[AssignTopic]) {
 
 /// Proposes each of `changes` once.
 pub(crate) async fn commit_all(catalog: &CatalogClient, changes: Vec<Change>) {
-    // Concurrent proposals share a Raft entry, which would undo the bound on a batch.
+    // Propose batched moves one at a time. Concurrent proposals share a Raft entry, which would
+    // defeat the limit on a batch's size.
     let concurrency = if catalog.view().moves_groups() { 1 } else { CONCURRENT_CHANGES };
     let commit = |change: Change| async move {
         if let Err(fault) = catalog.commit(change).await {
@@ -198,8 +200,8 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
 /// Drains this broker whenever its log keeps rejecting writes. Never returns.
 ///
 /// An operator must reactivate the broker. Otherwise the space freed by draining would make topics
-/// move back and forth. At the watermark of a replicated log, the topics stay unless the other
-/// brokers have ample room for them.
+/// move back and forth. When a replicated log reaches its disk usage watermark, the topics stay
+/// unless the other brokers have ample free space for them.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Arc<RemoteStorage>) {
     let space = storage.space();
     let mut failing_secs = 0;

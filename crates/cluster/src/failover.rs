@@ -53,8 +53,8 @@ pub struct Failovers {
     pub stopping: CancellationToken,
 }
 
-/// How long a successor waits for the leader's next step in assigning a dead broker's topics. Those
-/// that are assigned after the fence need another restore.
+/// How long a successor waits for the leader to assign more of a dead broker's topics. Topics that
+/// are assigned after the successor has fenced that broker's log need another restore.
 const PLANNING_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_LOG: &str = "remote storage has no log of the failed broker";
@@ -212,7 +212,7 @@ impl RestoredLog {
         group.iter().map(prepare).collect()
     }
 
-    /// Returns the copy of a topic into the local log `to`.
+    /// Prepares to copy a topic from the dead broker's restored log into the local log `to`.
     fn begin_copy(
         &self,
         failovers: &Failovers,

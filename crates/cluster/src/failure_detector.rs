@@ -47,7 +47,8 @@ async fn check(
                 Event::Liveness(&members)
             }
             Effect::DeclareDead(broker) => {
-                // A large failover takes many rounds.
+                // Warn only once for each broker, because a large failover declares it dead many
+                // times.
                 if reported.replace(broker) != Some(broker) {
                     tracing::warn!(
                         %broker,
@@ -79,7 +80,8 @@ async fn liveness(
     catalog: &CatalogClient,
     removed_since: &mut BTreeMap<NodeId, Instant>,
 ) -> Result<Vec<Liveness>, Fault> {
-    // Read first, so that every broker in it has been a member.
+    // Read the catalog before the Raft membership, so that every broker in this view has been a
+    // Raft member.
     let view = catalog.view();
     let Some(members) = catalog.meta().members_if_leader().await? else { return Ok(Vec::new()) };
     let mut all: Vec<_> = members

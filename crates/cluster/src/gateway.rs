@@ -38,7 +38,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
-/// A call that waits for an owner counts once more for each this many bytes of its size.
+/// A call that waits for its topic's owner takes one permit of the limit on waiting calls, and one
+/// more for every this many bytes of its size.
 const HELD_BYTES_PER_PERMIT: usize = 64 << 10;
 /// Delay before retrying a broker that did not respond or did not yet know that it owns the topic.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

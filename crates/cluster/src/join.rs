@@ -124,8 +124,8 @@ pub async fn register(
     drain::resume(meta).await
 }
 
-/// Keeps a second record of this broker's identity in `catalog_dir` while another broker has the
-/// catalog too. Never returns.
+/// Keeps a second record of this broker's identity in `catalog_dir` for as long as the cluster has
+/// other brokers. Never returns.
 pub async fn keep_member_file(catalog: CatalogClient, catalog_dir: PathBuf) {
     let has_peers = |view: &Catalog| view.brokers().nth(1).is_some();
     loop {

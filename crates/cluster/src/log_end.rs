@@ -54,8 +54,8 @@ impl LogEndRecorder {
         }
     }
 
-    /// Records the end after an import, before this broker becomes the owner of its topics. An
-    /// older copy of the log lacks those topics whole, and not only their latest messages.
+    /// Records the log's end after topics were imported, before this broker becomes their owner. An
+    /// older copy of the log would lack those topics entirely, and not only their latest messages.
     /// `is_uploaded` says whether the caller has waited for the import's upload.
     pub(crate) async fn record_import(&self, is_uploaded: bool) -> Result<(), Fault> {
         if !self.catalog.in_cluster() {
@@ -68,7 +68,8 @@ impl LogEndRecorder {
         }
         let end = self.store.durable_end();
         match self.record(end).await {
-            // The leader may just have changed, and an error costs the whole copy.
+            // Retry once: the leader may just have changed, and an error here would waste the whole
+            // import.
             Err(fault) if fault.kind == FaultKind::Retry => self.record(end).await,
             result => result,
         }

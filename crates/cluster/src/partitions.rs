@@ -36,7 +36,7 @@ const CONCURRENT_PARTITIONS_MAX: usize = 16;
 
 /// One result for each partition of a topic, in partition order.
 type PerPartition<T> = Result<Vec<(TopicName, T)>, Fault>;
-/// The same results, one at a time.
+/// A stream of one result for each partition of a topic.
 type PartitionStream<'a, T> = BoxStream<'a, Result<(TopicName, T), Fault>>;
 
 pub use children::ChildCalls;
@@ -52,7 +52,7 @@ pub struct Partitions {
     pub push_policy: Arc<PushPolicy>,
     pub searches: DescendantSearches,
     pub children: OnceLock<Weak<dyn ChildCalls>>,
-    /// Counts the results that a call collects from the partitions' owners.
+    /// The memory budget for the results that a call collects from the partitions' owners.
     pub peer_budget: PeerBudget,
 }
 
@@ -116,7 +116,8 @@ impl Partitions {
         self.call(partition, Operation::Purge(to.0)).await
     }
 
-    /// Calls [`Topics::plan_retry`] at the owner of one partition.
+    /// Asks the owner of one partition what the retry of a task would do there. See
+    /// [`Topics::plan_retry`].
     pub async fn plan_retry(
         &self,
         partition: &TopicName,
@@ -142,7 +143,7 @@ impl Partitions {
         let mut results = self.stream_each::<T>(topic, operation, CONCURRENT_PARTITIONS_MAX)?;
         let mut collected = Vec::new();
         while let Some((partition, result)) = results.try_next().await? {
-            // A decoded message takes about twice as much.
+            // A decoded result takes about twice its encoded size.
             memory.try_grow(2 * result.encoded_len() as u64)?;
             collected.push((partition, result));
         }

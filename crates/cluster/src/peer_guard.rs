@@ -1,5 +1,5 @@
-//! Admits only brokers to the peer service, within their budget, and records other callers in the
-//! audit log.
+//! Admits only brokers to the peer service, within the budget for peer requests, and records other
+//! callers in the audit log.
 
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};

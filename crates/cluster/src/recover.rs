@@ -3,11 +3,12 @@
 //!
 //! They are appended after newer messages, with new offsets and the attribute `x-recovered-from`.
 //!
-//! `danube_protocol::suffix` decides which suffixes are set aside instead.
+//! `danube_protocol::suffix` decides which unreplicated messages are set aside, that is, saved to a
+//! file instead of being republished.
 //!
-//! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside.
-//! For a `wal_shipped` topic, that owner must also have uploaded it. A crash during recovery can
-//! publish duplicates.
+//! Invariant: a topic's unreplicated messages stay on disk until its new owner has all of them, or
+//! they are set aside in a file. For a `wal_shipped` topic, that owner must also have uploaded
+//! them. A crash during recovery can publish duplicates.
 
 mod sessions;
 mod unconfirmed;
@@ -102,13 +103,15 @@ impl SuffixRecovery {
 
     /// Recovers the topics in batches. A topic that fails does not hold up the others.
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-        // The record does not advance while a suffix depends on it.
+        // One read is enough: the recorded end of confirmed uploads does not advance while the
+        // recovery of a topic depends on it.
         let confirmed_end = self.confirmed_end().await?;
         let lost_logs = self.lost_logs(progress, confirmed_end);
         let mut topics: Vec<_> = progress.iter_mut().collect();
         let mut result = Ok(());
         for (log_end, affected) in lost_logs {
-            // On a full disk the report fails, and recovering the other topics frees space.
+            // Continue after an error: on a full disk the report of lost writes cannot be stored,
+            // and recovering the other topics frees space.
             if let Err(fault) = self.report_lost_writes(log_end).await {
                 topics.retain(|(id, _)| !affected.contains(*id));
                 result = Err(fault);
@@ -204,7 +207,8 @@ impl SuffixRecovery {
         lost: LostOffsets,
     ) -> Result<(), Fault> {
         let first = lost.first.max(*left.next);
-        // If the segment was offloaded, this broker lacks it too.
+        // If the lost segment was offloaded to remote storage, this broker has no local copy
+        // either.
         if first < lost.end
             && self.storage.is_remote_log_damaged()
             && let Err(fault) = scan::read(&left.log, first, BATCH_LIMIT).await
@@ -240,7 +244,8 @@ impl SuffixRecovery {
                 |records| Copies { topic, records, waits_for_upload: true, ..Copies::default() };
             let mut records = Vec::new();
             for stored @ (offset, record) in &batch.records {
-                // A task that was replaced or continued here has finished.
+                // Skip a task that a later one in this log has replaced or continued, because it
+                // has finished.
                 if latest_of(&left.log, *offset, record).is_some_and(|latest| latest > *offset) {
                     continue;
                 }
@@ -277,7 +282,8 @@ struct LeftMessages<'a> {
     log: TopicLog,
     /// The messages before this offset have been dealt with.
     next: &'a mut Offset,
-    /// Whether an edge may have deleted its own copies. Otherwise it sends them again, in order.
+    /// Whether to recover messages that an edge broker forwarded, because it may have deleted its
+    /// own copies. Otherwise the edge sends them again, in order.
     keeps_forwarded: bool,
 }
 
@@ -288,8 +294,8 @@ struct Batch {
 }
 
 impl LeftMessages<'_> {
-    /// Reads the next messages within `offsets` that the successor does not get in another way.
-    /// Returns `None` at the end.
+    /// Reads the next messages within `offsets`, except those that the new owner gets anyway:
+    /// scheduled tasks, and messages that an edge sends again. Returns `None` at the end.
     async fn read(&self, offsets: Range<Offset>) -> Result<Option<Batch>, Fault> {
         let first = offsets.start.max(*self.next);
         if first >= offsets.end.min(self.log.bounds().next) {
@@ -312,7 +318,8 @@ impl LeftMessages<'_> {
     }
 
     fn is_missing(&self, record: &Record) -> bool {
-        // The successor has no record of a schedule's run either, and has already repeated it.
+        // Skip scheduled tasks: the new owner also lacks the record that the schedule fired, so it
+        // has already fired it again.
         let is_scheduled = record.attribute(SCHEDULE).is_some()
             && record.attribute(header::ORIGINAL_TOPIC).is_none();
         let is_forwarded = is_edge_producer(self.name, record.producer_name())

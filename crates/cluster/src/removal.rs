@@ -1,5 +1,5 @@
-//! Guards the removal of a broker: refuses one that would stop a log, and stops a broker that was
-//! removed while it was away.
+//! Guards the removal of a broker: refuses a removal that would cost a replicated log its majority,
+//! and stops a broker from serving if it was removed while unreachable.
 //!
 //! No leader sends a removed broker the catalog any more, so it would go on accepting publishes to
 //! topics that have other owners by now.
@@ -29,7 +29,8 @@ pub fn check(view: &Catalog, broker: NodeId) -> Result<(), Fault> {
     )))
 }
 
-/// Asks the other members about this broker whenever it has no lease. Never returns.
+/// Whenever this broker has no lease from the leader, asks the other brokers whether it is still a
+/// member, and stops serving topics if it is not. Never returns.
 pub async fn watch(
     catalog: CatalogClient,
     lease: Arc<Lease>,

@@ -1,11 +1,13 @@
-//! Moves this broker's companions and dead-letter topics to the brokers of their queues. Below
-//! format level 21 they change owner separately, so an interrupted move can have left them behind.
+//! Moves this broker's internal companion topics and dead-letter topics to the brokers of their
+//! queues. Below format level 21 they change owner separately, so an interrupted move can have left
+//! them behind.
 
 use crate::background::RETRY_DELAY;
 use crate::drain;
 use danube_broker_node::CatalogClient;
 
-/// Never returns.
+/// Requests a move whenever this broker has topics that are separated from their queue. Never
+/// returns.
 pub async fn run(catalog: CatalogClient) {
     let node = catalog.node();
     loop {
@@ -13,7 +15,7 @@ pub async fn run(catalog: CatalogClient) {
         let moves = catalog.view().plan_reunion(node);
         tracing::info!(queues = moves.len(), "moving topics to the brokers of their queues");
         drain::request(&catalog, &moves).await;
-        // The moves may be refused or cancelled at once.
+        // Avoid a busy loop if the moves are refused or cancelled at once.
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -1,13 +1,13 @@
 //! Keeps data from crossing between brokers while they take the snapshots of a backup.
 //!
 //! The snapshots are taken at slightly different times, so one could have an effect whose cause
-//! another lacks: a confirmed spawn without its child, or a child without its spawn. From its own
-//! snapshot until all are taken, a broker therefore sends no request and no response to another
-//! broker. It also completes no topic move, so that moves cannot defeat every attempt.
+//! another lacks, such as a parent's confirmed spawn without the child task, or the reverse. From
+//! its own snapshot until all are taken, a broker therefore sends no request and no response to
+//! another broker. It also completes no topic move, so that moves cannot defeat every attempt.
 //!
 //! The transport applies the pause, so it covers every call that is not explicitly exempt.
 //!
-//! Invariant: a pause never waits for the backup's location, and ends by itself.
+//! Invariant: a pause never waits for the storage that receives the backup, and ends by itself.
 
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
@@ -16,12 +16,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// The longest pause.
+/// The longest time for which a backup pauses calls between brokers.
 pub(crate) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
-/// How long moves stay paused after a failed attempt, for the next one.
+/// How long topic moves stay paused after a failed attempt to take snapshots, so that they do not
+/// disturb the next attempt.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);
-/// The peer RPCs that are answered during a pause: the one that ends it, and reports on the broker
-/// whose absence would count as a failure.
+/// The peer RPCs that are answered during a pause: the one that ends the pause, and status
+/// requests, for which a missing response would count as a broker failure.
 const UNPAUSED_METHODS: [&str; 4] = ["BackUp", "Ping", "Load", "CheckStorage"];
 
 /// Identifies one attempt to take the snapshots of a backup. Later attempts compare greater.
@@ -31,7 +32,7 @@ pub(crate) struct AttemptId {
     pub attempt: u32,
 }
 
-/// The pause of one broker.
+/// Pauses one broker's peer calls and topic moves while a backup takes its snapshots.
 #[derive(Default)]
 pub struct SnapshotPause(watch::Sender<PauseState>);
 

@@ -112,7 +112,8 @@ impl Transfers {
         }
     }
 
-    /// Returns the state of this broker's webhooks, whose requests a move lets finish.
+    /// Returns the state of this broker's webhooks. A topic move lets their requests in flight
+    /// finish.
     pub fn webhooks(&self) -> Arc<PushActivity> {
         Arc::clone(&self.webhooks)
     }

@@ -22,13 +22,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a backup waits for failovers and moves that keep its snapshots from fitting.
+/// How long a backup retries while failovers and topic moves make the brokers' log snapshots
+/// inconsistent with the catalog.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between two attempts to take snapshots. Topic moves stay paused meanwhile.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(300);
-/// How long a broker may take to discard a snapshot. It also does so by itself.
+/// How long the coordinator waits for a broker to discard a log snapshot. A broker also discards it
+/// without being asked.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the outcome is proposed while the catalog has no leader.
+/// How many times the backup's outcome is proposed while the catalog has no leader.
 const RECORD_ATTEMPTS: u32 = 3;
 
 const IN_DATA_DIRECTORY: &str = "the location is inside the broker's data directory, and would be \
@@ -73,14 +75,14 @@ pub(super) struct Coordinator<'a> {
 struct Destination {
     store: BackupStore,
     owner_id: String,
-    /// The number of its newest backup, or 0.
+    /// The number of the newest backup in the location, or 0.
     newest: u64,
     keep: u32,
     previous_writer: BackupWriter,
     warnings: Vec<String>,
 }
 
-/// Snapshots that the brokers hold, and the catalog that fits them.
+/// The log snapshots that the brokers hold, and the catalog state that is consistent with them.
 struct Snapshots {
     attempt: u32,
     brokers: BTreeSet<NodeId>,
@@ -100,7 +102,8 @@ impl Coordinator<'_> {
         let storage = &self.request.target.storage;
         let location = log_location(storage, NodeId::STANDALONE);
         let location = location.map_err(failed_at(storage)).map_err(Failure::Final)?.to_string();
-        // The location is read first, because a catalog that was put back repeats numbers.
+        // Read the newest backup number from the location first, because a catalog that was rolled
+        // back would repeat numbers.
         let destination = self.open_destination().await;
         let newest = destination.as_ref().map_or(0, |destination| destination.newest);
         let (number, begun_at) = self.begin(&location, newest).await?;
@@ -113,14 +116,16 @@ impl Coordinator<'_> {
         let Stored { store, size, garbage, mut warnings } = match stored {
             Ok(stored) => stored,
             Err(failure) => {
-                // A cancellation also interrupts the uploads, which must not begin another attempt.
+                // Check whether the backup was cancelled. That interrupts the uploads as a broker
+                // failure does, but must not lead to another attempt.
                 self.catalog.catch_up().await;
                 let is_cancelled = self.catalog.view().backups().has_ended(number);
                 let failure = if is_cancelled { cancelled() } else { failure };
                 if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
                     tracing::warn!(number, location, %fault, "the backup failed");
                     let why = text::message(&fault.message);
-                    // Without a quorum, it is recorded later as abandoned.
+                    // If this fails for lack of a quorum, the backup is recorded later as
+                    // abandoned.
                     let _ = self.record(UpdateBackups::Fail { number, why }).await;
                 }
                 return Err(failure);
@@ -136,7 +141,8 @@ impl Coordinator<'_> {
         }
         let BackupSize { bytes, uploaded_bytes } = size;
         tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
-        // The catalog has confirmed that no other backup began while the garbage was listed.
+        // Deleting is safe: the catalog has confirmed that no other backup began while the unneeded
+        // objects were listed.
         if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
             warnings.push(not_expired(&fault));
         }
@@ -162,8 +168,9 @@ impl Coordinator<'_> {
         let kept_before = previous.as_ref().map(|manifest| manifest.keep.max(1));
         let keep = target.keep.or(kept_before).unwrap_or(BACKUPS_KEPT_BY_DEFAULT);
         let mut previous_writer = previous.map(|manifest| manifest.writer).unwrap_or_default();
-        // A copy of a whole disk shows only by a backup that this catalog has not begun. That
-        // evidence ends when this attempt begins, so it is stored for the next one.
+        // The only sign that a clone of this deployment's disks writes here too is a backup that
+        // this catalog has not begun. Beginning this attempt erases that sign, so it is stored in
+        // the location for the next attempt.
         if newest > current_catalog(self.catalog).await?.backups().last_number {
             check_location(&target.storage, store.dispute(newest)).await?;
         }
@@ -180,7 +187,7 @@ impl Coordinator<'_> {
         }
         if !warnings.is_empty() && self.catalog.view().accepts_level(BACKUP_WARNINGS_LEVEL) {
             let change = UpdateBackups::Warn { number: *number, warnings: warnings.clone() };
-            // The next backup finds them again.
+            // An error can be ignored, because the next backup finds the same warnings.
             let _ = self.record(change).await;
         }
     }
@@ -196,7 +203,8 @@ impl Coordinator<'_> {
             return Err(Failure::NotBegun);
         }
         let after = view.backups().last_number;
-        // The backup that refuses this one may end before the second look.
+        // Check now as well: a running backup that causes this one to be refused may end before the
+        // catalog is read again.
         let was_running = view.backups().running.is_some();
         let number = after.max(newest).saturating_add(1);
         let location = location.to_owned();
@@ -254,7 +262,8 @@ impl Coordinator<'_> {
             writer,
             catalog_snapshot: encoded.map_err(Failure::Final)?.into(),
         };
-        // A broker that was paused may have lost its turn, and a later backup deleted its uploads.
+        // If this process was suspended, its backup may have been ended, and a later backup may
+        // have deleted its uploads.
         let view = current_catalog(self.catalog).await.map_err(Failure::Interrupted)?;
         if !view.backups().is_running(number) {
             return Err(cancelled());
@@ -264,7 +273,8 @@ impl Coordinator<'_> {
             warnings.push(EXPIRY_SUSPENDED.to_owned());
             return Ok(Stored { store, size, garbage: BackupGarbage::default(), warnings });
         }
-        // A broker that is absent may return with files of earlier backups.
+        // A cluster member that took no part in this backup may return with files of earlier
+        // backups.
         let is_absent = |broker| view.broker(broker).is_some() && !brokers.contains(&broker);
         let garbage = store.find_garbage(keep, is_absent).await.map_err(failed_at(storage));
         let garbage = garbage.unwrap_or_else(|fault| {
@@ -274,7 +284,7 @@ impl Coordinator<'_> {
         Ok(Stored { store, size, garbage, warnings })
     }
 
-    /// Has the brokers take snapshots until they fit the catalog.
+    /// Has the brokers take log snapshots, and retries until those are consistent with the catalog.
     async fn take_snapshots(&self, number: u64) -> Result<Snapshots, Failure> {
         let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
         let mut attempt = 0;

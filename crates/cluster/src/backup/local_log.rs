@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a request waits for the upload before it reports that it goes on.
+/// How long the coordinator's request waits for the upload before the response says that it is
+/// still running.
 const UPLOAD_WAIT: Duration = Duration::from_secs(5);
 /// How often the space that a snapshot holds is compared with the free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ struct Job {
 struct Snapshot {
     log: LogSnapshot,
     journal: JournalSnapshot,
-    /// The path and size of each file on the local disk that the two keep open.
+    /// The path and size of each local file that the snapshots `log` and `journal` keep open.
     local_files: Vec<(PathBuf, u64)>,
 }
 
@@ -213,8 +214,8 @@ impl LocalLogBackup {
             .map_err(failed_at(&storage))
     }
 
-    /// Returns once the deleted ones of `files` hold more space than the disk has left, or any
-    /// space while publishes are refused for lack of it.
+    /// Waits until those of the snapshot's `files` that are deleted but still open occupy more
+    /// space than the disk has free, or any space while publishes are refused for lack of it.
     async fn until_space_is_needed(&self, files: Vec<(PathBuf, u64)>) -> Fault {
         let files = Arc::new(files);
         loop {

@@ -3,8 +3,8 @@
 //! The broker that gets the command reserves new topic ids, imports the backup's logs under them,
 //! and uploads its log. One catalog change then makes them topics, which this broker owns.
 //!
-//! Invariant: until that change, no existing topic is altered. The imported logs are deleted only
-//! once the catalog shows that it can no longer be applied.
+//! Invariant: no existing topic is altered before the restore's final catalog change. The imported
+//! logs are deleted only once the catalog shows that this change can no longer be applied.
 
 mod copy;
 mod dead_letters;
@@ -49,10 +49,10 @@ pub struct TopicRestorer {
     pub transfers: Arc<Transfers>,
     pub partitions: Arc<Partitions>,
     pub peers: Arc<Peers>,
-    /// Receives the journal of one of the backup's logs at a time.
+    /// The scratch directory for the journal of one of the backup's logs at a time.
     pub scratch_dir: PathBuf,
     pub stopping: CancellationToken,
-    /// Held until a restore's outcome is known and its files are removed.
+    /// The lock that a restore holds until its outcome is known and its scratch files are removed.
     pub turn: Arc<Mutex<()>>,
 }
 
@@ -119,7 +119,8 @@ impl TopicRestorer {
         let restorer = Arc::clone(self);
         let mut restore = Restore { restorer, request, backups, manifest, plan, cancelled };
         restore.check_existing().await?;
-        // The task outlives a cancelled command, because it must free the names again.
+        // The spawned task outlives a cancelled command, because it must unblock the topic names
+        // that the restore has reserved.
         let task = tokio::spawn(async move {
             let _turn = turn;
             restore.run().await
@@ -159,7 +160,8 @@ impl TopicRestorer {
 }
 
 impl Restore {
-    /// Decides what becomes of the topics that have the names now, without disturbing them.
+    /// Decides whether existing topics under the restored names are replaced, are kept or make the
+    /// restore fail, without stopping them.
     async fn check_existing(&mut self) -> Result<(), Fault> {
         if self.request.replaces {
             return self.restorer.partitions.drain_spawns(&self.request.target, None).await;
@@ -182,7 +184,8 @@ impl Restore {
         let view = self.restorer.catalog.view();
         let mut is_used = false;
         for partition in view.partitions(name) {
-            // Replacing a topic is one way to give up its lost broker.
+            // Do not call an owner that is down: replacing a topic is one way to give up its lost
+            // broker.
             is_used |= (self.request.replaces && owner_down(&view, &partition).is_some())
                 || self.restorer.partitions.prepare_replacement(&partition).await?;
         }
@@ -220,7 +223,8 @@ impl Restore {
         let backup = self.manifest.number;
         tracing::info!(topic = %self.request.target, backup, "restored a topic from a backup");
         notes.extend(self.notes(&before, &after));
-        // Publishing them would undo the steps of tasks that continue from the backup.
+        // The clean-up tasks that the replaced tasks had deferred are dropped. Publishing them
+        // would undo the steps of tasks that continue from the backup.
         if deferring > 0 {
             let note = format!(
                 "replaced tasks with deferred tasks: {deferring}. What they have deferred after \
@@ -257,7 +261,8 @@ impl Restore {
         }
     }
 
-    /// Applies both changes to a copy of the catalog, so that a refusal comes before any work.
+    /// Applies the restore's `Begin` and `Finish` changes to a copy of the catalog, so that a
+    /// refusal comes before any work.
     fn rehearse(&self, mut view: Catalog, begin: RestoreTopics, number: u64) -> Result<(), Fault> {
         view.apply(&self.restorer.command(begin))?;
         let logs = self.plan.logs(&view, Clock::wall())?;
@@ -272,7 +277,8 @@ impl Restore {
         view.apply(&finish).map(drop)
     }
 
-    /// Stops the topics that will be replaced, and makes the copies as durable as they promise.
+    /// Stops the topics that will be replaced, copies the logs from the backup, and makes the
+    /// copies as durable as their topics' persistence requires.
     async fn prepare(&self, logs: &mut [PlannedLog]) -> Result<(), Fault> {
         let TopicRestorer { catalog, store, storage, .. } = &*self.restorer;
         for name in self.plan.names() {

@@ -1,4 +1,4 @@
-//! Opens one connection to another broker, on a given path.
+//! Opens one connection to another broker, directly or through a given chain of relaying brokers.
 
 use super::relay;
 use danube_keys::{Certificate, TlsServer};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::Endpoint;
 
-/// One way to reach an address.
+/// A network path to a broker's address: direct, or through relaying brokers.
 #[derive(Debug, Default)]
 pub(super) struct Path {
     /// The Raft addresses of the brokers that relay the connections, nearest first.
@@ -80,7 +80,8 @@ struct Target {
 }
 
 impl Target {
-    /// Boxed, because a relay is connected to in the same way, through the relays before it.
+    /// Opens the channel. The future is boxed because it is recursive: each relay is connected to
+    /// through the relays before it.
     fn connect(self) -> BoxFuture<'static, Result<Channel, PeerConnectError>> {
         Box::pin(async move {
             let target = Arc::new(self);

@@ -16,11 +16,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The number of lanes beyond which none gets a connection around a cut link. The brokers that
-/// relay such connections have a limit on them, within which Raft must find room.
+/// If more callers than this have connections of their own, streams that must go around a broken
+/// link use the shared connection. The brokers that relay such connections limit their number, and
+/// Raft needs some of them.
 const DETOURED_LANES_MAX: usize = 64;
-/// How often a lane is closed if it has no stream. Closing it at once would let a caller with short
-/// streams use up this broker's local ports.
+/// How often a caller's own connections are checked, and closed if they carry no stream. Closing
+/// them at once would let a caller with short streams use up this broker's local ports.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 type Connect = BoxFuture<'static, Result<Channel, String>>;
@@ -28,14 +29,15 @@ type Connect = BoxFuture<'static, Result<Channel, String>>;
 pub(super) struct Lanes {
     slots: Arc<ConnectionSlots>,
     callers: Mutex<HashMap<Holder, Arc<Lane>>>,
-    /// For the callers that can have no further connection.
+    /// The connections that are shared by all callers that may not open one of their own.
     shared: Links,
 }
 
 struct Lane {
     holder: Holder,
     links: Links,
-    /// What the holder pays for the connections, by URL.
+    /// The permits that count these connections against the caller's connection limit, by broker
+    /// URL.
     slots: Mutex<HashMap<String, OutgoingSlot>>,
 }
 
@@ -46,7 +48,8 @@ struct Links {
     attempts: Mutex<HashMap<String, WeakShared<Connect>>>,
 }
 
-/// One stream's use of its caller's lane. It must be kept until the stream has ended.
+/// One stream's handle to its caller's own connections (its lane). It must be kept until the stream
+/// has ended.
 pub(crate) struct LaneUse {
     lanes: Arc<Lanes>,
     lane: Arc<Lane>,
@@ -67,7 +70,8 @@ impl Lanes {
         LaneUse { lanes: Arc::clone(self), lane: Arc::clone(lane) }
     }
 
-    /// Closes the lane of `holder` unless it has a stream. Returns whether the lane is gone.
+    /// Closes the connections of the caller `holder` unless a stream uses them. Returns whether
+    /// they are gone.
     fn close_if_idle(&self, holder: &Holder) -> bool {
         let mut callers = self.callers.lock();
         let is_idle = callers.get(holder).is_none_or(|lane| Arc::strong_count(lane) == 1);
@@ -88,7 +92,7 @@ async fn close_when_idle(lanes: Weak<Lanes>, holder: Holder) {
 }
 
 impl Links {
-    /// Creates links with the settings and routes of `template`.
+    /// Creates an empty connection pool with the settings and routes of `template`.
     fn new(template: &PeerConnections) -> Links {
         Links { pool: Arc::new(template.separate_pool()), attempts: Mutex::default() }
     }
@@ -119,7 +123,8 @@ impl LaneUse {
         self.choose_links(url, is_detoured).connect(url).await
     }
 
-    /// Returns the links that are to connect to `url`, and pays for them if they are the caller's.
+    /// Chooses the caller's own pool or the shared pool for a connection to `url`. A connection in
+    /// its own pool counts against the caller's limit.
     fn choose_links(&self, url: &str, is_detoured: bool) -> &Links {
         let LaneUse { lanes, lane } = self;
         if is_detoured && lanes.callers.lock().len() > DETOURED_LANES_MAX {

@@ -10,8 +10,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
-/// A ping stays in flight when a wait for it ends. A new connection must not answer in place of a
-/// dead one, and a slow one needs more than one wait to open.
+/// Tests one network path with pings. A ping stays in flight after a wait for it times out, because
+/// a new connection must not answer in place of a dead one, and a slow connection needs more than
+/// one wait to open.
 pub(super) struct Probe {
     pub path: Arc<Path>,
     dialer: Arc<Dialer>,

@@ -27,7 +27,7 @@ use tonic::{Status, Streaming};
 const BUFFER_BYTES: usize = 64 << 10;
 /// Maximum number of connections that one broker relays.
 pub(crate) const CONNECTIONS_MAX: usize = 1_024;
-/// How long a relay waits for the address, and for the connection to it.
+/// How long a relay waits to be sent the target address, and for the connection to that address.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Opens a TCP connection to a broker's Raft address or client URL.
@@ -44,7 +44,8 @@ fn to_message(data: Bytes) -> RelayedBytes {
     RelayedBytes { address: String::new(), data }
 }
 
-/// The address to connect to, and then what is written to the connection.
+/// The request stream to a relay: first the address to connect to, and then the bytes written to
+/// the connection.
 struct Requests {
     first: Option<RelayedBytes>,
     rest: ReaderStream<DuplexStream>,
@@ -62,7 +63,8 @@ impl Stream for Requests {
 }
 
 fn to_reader(messages: Streaming<RelayedBytes>) -> impl AsyncRead + Unpin {
-    // Only the text, so that a refusal at the relay is not taken for the exit of the far end.
+    // Keep only the error's text, so that a refused connection at the relay is not mistaken for the
+    // exit of the target broker.
     let to_error = |status: Status| io::Error::other(status.message().to_owned());
     StreamReader::new(messages.map_ok(|message| message.data).map_err(to_error))
 }

@@ -22,7 +22,8 @@ use tonic::Status;
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a probe may take before other paths are tried.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long the current path may take to answer once another one has, at least.
+/// The least time that the current path still gets to answer its probe once an alternative path has
+/// answered.
 const LAST_CHANCE: Duration = Duration::from_millis(400);
 /// How long a path may be silent before its connections are closed although there is no other one.
 /// After an outage, TCP would retransmit on them only after a long backoff.
@@ -43,9 +44,10 @@ pub(crate) struct Routes {
     members: Mutex<Vec<MemberAddresses>>,
     /// The route to each member address that this broker has called.
     in_use: Mutex<HashMap<String, Route>>,
-    /// The member addresses at which this broker has found a broker, for others that it relays for.
+    /// The member addresses at which a broker is known to answer, so that this broker may relay
+    /// connections to them.
     confirmed: Mutex<HashSet<String>>,
-    /// The path to all other addresses.
+    /// The direct path, for all addresses that have no monitored route.
     direct: Arc<Path>,
 }
 
@@ -149,7 +151,7 @@ struct Monitor {
 impl Monitor {
     async fn run(mut self, path: Arc<Path>) {
         let mut current = Probe::new(&self.dialer, &self.address, path);
-        // While a relay is in use: the direct link, and the probes that it has answered in a row.
+        // While a relay is in use, keep probing the direct link, and count its consecutive answers.
         let mut direct = self.direct_probe();
         let mut answered = 0;
         let mut retiring = JoinSet::new();
@@ -193,11 +195,13 @@ impl Monitor {
         is_needed
     }
 
-    /// Returns what replaces a path that has missed a probe, unless the path is only slow.
+    /// Returns a probe on the path that replaces one that has missed a probe, or `None` to keep the
+    /// current path, for example if it is only slow.
     async fn successor(&mut self, current: &mut Probe) -> Option<Probe> {
         let begun = Instant::now();
         if let Some(other) = self.search(&current.path).await {
-            // A broker that has just started or resumed answers on every path.
+            // Give the current path one more chance: a broker that has just started or resumed
+            // answers on every path.
             let last_chance = begun.elapsed().clamp(LAST_CHANCE, PROBE_TIMEOUT);
             return (!current.answers(last_chance).await).then_some(other);
         }

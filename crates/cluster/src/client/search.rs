@@ -32,19 +32,20 @@ pub(super) struct Search<'a> {
 
 enum Step {
     Found(Probe),
-    /// The last of these relays has answered, through the ones before it.
+    /// The last broker in this chain of relays has answered, through the ones before it.
     Reached(Vec<String>),
-    /// It is time to try the members that have not answered yet through these relays.
+    /// It is time to extend this chain of relays by each member that has not been reached yet.
     Extend(Vec<String>),
     NoAnswer,
 }
 
 impl Search<'_> {
-    /// Returns the first path that answers. Only the first relays are tried unless `is_full`.
+    /// Returns the first path that answers. Unless `is_full`, it tries only the direct link and a
+    /// few single relays.
     pub(super) async fn run(self, is_full: bool) -> Option<Probe> {
         let first = &self.others[..self.others.len().min(FIRST_RELAYS)];
         let mut steps = FuturesUnordered::new();
-        // A firewall may have dropped only the established connections.
+        // Try a new direct connection too: a firewall may have dropped only the established ones.
         steps.push(self.try_address(Vec::new()));
         steps.extend(first.iter().map(|relay| self.try_address(vec![relay.clone()])));
         if is_full && self.others.len() > 1 {

@@ -72,7 +72,8 @@ impl Tunnel {
         }
         let client = peers.rpc_client(url).await?;
         let mut tunnels = peers.tunnels.lock();
-        // A tunnel on an earlier path finishes its calls, and ends when that path is closed.
+        // A tunnel on a network path that has been replaced finishes its calls, and ends when that
+        // path is closed.
         tunnels.retain(
             |to, tunnel| {
                 if to == url { is_usable(tunnel) } else { !tunnel.ended.is_cancelled() }
@@ -106,7 +107,8 @@ impl Tunnel {
         while let Some(response) = responses.message().await? {
             self.pending.lock().remove(&response.number).map(|call| call.response.send(response));
         }
-        // A broker that ends the stream in order has answered every call that it has read.
+        // A broker that ends the stream cleanly has answered every call that it has read, so the
+        // pending calls have not run.
         if responses.trailers().await?.is_some() {
             self.pending.lock().clear();
         }

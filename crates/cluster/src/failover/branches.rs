@@ -18,7 +18,7 @@ pub(crate) fn complete(
     accepts_loss: bool,
 ) -> Result<(), Fault> {
     let id = topic.id;
-    // The source may be such a branch too.
+    // The branch's source may itself be a branch that the restored log lacks.
     let mut missing = Vec::new();
     let mut next = Some(topic);
     while let Some(topic) = next.filter(|topic| !log.has_topic(topic.id))

@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 
 /// Maximum bytes that a batch reads in one step.
 const PART_BYTES_MAX: usize = 4 << 20;
-/// A larger state gets an import of its own, which shares its memory with the restored log.
+/// A topic whose subscription state is larger than this is imported separately, in a way that
+/// shares the state's memory with the restored log.
 const SHARED_STATE_BYTES_MIN: u64 = 4 << 20;
 
-/// One topic in the restored log and in this broker's.
+/// The progress of copying one topic from the restored log to this broker's log.
 pub(super) struct TopicCopy {
     from: TopicLog,
     to: TopicLog,
@@ -23,7 +24,7 @@ pub(super) struct TopicCopy {
 }
 
 impl TopicCopy {
-    /// Begins after the messages that were adopted or are no longer needed.
+    /// Creates a copy that skips the messages that are in adopted segments or are no longer needed.
     pub(super) fn new(failovers: &Failovers, from: TopicLog, to: TopicLog) -> TopicCopy {
         let next = failovers.transfers.first_needed(&from).max(to.end());
         TopicCopy { from, to, next }
@@ -44,7 +45,8 @@ pub(super) async fn copy_batch(
         }
         failures.extend(copy_part(failovers, behind).await?);
     }
-    // The minimum offset of each topic already skips whatever its owner may have acknowledged.
+    // Now copy the topics' state. Its minimum offset for new messages already skips any offsets
+    // that the dead owner may have acknowledged.
     let is_large = |copy: &TopicCopy| {
         copy.from.has_large_progress() && stored_state_bytes(&copy.from) > SHARED_STATE_BYTES_MIN
     };

@@ -30,7 +30,8 @@ impl<R: AuthorizableRequest + Outgoing + Clone + 'static> RoutedRequest for R {
 pub trait LocalCall: Send {
     fn request(&self) -> &dyn RoutedRequest;
 
-    /// Authorizes the request and runs the handler, whose reply the call keeps. It can be repeated.
+    /// Authorizes the request, runs the handler and stores the reply in `self`. It may be called
+    /// more than once.
     fn run(&mut self) -> BoxFuture<'_, Result<(), Fault>>;
 }
 

@@ -41,7 +41,8 @@ pub(crate) async fn call<'a>(
             },
             TopicRoute::Remote(owner, url) => {
                 let request = Request::new(Box::new(call.clone()) as Box<dyn Outgoing>);
-                // The call that combines the partitions' results has reserved their memory.
+                // No memory budget is needed here: the caller that combines the partitions' results
+                // has reserved their memory.
                 let attempt = gateway.peers.forward(&url, PARTITION_RPC, request, || None);
                 let response = tokio::select! {
                     response = timeout(ATTEMPT_TIMEOUT, attempt) => response,
@@ -103,13 +104,14 @@ fn is_for_next_owner(gateway: &Gateway, partition: &TopicName, fault: &Fault) ->
 }
 
 /// Returns the brokers that act on a change to the partitioned `topic`: the owners of its
-/// partitions, and all live brokers if their number has changed. Any broker splits a publish by
-/// that number, and a repeat that is split differently is stored again.
+/// partitions, and all live brokers if the partition count has changed. Any broker splits a publish
+/// by that count, and a retried publish that is split differently is stored twice.
 fn affected_brokers(before: &Catalog, after: &Catalog, topic: &TopicName) -> BTreeSet<NodeId> {
     let mut brokers = before.partition_owners(topic);
     brokers.extend(after.partition_owners(topic));
     let count_before = before.partitions(topic).len();
-    // A broker that lacks a topic catches up by itself.
+    // A new topic needs no wait for all brokers: a broker that does not know a topic catches up
+    // with the catalog by itself.
     if count_before > 0 && count_before != after.partitions(topic).len() {
         let all = after.brokers().map(|(node, _)| node);
         brokers.extend(all.filter(|node| !after.is_declared_dead(*node)));

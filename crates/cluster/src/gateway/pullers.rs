@@ -1,4 +1,4 @@
-//! Reports the workers that pull at this broker to the others.
+//! Tells the other brokers which workers pull tasks through this broker.
 //!
 //! A worker of a pattern or a partitioned topic stops calling while all its slots are taken. Only
 //! the brokers that hold its leases then know that it is alive, but it is a consumer everywhere.
@@ -16,14 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The format level from which brokers accept reports.
+/// The format level from which brokers accept reports of each other's pulling workers.
 const REPORT_LEVEL: u32 = 20;
 /// The interval at which a changed set of workers is reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which an unchanged one is, and the timeout of a report.
+/// The interval at which an unchanged set of workers is reported again, and the timeout of a
+/// report.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(REPORT_VALID_MS / 3);
 
-/// Sends reports until the future is dropped. A broker without such workers sends none.
+/// Reports this broker's pulling workers to the other brokers until the future is dropped. A broker
+/// that has none to report sends nothing.
 pub async fn keep_reporting(gateway: Arc<Gateway>) {
     let mut reported = HashSet::new();
     let mut repeat_at = Instant::now();

@@ -164,9 +164,9 @@ impl Routing<'_> {
         })
     }
 
-    /// Returns the call's topic and where it is served. A call without one, or an unauthorized one,
-    /// goes to the local handler, which rejects it as if the topic did not exist. It never waits
-    /// for an owner.
+    /// Returns the call's topic and where it is served. A call that has no topic or is unauthorized
+    /// never waits for an owner. It goes to the local handler, which rejects it as if the topic did
+    /// not exist.
     fn destination(&self, view: &Catalog) -> Option<(TopicName, TopicRoute)> {
         let Routing { gateway, access, context, .. } = *self;
         let name = guard::topic_of(self.call.request(), view)?;

@@ -87,7 +87,8 @@ impl HealthMonitor {
         })
     }
 
-    /// Names the replicas on this broker that were set aside, if there are any.
+    /// Names the directories in which this broker has quarantined diverged replicas, if there are
+    /// any.
     pub(super) fn diverged_replicas(&self) -> Option<String> {
         let dirs = self.storage.replicas()?.set_aside();
         let dirs: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();

@@ -34,8 +34,9 @@ pub(super) fn of_cluster(view: &Catalog, reports: &[(NodeId, StorageReport)]) ->
     problems
 }
 
-/// Returns a problem if a queue is apart from a companion. While topics move singly, a queue asks
-/// for its companion when it needs it, so only one that is on its way can hold up tasks.
+/// Returns a problem if a queue and one of its internal companion topics are on different brokers.
+/// At format levels where topics move singly, a queue requests the companion's move when it needs
+/// it, so only a companion that is moving can hold up tasks.
 fn split_queue(view: &Catalog) -> Option<Problem> {
     let mut awaited = view
         .separated_topics()
@@ -54,7 +55,8 @@ fn split_queue(view: &Catalog) -> Option<Problem> {
     Some(Problem { kind, broker: None, finding })
 }
 
-/// Returns a finding for each kind of data that a broker has set aside.
+/// Returns a finding for each kind of data that a broker has set aside on its disk for an operator
+/// to inspect.
 pub(super) fn set_aside_notes(reports: &[(NodeId, StorageReport)]) -> Vec<Finding> {
     let notes = reports.iter().flat_map(|(node, report)| {
         report.set_aside.iter().map(move |(what, remedy)| Finding {
@@ -65,7 +67,8 @@ pub(super) fn set_aside_notes(reports: &[(NodeId, StorageReport)]) -> Vec<Findin
     notes.collect()
 }
 
-/// Returns the problems in the report of `node`. `responds` says whether another broker does.
+/// Returns the problems in the report of `node`. `responds` says whether a given other broker is
+/// responding.
 pub(super) fn of_broker(
     view: &Catalog,
     node: NodeId,

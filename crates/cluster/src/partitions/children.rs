@@ -11,7 +11,8 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::{Arc, Weak};
 
-/// Runs these calls on a partition of this broker. They need the services of a later crate.
+/// Publishes and watches child tasks on a partition of this broker. It is a trait because the
+/// implementation needs services from a crate that depends on this one.
 pub trait ChildCalls: Send + Sync {
     fn publish<'a>(
         &'a self,
@@ -27,7 +28,7 @@ pub trait ChildCalls: Send + Sync {
 }
 
 impl Partitions {
-    /// Stores children in one partition. A repeat returns the same offsets.
+    /// Stores child tasks in one partition. Repeating the request returns the same offsets.
     pub async fn publish_children(
         &self,
         partition: &TopicName,
@@ -45,7 +46,8 @@ impl Partitions {
         self.call(partition, Operation::WatchChildren(request)).await
     }
 
-    /// Has the ends of tasks of one partition archived, whenever they come.
+    /// Asks a partition's owner to archive the outcomes of the tasks at `offsets`, whenever they
+    /// end.
     pub async fn keep_outcomes(
         &self,
         partition: &TopicName,
@@ -54,9 +56,9 @@ impl Partitions {
         self.call(partition, Operation::KeepOutcomes(KeepOutcomes { offsets })).await
     }
 
-    /// Waits briefly until deleting a topic, or one of its subscriptions, would drop no pending
-    /// spawn. It accepts no new ones for some seconds. A partition whose broker is down is left
-    /// out, because deleting it is the way to give it up.
+    /// Waits briefly until deleting a topic, or one of its subscriptions, would drop no child task
+    /// that is spawned but not yet published. New spawns are refused for some seconds. A partition
+    /// whose broker is down is skipped, because deleting it is the way to give it up.
     ///
     /// # Errors
     /// `Precondition` if spawns remain.

@@ -3,8 +3,8 @@
 //! A task that names only its parent is linked to its further ancestors through other tasks, which
 //! may be on any queue. No index has these links, because it would slow every publish.
 //!
-//! Any producer can name a task as its parent. Each other namespace therefore has a budget of its
-//! own, so that one cannot use up the search of the rest.
+//! Any producer can name a task as its parent. Each namespace other than the task's therefore has
+//! its own search budget, so that one namespace cannot keep the others from being searched.
 
 use super::Partitions;
 use danube_broker_access::shares::Turns;
@@ -33,7 +33,7 @@ const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20
 /// Number of searches that read this broker's queues at a time.
 const CONCURRENT_SEARCHES: usize = 4;
 
-/// Lets namespaces take turns at reading this broker's queues.
+/// Limits the concurrent searches of this broker's queues, and shares them fairly among namespaces.
 pub struct DescendantSearches(Turns<NamespaceName>);
 
 impl Default for DescendantSearches {
@@ -45,9 +45,10 @@ impl Default for DescendantSearches {
 /// The task queues that a search covers.
 #[derive(Debug, Clone)]
 pub enum DescendantScope {
-    /// Those in the namespace of the cancelled task.
+    /// The task queues in the namespace of the cancelled task.
     Namespace,
-    /// Those in other namespaces from which the principal may consume, or all without one.
+    /// The task queues in other namespaces from which the principal may consume, or all of them if
+    /// there is no principal.
     Elsewhere(Option<Principal>),
 }
 
@@ -93,7 +94,7 @@ impl DescendantScope {
 /// The result of one search.
 pub struct FoundDescendants {
     pub tasks: Vec<Descendant>,
-    /// Why there may be more.
+    /// The reason why the search may have missed descendants.
     pub gap: Option<Fault>,
     /// Whether a queue has more messages than were searched.
     pub is_partial: bool,
@@ -185,7 +186,8 @@ impl Partitions {
                 }
             }
         }
-        // The caller searches again after any find, and then learns of the failure.
+        // Report a failure only if nothing was found. Otherwise the caller searches again, and
+        // learns of the failure then.
         match failure {
             Some(fault) if search.found.is_empty() => Err(fault),
             _ => Ok(Descendants { tasks: search.found, is_partial: search.is_partial }),
@@ -193,7 +195,7 @@ impl Partitions {
     }
 
     /// Returns the logs of those `queues` on this broker that have had a subtask. The shortest come
-    /// first, so that a long one does not use up their budget.
+    /// first, so that a long log does not use up the search budget before they are read.
     fn logs_with_trees<'a>(
         &self,
         queues: Vec<(&'a TopicName, &'a Topic)>,
@@ -267,7 +269,8 @@ impl DescendantSearch<'_> {
         budget.finds > 0 && self.known.len() < DESCENDANTS_MAX
     }
 
-    /// Returns how a message descends from the task, without its id.
+    /// Returns the ancestor that links `record` to the searched task, if it is a descendant. The
+    /// result's `id` is left empty.
     fn link(&self, record: &Record) -> Option<Descendant> {
         let options = record.task()?;
         let ancestor = options.lineage().find(|name| *name == self.task);

@@ -80,7 +80,8 @@ fn subscription(
     }
 }
 
-/// Adds the URL of a subscription's webhook, and the reason why it waits.
+/// Adds the URL of a subscription's webhook to its description, and the reason why delivery is
+/// waiting.
 pub(super) fn add_webhook(
     described: &mut control::Subscription,
     view: &catalog::Catalog,

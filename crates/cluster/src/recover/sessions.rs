@@ -1,5 +1,5 @@
-//! The named and continued tasks of a suffix, and its signals. What cannot go back into its session
-//! is set aside.
+//! Recovers the named and continued tasks, and the signals, that a failover has left on this
+//! broker. What cannot go back into its session is set aside in a file.
 
 use super::unconfirmed::{json_line, readable};
 use super::{LeftMessages, SuffixRecovery};
@@ -50,7 +50,8 @@ impl SuffixRecovery {
         stored.map_err(|error| self.not_written(&error))
     }
 
-    /// Republishes the task at `offset` as `copy`, unless another has its name or its chain.
+    /// Republishes the task at `offset` as `copy`. Sets it aside in a file instead if another task
+    /// has taken its name or continues the same chain of tasks.
     pub(super) async fn republish_in_session(
         &self,
         left: &LeftMessages<'_>,
@@ -72,8 +73,9 @@ impl SuffixRecovery {
         }
     }
 
-    /// Reports the signals among the `records` of a steps topic from the offset `first` on. Those
-    /// of a queue with names are set aside. Sent again now, they would be out of order.
+    /// Logs the signals among the `records` of a steps topic from the offset `first` on. If the
+    /// queue has named tasks, also saves them to a file. They are not sent again, because they
+    /// would be out of order.
     pub(super) async fn report_signals(
         &self,
         left: &LeftMessages<'_>,

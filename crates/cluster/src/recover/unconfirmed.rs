@@ -1,5 +1,6 @@
-//! The suffixes of topics whose publishes wait for their upload: keeps the record that shows
-//! whether one was acknowledged, and sets aside those that seem not to be.
+//! Handles the messages that a failover has left of topics whose publishes wait for their upload.
+//! Records how far uploads were confirmed, which shows whether such messages were acknowledged, and
+//! saves to a file those that seem not to be.
 
 use super::{END, LeftMessages, SuffixRecovery};
 use crate::background::blocking;
@@ -14,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two records of the confirmed end while the log grows.
+/// The interval at which the end of the confirmed uploads is written to disk while the log grows.
 const RECORD_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SuffixRecovery {
@@ -36,7 +37,7 @@ impl SuffixRecovery {
         }
     }
 
-    /// Reads that record.
+    /// Reads the local record of how far this broker's uploads were confirmed.
     pub(super) async fn confirmed_end(&self) -> Result<u64, Fault> {
         let dir = self.log_dir.clone();
         blocking(move || danube_tier::read_confirmed_end(&dir)).await
@@ -60,8 +61,8 @@ impl SuffixRecovery {
         left: &mut LeftMessages<'_>,
         from: Offset,
     ) -> Result<(), Fault> {
-        // Results, steps and output are void without the queue's progress, which the successor
-        // lacks too.
+        // Task results, steps and output are not saved. They are meaningless without the queue's
+        // progress, which the new owner lacks too.
         if is_companion_topic(left.name) {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 /// How long a broker waits for remote storage while it prepares its report.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it waits for its own disk.
+/// How long a broker waits for its own disk while it prepares its report.
 const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a successful read is reused, so that the number of requests to remote storage does not
 /// depend on how often health is polled.
@@ -68,8 +68,8 @@ impl StorageChecks {
         };
     }
 
-    /// Describes the data that this broker has set aside. Returns nothing if its disk is stalled,
-    /// on which at most one thread waits.
+    /// Describes the data that this broker has set aside for an operator to inspect. Returns
+    /// nothing if the disk is stalled. At most one thread blocks on a stalled disk.
     pub(crate) async fn describe_set_aside(&self) -> BTreeMap<String, String> {
         let set_aside = SetAside::of_log(&self.log_dir);
         let listed = async {

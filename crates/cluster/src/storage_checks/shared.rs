@@ -1,8 +1,8 @@
 //! Tests that the brokers see and can fence each other's objects, before a storage location is
 //! configured. The same path or endpoint may name different storage on each machine.
 //!
-//! A broker that does not respond is left out, so that a lost broker cannot block the change. The
-//! cluster status checks such a broker once it uses the storage.
+//! A broker that does not respond is not checked, so that a lost broker cannot block a change of
+//! the shared storage. The cluster status checks such a broker once it uses the storage.
 
 use super::StorageChecks;
 use danube_catalog::{Storage, StorageMode};

@@ -25,7 +25,8 @@ impl StorageChecks {
         reports.any(|report| ready(report.claim_id.is_some())).await
     }
 
-    /// Yields the reports as they arrive, so that a silent broker delays none.
+    /// Yields the other brokers' reports as they arrive, so that an unresponsive broker does not
+    /// delay the rest.
     fn peer_reports(&self, is_asked: fn(&Broker) -> bool) -> impl Stream<Item = StorageReport> {
         let view = self.catalog.view();
         let others = view

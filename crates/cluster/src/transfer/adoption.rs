@@ -3,8 +3,8 @@
 //! The owner stores a remote checkpoint and names it to the target, which finds the topics'
 //! segments in it. The result is a partial copy, which the move then resumes.
 //!
-//! Invariant: such a copy can be resumed only once a remote checkpoint of the target lists its
-//! segments. The owner is about to delete its own.
+//! Invariant: a move can resume from adopted segments only once a remote checkpoint of the target
+//! lists them, because the owner is about to delete its own copies.
 
 use super::Transfers;
 use super::frames::read_frames;
@@ -35,7 +35,8 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long either side waits for its upload to start, as after the last step of a rolling restart.
 const UPLOAD_START_TIMEOUT: Duration = Duration::from_secs(3);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// For the timeout, a copy within remote storage counts as this much faster than the slowest link.
+/// The adoption's timeout assumes that a copy within remote storage is this many times faster than
+/// the slowest link between brokers.
 const COPY_SPEEDUP: u64 = 1_024;
 const VERIFIED_PART_BYTES: usize = 4 << 20;
 
@@ -54,9 +55,10 @@ async fn verify(logs: &[TopicLog]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The owner's side.
+/// Segment adoption on the broker that the topics are leaving.
 impl Transfers {
-    /// Returns whether the target has adopted the segments of the groups.
+    /// Asks the move's target to adopt the topics' sealed segments, and returns whether it has done
+    /// so.
     pub(super) async fn offer_segments(&self, adoption: &Adoption) -> bool {
         self.try_offer(adoption).await.unwrap_or_else(|fault| {
             tracing::info!(
@@ -71,10 +73,12 @@ impl Transfers {
     async fn try_offer(&self, adoption: &Adoption) -> Result<bool, Fault> {
         let checkpoints = self.running_upload().await?;
         let prepared = async {
-            // An empty offer spares the checkpoint if the target would refuse.
+            // Send an empty request first, to avoid storing a remote checkpoint if the target would
+            // refuse.
             let probe = SegmentOffer::default();
             self.peers.call(adoption.to, |mut peer| async move { peer.adopt(probe).await }).await?;
-            // This pauses the garbage collection, which would delete what compaction replaces.
+            // Pause the garbage collection of remote storage, which would delete the segments that
+            // compaction replaces meanwhile.
             let kept = checkpoints.begin_adoption().await;
             if adoption.seals {
                 self.seal_journal().await?;
@@ -136,10 +140,10 @@ impl Transfers {
     }
 }
 
-/// The target's side.
+/// Segment adoption on the broker that the topics are moving to.
 impl Transfers {
-    /// Begins the copies of the offered topics with their sealed segments. Copies that already have
-    /// messages stay as they are.
+    /// Begins the local copies of the topics in `offer` by adopting the owner's sealed segments.
+    /// Copies that already have messages stay as they are.
     pub(crate) async fn adopt_offered(
         self: Arc<Self>,
         offer: SegmentOffer,
@@ -159,7 +163,8 @@ impl Transfers {
                 logs.push(write.log);
             }
         }
-        // A task of its own ends the writes even if the RPC times out. The move waits for that.
+        // A separate task marks the writes as finished even if the RPC times out. The move waits
+        // for that.
         let adoption = tokio::spawn(async move {
             let adopted = self.stopping.run_until_cancelled(self.adopt(&offer, logs)).await;
             let adopted = adopted.unwrap_or_else(|| Err(Fault::retry("the broker is stopping")));
@@ -191,7 +196,8 @@ impl Transfers {
             Ok(is_adopted.then_some((adoption, logs)))
         });
         let Some((adoption, logs)) = adopted.await?.map_err(redacted)? else { return Ok(false) };
-        // Replicas and buckets have checksums and redundancy of their own. A file may have neither.
+        // Verify only segments from a shared directory. Replicas and buckets have checksums and
+        // redundancy of their own, but a file may have neither.
         if let Destination::Storage(shared) = &source
             && storage::log_location(shared, owner).map_err(retry)?.backend()
                 == RemoteBackend::Filesystem
@@ -202,7 +208,8 @@ impl Transfers {
         adoption.publish().await.map(|_| true).ok_or_else(not_uploading)
     }
 
-    /// Returns whether the segments were worth adopting. Blocks on disk and remote storage I/O.
+    /// Adopts the owner's sealed segments if that is worthwhile, and returns whether it was. Blocks
+    /// on disk and remote storage I/O.
     fn adopt_from(
         &self,
         owner: NodeId,
@@ -219,7 +226,8 @@ impl Transfers {
         }
         let view = self.catalog.view();
         let replicas = view.replica_set(self.catalog.node()).zip(view.replica_set(owner));
-        // A broker that is in both groups only adds links.
+        // A broker that replicates both logs only adds hard links, so only other replicas need disk
+        // space.
         if replicas.is_some_and(|(own, other)| !own.members.is_subset(&other.members)) {
             self.storage.space().admit_publish(sealed.segment_bytes())?;
         }

@@ -1,4 +1,5 @@
-//! Reads the logs of many topics as frames, and divides those into imports of bounded size.
+//! Reads the logs of many topics as journal frames, and divides those into imports: writes of
+//! bounded size to the receiving log.
 
 use crate::background::blocking;
 use bytes::Bytes;
@@ -9,12 +10,14 @@ use danube_store::{ExportedFrames, ReadError, TopicLog, take_frames};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
-/// The size of one import, which the writes of other topics wait for. A single frame can be larger.
+/// The size of one write of transferred frames, which the writes of other topics wait for. A single
+/// frame can be larger.
 const IMPORT_BYTES: usize = 4 << 20;
 /// The number of topics of a batch that are read at once.
 const CONCURRENT_READS: usize = 32;
 
-/// Returns what `log` holds. Unsealed messages count from the offset `from` on.
+/// Returns the sizes of a topic's adoptable segments, its other messages from the offset `from` on,
+/// and its state.
 pub(crate) fn measure(log: &TopicLog, from: Offset) -> LogSize {
     let adoptable = log.adoptable_bytes();
     let unsealed =
@@ -34,8 +37,8 @@ pub(crate) async fn read_frames(
     Ok(copied?)
 }
 
-/// Reads from each of the `logs`, in order, until it has about `bytes` in all. Returns the results
-/// of those that it has reached.
+/// Reads from the `logs` in order, until about `bytes` have been read in total. Returns one result
+/// for each log that was read.
 pub(crate) async fn read_part(
     logs: &[(&TopicLog, Offset)],
     mut bytes: usize,
@@ -54,19 +57,20 @@ pub(crate) async fn read_part(
     results
 }
 
-/// Encodes a topic's state for another log. A large one would hold up a serving thread.
+/// Encodes a topic's state for another log, off the serving threads, which a large state would
+/// block.
 pub(crate) async fn read_state(log: &TopicLog, sync: WalSyncMode) -> Result<Vec<u8>, Fault> {
     let log = log.clone();
     blocking(move || log.export_state(sync)).await
 }
 
-/// Like [`read_state`], for many topics.
+/// Encodes the states of many topics, as [`read_state`] does for one.
 pub(crate) async fn read_states(logs: Vec<(TopicLog, WalSyncMode)>) -> Result<Vec<Bytes>, Fault> {
     blocking(move || logs.iter().map(|(log, sync)| log.export_state(*sync).into()).collect()).await
 }
 
-/// Divides the frames of distinct topics into imports, which must run in order. Each import names
-/// a topic at most once.
+/// Divides the frames of distinct topics into batches, which must be imported in order. Each batch
+/// names a topic at most once.
 pub(crate) fn into_imports<T: Clone>(parts: Vec<(T, Bytes)>) -> Vec<Vec<(T, Bytes)>> {
     let mut imports: Vec<Vec<(T, Bytes)>> = Vec::new();
     let mut capacity = 0;

@@ -16,13 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How often, and at what interval, a part of a moving topic asks for disk space.
+/// How many times, and at what interval, the receiver checks for disk space for a chunk of a moving
+/// topic.
 const SPACE_ATTEMPTS: u32 = 30;
 const SPACE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Bounds the imports that are written at once. Each blocks a thread until its fsync, and the
 /// publishes of other topics queue behind its frames.
 pub(super) const IMPORT_PERMITS: usize = 64;
-/// An import takes one permit for this many topics.
+/// An import of many topics takes one of the `IMPORT_PERMITS` for every this many topics.
 const TOPICS_PER_PERMIT: usize = 128;
 
 pub(super) fn attempt_of(part: &LogPart) -> Attempt {
@@ -43,7 +44,7 @@ impl Transfers {
         taken.refusal.take().map_or(Ok(taken), |cause| Err(Fault::retry(cause)))
     }
 
-    /// Stores one part each of many such topics.
+    /// Stores one part of the log of each of several topics that another broker is moving here.
     pub(crate) async fn receive_parts(&self, request: LogParts) -> Result<PartsTaken, Fault> {
         let parts = request.parts;
         let are_first = parts.iter().any(|part| part.is_first);
@@ -67,7 +68,8 @@ impl Transfers {
         Ok(PartsTaken { parts: taken.collect() })
     }
 
-    /// Begins or resumes the copies that `parts` announce, and returns their logs.
+    /// Begins or resumes the local copies of the moving topics that `parts` name, and returns their
+    /// logs.
     pub(super) async fn begin_moves(
         &self,
         parts: &[LogPart],
@@ -82,7 +84,8 @@ impl Transfers {
     }
 
     async fn write_parts(&self, parts: Vec<LogPart>) -> Result<Vec<Result<Offset, Fault>>, Fault> {
-        // A last part has only the state, and its topic is stopped.
+        // The last part of a move is not throttled: it has only the topic's state, and the topic is
+        // stopped meanwhile.
         if parts.iter().any(|part| !part.is_last) {
             self.topics.pace_copy(parts.iter().map(|part| part.frames.len()).sum()).await;
         }
@@ -96,7 +99,8 @@ impl Transfers {
         let completes_copy = parts.iter().any(|part| part.is_last);
         let incoming = Arc::clone(&self.incoming);
         let store = Arc::clone(&self.store);
-        // The closure ends the writes, because it continues even if the RPC is cancelled.
+        // The closure itself marks the writes as finished, because it continues even if the RPC is
+        // cancelled.
         let results = blocking(move || {
             let admitted = writes.iter().zip(&parts).filter_map(|(write, part)| {
                 Some((write.as_ref().ok()?.log.clone(), part.frames.clone()))
@@ -128,8 +132,8 @@ impl Transfers {
         Arc::clone(&self.import_permits).acquire_many_owned(u32::try_from(count).ok()?).await.ok()
     }
 
-    /// Holds back a part of a moving topic like a publish. Fails at the watermark, and the topic
-    /// then stays where it is.
+    /// Waits for disk space for `bytes` of a moving topic, under the same backpressure as a
+    /// publish. Fails at the disk usage watermark, and the topic then stays with its owner.
     pub(crate) async fn wait_for_space(&self, bytes: u64) -> Result<(), Fault> {
         let space = self.storage.space();
         for _ in 0..SPACE_ATTEMPTS {
@@ -148,7 +152,8 @@ impl Transfers {
         failures.pop_first().map_or(Ok(()), |(_, fault)| Err(fault))
     }
 
-    /// Like [`append_frames`](Self::append_frames), for many topics. Returns those that failed.
+    /// Appends frames to many topics, as [`append_frames`](Self::append_frames) does for one.
+    /// Returns the topics that failed.
     pub(crate) async fn append_all(
         &self,
         frames: Vec<(TopicLog, Bytes)>,
@@ -185,7 +190,8 @@ impl Transfers {
             // Existing branches share this log's data, so complete them first.
             self.topics.finish_branches_of(id).await?;
         }
-        // A copy that has written nothing yet is deleted too, or it would go on and then stay.
+        // Also discard an incoming copy that has written nothing yet. Otherwise it would continue,
+        // and its data would stay on this broker.
         let mut incoming = self.incoming.lock();
         if incoming.discard_if_foreign(id, &self.catalog.view()) {
             self.store.delete_topic(id);

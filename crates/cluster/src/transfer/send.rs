@@ -22,7 +22,7 @@ struct Sender<'a> {
     attempt: &'a mut OutgoingMove,
     logs: BTreeMap<TopicId, TopicLog>,
     stopped: Option<StoppedTopics<'a>>,
-    /// The largest part that the target has last asked for.
+    /// The maximum size of one part of a log, as the target has last requested it.
     part_bytes_max: usize,
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn run(transfers: &Transfers, attempt: &mut OutgoingMove) {
     }
 }
 
-/// Returns a part of `topic` without frames.
+/// Returns a transfer message for `topic` that carries no frames.
 pub(super) fn empty_part(topic: &MovingTopic, attempt: u64) -> LogPart {
     LogPart { topic: topic.id.0, epoch: topic.next_epoch().0, attempt, ..LogPart::default() }
 }
@@ -69,7 +69,8 @@ impl Sender<'_> {
         let mut results = Vec::new();
         let mut parts = Vec::new();
         for topic in topics {
-            // Its state may be incomplete, and the target could not tell.
+            // A damaged topic is not moved: its state may be incomplete, and the target could not
+            // tell.
             if let Some(damage) = self.logs[&topic.id].damage() {
                 results.push((topic.id, Err(Fault::internal(damage.to_string()))));
                 continue;
@@ -126,7 +127,8 @@ impl Sender<'_> {
             logs.push((self.logs[&topic.id].clone(), sync.unwrap_or(WalSyncMode::Async)));
         }
         let states = topics.into_iter().zip(read_states(logs).await?).collect();
-        // Each part of a large state counts as the last, so that no later attempt resumes after it.
+        // If a large state is split into parts, each is marked as the last, so that no later
+        // attempt resumes a copy with partial state.
         Ok(Event::StateSent(self.send_frames(states, true).await?))
     }
 
@@ -180,7 +182,8 @@ impl Sender<'_> {
         Some(name_of(&self.transfers.catalog.view(), first.id()))
     }
 
-    /// Waits until the records that the topics' state refers to would survive this broker.
+    /// Waits until the records that the topics' state refers to would survive the loss of this
+    /// broker.
     async fn wait_for_related_records(&self) -> Result<(), Fault> {
         let Transfers { catalog, storage, store, .. } = self.transfers;
         let is_unneeded = |view: &_| !self.attempt.needs_upload(storage.phase(), view);

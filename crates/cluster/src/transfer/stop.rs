@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a batch waits for the next of its groups to stop. A topic's last writes can hang, for
-/// example on an upload, and the other topics of its batch are not served meanwhile.
+/// How long a batch of moves waits for the next of its placement groups to stop. A topic's last
+/// writes can hang, for example on an upload, and the other topics of the batch are not served
+/// meanwhile.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Topics that cannot be loaded until [`resume`](Self::resume) is called.
@@ -59,7 +60,8 @@ impl<'a> StoppedTopics<'a> {
         }
     }
 
-    /// Stops the queue before the other members, which take its last results and dead letters.
+    /// Stops a placement group. The queue stops first, because the other topics receive its last
+    /// results and dead letters.
     async fn stop_group(&self, group: &MovingGroup) -> TopicId {
         let topics = &self.transfers.topics;
         for member in &group.members {
@@ -81,7 +83,8 @@ impl<'a> StoppedTopics<'a> {
             if view.topic_by_id(id).is_none_or(|(_, topic)| topic.owner != catalog.node()) {
                 topics.notify_moved(id);
             } else if was_loaded {
-                // Its timers must run even if no client returns.
+                // Reload a topic that has not moved, because its timers must run even if no client
+                // reconnects.
                 let topics = Arc::clone(topics);
                 tokio::spawn(async move { drop(topics.get_by_id(id).await) });
             }

@@ -22,11 +22,12 @@ const CONCURRENT_IMPORTS: usize = 8;
 /// A restore leaves this much of the disk to the other topics, or a tenth of a small disk.
 const SPARE_BYTES: u64 = 1 << 30;
 
-/// Where the logs in a backup end, by their ids there.
+/// The end offset of each topic in a backup, by the topic's id in that backup.
 pub(super) type LogEnds = BTreeMap<TopicId, Offset>;
 
 impl Restore {
-    /// Copies `logs`. Returns their ends, and those of the backup's topics `measured`.
+    /// Copies `logs` from the backup. Returns their end offsets, and those of the backup's topics
+    /// in `measured`, which are not copied.
     pub(super) async fn copy_logs(
         &self,
         logs: &[PlannedLog],
@@ -79,7 +80,8 @@ impl Restore {
             .await
     }
 
-    /// Checks that the disk has room for `bytes`. Only a replicated log has a watermark.
+    /// Checks that the disk has `bytes` of free space. The disk usage watermark is not enough,
+    /// because only a replicated log has one.
     async fn check_space(&self, bytes: u64) -> Result<(), Fault> {
         let dir = self.restorer.scratch_dir.clone();
         let Ok(disk) = blocking(move || rustix::fs::statvfs(&dir)).await? else { return Ok(()) };
@@ -94,7 +96,8 @@ impl Restore {
         )))
     }
 
-    /// Reports damage without the log's own advice, which is for a broker's disk.
+    /// Fails if the topic is damaged in the backup. The error omits the log's own repair advice,
+    /// which is meant for a broker's disk.
     fn check_intact(&self, from: &TopicLog) -> Result<(), Fault> {
         if from.damage().is_none() {
             return Ok(());

@@ -5,16 +5,17 @@ use super::copy::LogEnds;
 use danube_catalog::{PlannedLog, Topic, UndoneFailures};
 use danube_core::{Fault, Offset, Position, TopicId};
 
-/// A dead-letter topic that does not go back in time with its queue.
+/// An existing dead-letter topic that is kept as it is while its queue is restored.
 pub(super) struct KeptDeadLetters {
     export_id: TopicId,
     end: Offset,
-    /// Its record in the backup, unless it was created later.
+    /// The dead-letter topic's record in the backup, or `None` if it was created later.
     pub stored: Option<Topic>,
 }
 
 impl Restore {
-    /// Reads where the kept topics end. Call it once the replaced queue has stopped.
+    /// Reads the end offsets of the dead-letter topics that the restore does not replace. Call it
+    /// once the replaced queue has stopped.
     pub(super) async fn kept_dead_letters(&self) -> Result<Vec<KeptDeadLetters>, Fault> {
         let view = self.restorer.catalog.view();
         let mut kept = Vec::new();

@@ -25,7 +25,7 @@ fn parked(log: &TopicLog, topic: &Topic) -> usize {
 }
 
 impl Restore {
-    /// Counts what the copies hold. Call it before they are served.
+    /// Counts the contents of the restored topics. Call it before they are served.
     pub(super) fn describe_topics(
         &self,
         before: &Catalog,
@@ -60,7 +60,8 @@ impl Restore {
         topics
     }
 
-    /// Returns what follows from the content of the copies. Call it before they are served.
+    /// Returns notes for the operator on the restored content, such as a topic without messages.
+    /// Call it before the topics are served.
     pub(super) fn content_notes(&self, logs: &[PlannedLog]) -> Vec<String> {
         let mut messages = 0;
         let mut parked_tasks = 0;

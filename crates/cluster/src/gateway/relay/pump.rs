@@ -1,8 +1,8 @@
 //! Passes another broker's stream on to a client, and bounds what a slow client holds.
 //!
 //! While a client reads more slowly than the other broker sends, the messages fill the stream's
-//! flow-control window, which is memory of this broker. A stream that stays behind therefore pays
-//! for its window, and ends if its holder cannot.
+//! flow-control window, which is memory of this broker. If a stream stays behind, its window is
+//! therefore charged to the caller's memory quota, and the stream ends if that quota is exhausted.
 
 use crate::gateway::Gateway;
 use danube_broker_access::AccessControl;
@@ -20,15 +20,16 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// What one open stream counts as under [`Resource::StreamMembers`].
+/// The number of units of the limit [`Resource::StreamMembers`] that one relayed stream takes.
 pub const STREAM_WEIGHT: u64 = 4;
-/// How long a client may be behind its stream before it pays for the window.
+/// How long a client may lag behind its stream before the flow-control window is charged to its
+/// memory quota.
 const FREE_LAG: Duration = Duration::from_secs(1);
 
 type Responses<T> = mpsc::Sender<Result<T, Status>>;
 
-/// Returns the messages of `upstream`, which goes to `close` as soon as it ends or the client
-/// leaves, loses its token or exceeds its share.
+/// Returns a stream of the messages of `upstream`. Passes `upstream` to `close` as soon as it ends,
+/// the client disconnects or exceeds its quota, or the client's token becomes invalid.
 pub(super) fn start<T, S, F>(
     gateway: &Gateway,
     caller: Caller,
@@ -82,7 +83,7 @@ async fn forward<T, S: Stream<Item = Result<T, Status>> + Unpin>(
     Ok(())
 }
 
-/// Sends `first` and the following messages, until no further one has arrived.
+/// Sends `first` and the following messages to the client, until `upstream` has none ready.
 async fn catch_up<T, S: Stream<Item = Result<T, Status>> + Unpin>(
     first: Result<T, Status>,
     upstream: &mut Fuse<S>,
