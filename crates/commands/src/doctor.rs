@@ -53,7 +53,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let layout = DataDirLayout::find(&arguments.data_dir)?;
     let has_other_copy = layout.journal.join(danube_tier::OWNER_FILE).exists();
     if arguments.repair {
-        // Mark the log first. Otherwise its next upload would overwrite the intact copy.
+        // Mark the log as repaired before repairing it. Otherwise its next upload would overwrite
+        // the intact remote copy.
         let is_marked = has_other_copy
             && may_lose_data(&doctor::examine(&disk, &layout.journal).map_err(refused)?);
         if is_marked {
@@ -99,7 +100,8 @@ fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// With `is_recoverable`, the log has another copy from which a start after a repair rebuilds it.
+/// Returns the command's result for the damage found and left. `is_recoverable` says that the log
+/// has a remote copy, from which the broker rebuilds it when it starts after a repair.
 fn exit_status(
     before: &DoctorReport,
     after: &DoctorReport,

@@ -79,7 +79,8 @@ impl Failure {
             if let Some(help) = self.help {
                 eprint_line!(" help: {help}");
             }
-            // Not on stdout, where scripts take any document for a result.
+            // The JSON error does not go to stdout, where scripts would mistake any document for a
+            // result.
             if let Some((kind, reason)) = self.codes.filter(|_| self.is_json) {
                 let message = text::message(&self.message);
                 let error = json!({"kind": kind, "message": message, "reason": reason});

@@ -22,7 +22,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Makes `failure` report itself as suits this format.
+    /// Makes `failure` report itself as JSON if this is a JSON output format.
     pub fn apply_to(self, failure: Failure) -> Failure {
         Failure { is_json: matches!(self, Format::Json | Format::Jsonl), ..failure }
     }

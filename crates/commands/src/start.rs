@@ -33,8 +33,8 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 /// Number of restored bytes between progress log lines.
 const PROGRESS_BYTES: u64 = 256 << 20;
-/// Time between two restarts that rebuild a damaged log, so that a bad disk does not keep its
-/// broker from voting. Its topics fail over meanwhile.
+/// Minimum time between two restarts that rebuild a damaged log, so that a bad disk does not keep
+/// its broker from voting in Raft. The broker's topics fail over meanwhile.
 const REBUILD_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// Run a broker

@@ -1,4 +1,4 @@
-//! Counts the console's live pages against their users' shares of the broker.
+//! Counts each live-updating console page against its user's share of the broker's limit.
 
 use danube_broker::{Holder, Pool};
 use danube_catalog::security::Principal;

@@ -49,7 +49,8 @@ const NO_BATCHING: &str = "An upstream key without effect: nothing waits for a b
 pub static KEYS: LazyLock<Vec<Key>> =
     LazyLock::new(|| FIXED_KEYS.iter().cloned().chain(Resource::ALL.map(limit_key)).collect());
 
-/// Returns the key that sets the limit of `resource`. Its text lives as long as [`KEYS`].
+/// Returns the configuration key that sets the limit of `resource`. The key's text lives as long as
+/// [`KEYS`].
 fn limit_key(resource: Resource) -> Key {
     let help =
         format!("The [shared limit](limits.md#shared-limits) on {}.", resource.description());

@@ -5,7 +5,8 @@ use super::resolve::ConfigValidator;
 use crate::failure::Failure;
 use danube_broker::{MqttOptions, Resource, SharedLimits};
 
-/// The smallest limit of which a tenant's share leaves something for another tenant.
+/// The smallest allowed limit: with it, one tenant's share still leaves something for another
+/// tenant.
 const LIMIT_MIN: u64 = 4;
 
 pub fn resolve(

@@ -10,7 +10,8 @@ pub(super) fn refused(error: BackupError) -> Failure {
     Failure::refused(error.to_string())
 }
 
-/// Numbers the deployments from 1 as they appear, so that the backups of a copy stand out.
+/// Numbers the deployments that wrote backups from 1 as they appear, so that the backups of a
+/// cloned deployment stand out.
 fn number_writer(seen: &mut Vec<BackupWriter>, writer: BackupWriter) -> usize {
     if let Some(index) = seen.iter().position(|earlier| !writer.is_copy_of(earlier)) {
         seen[index] = writer;
@@ -29,7 +30,7 @@ pub(super) async fn list(backups: &BackupStore, format: Format) -> Result<(), Fa
         let BackupManifest { begun_at, brokers, bytes, writer, .. } =
             match backups.manifest(Some(number)).await {
                 Ok(manifest) => manifest,
-                // It has expired since the listing.
+                // The backup has expired and was deleted since the listing.
                 Err(BackupError::NotFound { .. }) => continue,
                 Err(error @ BackupError::Unusable { .. }) => {
                     eprint_line!("warning: {error}");

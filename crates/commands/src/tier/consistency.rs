@@ -1,8 +1,9 @@
-//! Checks that the logs of a backup fit its catalog and each other.
+//! Checks that the logs of a backup are consistent with its catalog and with each other.
 //!
-//! A snapshot that is too early lacks the *end* of a topic, whereas retention and purges remove its
-//! beginning. So a reference counts as broken only if it leads beyond all that its target has had.
-//! Losses that the cluster itself has accepted, as in a forced failover, are not reported.
+//! A snapshot that was taken too early lacks the *end* of a topic, whereas retention and purges
+//! remove its beginning. So a reference to a message counts as broken only if it points past the
+//! end of that message's topic. Losses that the cluster itself has accepted, as in a forced
+//! failover, are not reported.
 
 mod children;
 mod dead_letters;
@@ -17,7 +18,7 @@ use danube_wire::task_log::heads_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::sync_channel;
 
-/// How many inconsistencies are described.
+/// Maximum number of inconsistencies that the report describes individually.
 const DESCRIBED: usize = 20;
 const SCAN_LIMIT: ReadLimit = ReadLimit { records_max: 4_096, bytes_max: 4 << 20 };
 
@@ -82,7 +83,8 @@ impl StoredTopic<'_> {
 }
 
 impl OpenBackup {
-    /// Blocks while it reads the histories and the step logs of all queues.
+    /// Returns the backup's inconsistencies. Blocks while it reads the histories and the step logs
+    /// of all queues.
     pub(super) fn check(&self) -> Result<Inconsistencies, Fault> {
         let mut found = Inconsistencies::default();
         for (name, topic) in self.catalog.topics() {
@@ -113,7 +115,8 @@ impl OpenBackup {
         self.topic(&kind.topic(queue.topic.id))
     }
 
-    /// Returns whether the owner has nothing of a topic that is known to have a log.
+    /// Returns whether a topic is missing from its owner's log, although it is known to have been
+    /// stored.
     fn is_misplaced(&self, stored: &StoredTopic<'_>) -> bool {
         let topic = stored.topic;
         if stored.log.is_recorded() || stored.has_skipped_offsets() || topic.branch_of.is_some() {

@@ -12,7 +12,8 @@ use danube_wire::task_log::{LogRecord, StoredStep, kind};
 use danube_wire::unary::Message;
 use std::collections::BTreeSet;
 
-/// How long before a backup a task may have finished whose spawn was published during it.
+/// The children of a finished task are checked if the task ended at most this long before the
+/// backup, because they may have been published during the backup.
 const RECENT_MS: u64 = 10 * 60_000;
 const ONE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
 
@@ -70,8 +71,9 @@ impl OpenBackup {
             && self.topic(&child.topic).is_some_and(|queue| queue.ends_before(child.offset))
     }
 
-    /// Returns whether no partition has reached the sequence numbers of a spawn. The ids of its
-    /// children are not stored if its task had finished by then.
+    /// Returns whether the child tasks of `spawn` are missing: no target partition has reached
+    /// their producer sequence numbers. Their ids cannot be used, because those are not stored if
+    /// the parent had finished by then.
     fn lacks_spawn(&self, queue: &StoredTopic<'_>, spawn: &StoredStep) -> bool {
         let Ok(target) = TopicName::parse(&spawn.entry.topic) else { return false };
         let at = WallMs(spawn.entry.at);
@@ -79,7 +81,8 @@ impl OpenBackup {
         let producer = ProducerId::of_broker(&SpawnId::producer_name(queue.topic.id, id.producer));
         let lacks = |target: StoredTopic<'_>| {
             let sequences = target.log.sequences();
-            // A new schema may have refused the children.
+            // After a schema change, the target may have rejected the child tasks, so their absence
+            // proves nothing.
             let schema_changes = &target.topic.schema.history;
             target.topic.created_at <= at
                 && self.has_kept_since(&target, at)
@@ -88,7 +91,8 @@ impl OpenBackup {
                 && sequences.last(producer).is_none_or(|(last, _)| last < id.first_published())
         };
         let partitions = self.catalog.partitions(&target);
-        // A restored queue has published its earlier spawns under another name.
+        // A restored queue published its earlier child tasks under another producer name, so they
+        // cannot be checked.
         (queue.topic.restored_from.is_none() || self.has_kept_since(queue, at))
             && spawn.entry.count > 0
             && !partitions.is_empty()
@@ -103,7 +107,8 @@ impl OpenBackup {
                 && !self.catalog.awaits_recovery(stored.topic.id))
     }
 
-    /// Returns whether a cancelled ancestor may have dropped a spawn of the queue.
+    /// Returns whether the cancellation of an ancestor may have kept a task of `queue` from
+    /// publishing its children.
     fn has_recent_cancellations(&self, queue: &StoredTopic<'_>) -> bool {
         let since = recent_from(self.begun_at);
         let namespace = queue.name.namespace();
@@ -113,7 +118,8 @@ impl OpenBackup {
     }
 }
 
-/// Returns whether the subscription has finished the task, and no longer has its spawn pending.
+/// Returns whether the subscription has finished the parent task, and no longer has the children of
+/// `spawn` waiting to be published.
 fn was_published(queue: &StoredTopic<'_>, ack: &TaskEvent, spawn: &StoredStep) -> bool {
     let mut subscriptions = queue.topic.subscriptions.values();
     subscriptions.find(|record| record.id.0 == ack.subscription).is_some_and(|record| {

@@ -1,6 +1,7 @@
 //! Checks that dead-lettered messages have reached their dead-letter topics.
 //!
-//! It compares receipts, which outlast the dead letters themselves: a topic drops a receipt only
+//! The check uses receipts: a dead-letter topic's records of each dead letter's source partition,
+//! subscription and offset. They outlast the dead letters, because a topic drops a receipt only
 //! when it gets one for a later message of the same subscription.
 
 use super::{Inconsistencies, OpenBackup, StoredTopic};
@@ -21,10 +22,12 @@ impl StoredTopic<'_> {
         self.has_skipped_offsets() && (is_forced || self.topic.persistence() != Persistence::Tier)
     }
 
-    /// Returns the highest offset of a subscription of `source` for which this topic has a receipt.
+    /// Returns the highest offset that this topic has recorded as dead-lettered by the subscription
+    /// `of` of `source`.
     fn last_receipt(&self, source: &StoredTopic<'_>, of: SubscriptionId) -> Option<Offset> {
         self.log.read_entries(SubscriptionId::RECEIPTS, |entries| {
-            // At their limit, receipts are dropped in another order.
+            // At their limit, the records of received dead letters are evicted in another order, so
+            // the highest offset may be missing.
             if entries.len() >= RECEIPTS_MAX / 2 {
                 return None;
             }
@@ -43,7 +46,8 @@ impl OpenBackup {
         source: &StoredTopic<'_>,
         found: &mut Inconsistencies,
     ) -> Result<(), Fault> {
-        // On one broker, a single journal frame has the dead letter and the end of its message.
+        // A single broker needs no check: one journal frame both stores the dead letter and
+        // finishes the original message.
         if self.logs.len() < 2 {
             return Ok(());
         }
@@ -51,7 +55,8 @@ impl OpenBackup {
             let policy = subscription.failure_policy.as_ref();
             let target = policy.and_then(|policy| self.topic(policy.dead_letter_topic.as_ref()?));
             let Some(target) = target else { continue };
-            // A later topic may have replaced a deleted one.
+            // A dead-letter topic that is newer than the subscription may have replaced a deleted
+            // one.
             if target.topic.created_at > subscription.created_at || target.may_have_lost_messages()
             {
                 continue;
@@ -77,7 +82,8 @@ impl OpenBackup {
         let dead = ends.filter(|(_, reason)| **reason == EndReason::DeadLettered);
         let mut missing: BTreeSet<Offset> = dead.map(|(offset, _)| *offset).collect();
         if source.topic.restored_from.is_some() {
-            // The receipts of earlier messages name another topic id.
+            // Skip messages from before the restore: their dead letters were recorded under the
+            // topic's former id.
             missing.retain(|offset| *offset >= source.topic.first_offset);
         }
         if missing.is_empty() {
@@ -90,7 +96,8 @@ impl OpenBackup {
         } else if is_redirected || target.log.bounds().start > target.topic.ids_from {
             missing.clear();
         } else {
-            // A standalone broker has written no receipts.
+            // Read the dead letters themselves, because a standalone broker keeps no separate
+            // record of their origins.
             target.scan(|batch| {
                 let records = batch.records.into_iter();
                 let tasks =
