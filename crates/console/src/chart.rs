@@ -19,7 +19,7 @@ pub(crate) enum Unit {
     Count,
     Bytes,
     Seconds,
-    /// A part of 1.
+    /// A fraction from 0 to 1.
     Part,
 }
 

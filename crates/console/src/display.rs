@@ -401,7 +401,7 @@ pub(crate) fn rate(per_s: f64) -> String {
     }
 }
 
-/// Formats a part of 1 in percent: `12.5%`.
+/// Formats a fraction from 0 to 1 as a percentage: `12.5%`.
 pub(crate) fn percent(part: f64) -> String {
     format!("{}%", (part * 1_000.0).round() / 10.0)
 }

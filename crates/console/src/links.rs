@@ -97,8 +97,9 @@ pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
     html! { code { "danube consume " (topic) " " (subscription) } }
 }
 
-/// Renders how to get tasks running, and how to look at them. Unlike `danube consume`, that command
-/// neither acknowledges them nor creates a subscription that takes the backlog.
+/// Renders a hint that tasks wait for a worker, with the `tasks list` command. Unlike `danube
+/// consume`, that command neither acknowledges tasks nor creates a subscription that takes the
+/// backlog.
 pub(crate) fn start_worker(topic: &str) -> Markup {
     html! {
         "Tasks wait until a worker connects. To list them: "

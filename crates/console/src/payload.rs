@@ -139,7 +139,8 @@ pub(crate) fn pretty_print(json: &str) -> String {
     pretty_print_part(json, 0..json.len())
 }
 
-/// Returns what [`pretty_print`] makes of the characters that begin in `part`.
+/// Returns the output of [`pretty_print`] for only the characters that begin in the byte range
+/// `part`.
 fn pretty_print_part(json: &str, part: Range<usize>) -> String {
     let mut out = String::with_capacity(part.len() * 2);
     let mut depth = 0_usize;

@@ -138,7 +138,8 @@ fn qualify_names(shared: &ConsoleState, arguments: &mut Map<String, Value>) {
 fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
     const CONTENT: [&str; 7] =
         ["message", "payload", "key", "attribute", "answer", "default", "value"];
-    // The `start` of a signal is a payload, and that of a subscription a position.
+    // For a signal, the argument `start` is a payload and must be omitted. For a subscription, it
+    // is only a position.
     let is_for_task = arguments.contains_key("task");
     let is_content = |name: &str| CONTENT.contains(&name) || (is_for_task && name == "start");
     let mut arguments = arguments.clone();

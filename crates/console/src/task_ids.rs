@@ -1,5 +1,5 @@
-//! Finds the task IDs in the text of a page, links them to their tasks, and keeps their ends on one
-//! line. It works on finished HTML, because an ID can be in any error, notice or payload.
+//! Finds the task IDs in the text of a page, links them to their tasks, and prevents line breaks in
+//! their offsets. It works on finished HTML, because an ID can be in any error, notice or payload.
 
 use crate::links::task_path;
 use danube_ops::tasks::TaskId;

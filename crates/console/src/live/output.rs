@@ -24,13 +24,15 @@ const WAIT: Duration = Duration::from_secs(30);
 struct Reader {
     shared: Arc<ConsoleState>,
     query: OutputQuery,
-    /// The result of the read with which the request was checked, until it is sent.
+    /// The result of the initial read, which validated the request. It is kept until it is sent as
+    /// the first event.
     first: Option<Result<TaskOutput, ConsoleError>>,
     has_ended: bool,
     _permit: Box<dyn Send + Sync>,
 }
 
-/// Starts a stream of `output` events. A failure ends it with `over`, or `retry` if it may pass.
+/// Starts a stream of `output` events. A failure ends it with the event `over`, or with `retry` if
+/// the failure may be transient.
 ///
 /// # Errors
 /// Fails if the user is not signed in, or the limit on concurrent streams is reached.
@@ -83,7 +85,7 @@ impl Reader {
     }
 }
 
-/// Builds an event whose texts are escaped as those of a page are.
+/// Builds an `output` event, with its text escaped in the same way as the text of a page.
 fn update(output: &TaskOutput) -> Event {
     let parts = output.parts.iter().map(|part| {
         json!({

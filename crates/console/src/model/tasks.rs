@@ -116,7 +116,8 @@ impl Task {
         self.needs_input() && self.awaits.is_some()
     }
 
-    /// Returns why the task is held, while it is parked for that reason.
+    /// Returns why the task is held, if it is parked because its workflow's code does not match its
+    /// step log.
     pub(crate) fn hold_reason(&self) -> Option<&str> {
         self.detail.as_deref().filter(|_| self.awaits.as_deref() == Some("code"))
     }
@@ -174,7 +175,7 @@ pub(crate) struct TaskAttempt {
     pub(crate) error: Option<TaskError>,
 }
 
-/// A park, an answer, a cancellation or a retry.
+/// An event in a task's history: it was parked, answered, cancelled or retried.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TaskEvent {
     pub(crate) kind: String,

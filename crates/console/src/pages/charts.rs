@@ -139,8 +139,9 @@ fn sum<'a>(series: impl Iterator<Item = &'a Series>) -> Vec<(u64, f64)> {
     sums.into_iter().collect()
 }
 
-/// Divides each sum by the count of the same time. A time without events has no point, and a series
-/// that has always been 0 has no samples.
+/// Computes averages by dividing each sum by the count with the same timestamp. A timestamp with a
+/// count of 0 gets no point. A missing sum counts as 0, because a series that has always been 0 has
+/// no samples.
 fn divide(sums: &[(u64, f64)], counts: &[(u64, f64)]) -> Vec<(u64, f64)> {
     let sums: BTreeMap<u64, f64> = sums.iter().copied().collect();
     let counts = counts.iter().filter(|(_, count)| *count > 0.0);

@@ -103,8 +103,8 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     })
 }
 
-/// Counts the dead letters of a list that is cut off. The overview has them in the row of their
-/// source topic, if `name` is its default dead-letter topic.
+/// Returns the total number of dead letters when their list is truncated. The broker's overview has
+/// that number in the row of the source topic, if `name` is its default dead-letter topic.
 async fn count_pending(shared: &ConsoleState, name: &str) -> Option<u64> {
     let source = name.strip_suffix("-dlq")?;
     let arguments = json!({"search": source, "sort": "name", "limit": 5});

@@ -1,4 +1,5 @@
-//! The depth of a topic or of all topics, as tiles and as the state of a row.
+//! Renders the depth (backlog by state) of a topic or of all topics, as summary tiles and as a
+//! status in a table row.
 
 use crate::display::{StatusLevel, chip, count, number, span};
 use crate::model::{Depth, TopicRow, TopicStats};
@@ -6,7 +7,8 @@ use crate::request::with_query;
 use danube_ops::tasks::{StateFilter, TaskState};
 use maud::{Markup, html};
 
-/// Renders the tiles of a `dl.tiles`.
+/// Renders the numbers of ready, running, delayed and parked tasks, as the items of a `dl.tiles`
+/// element.
 pub(super) fn tiles(depth: &Depth) -> Markup {
     html! {
         div {
@@ -44,7 +46,8 @@ pub(super) fn no_worker_notice(figures: &TopicStats) -> Markup {
     }
 }
 
-/// Renders a warning if tasks of the queue `topic` are held.
+/// Renders a warning if tasks of the queue `topic` are held because their workflow's code has
+/// changed.
 pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Markup {
     let held = figures.depth.as_ref().map_or(0, |depth| depth.held);
     html! {
@@ -62,7 +65,8 @@ pub(super) fn held_path(queue: &str) -> String {
     with_query("/tasks", &[("state", StateFilter::Held.as_str()), ("queue", queue)])
 }
 
-/// Renders the state of a topic whose backlog is not being worked on, if it is one.
+/// Renders a status that says why a topic's backlog is not being processed, or returns `None` if
+/// nothing holds it up.
 pub(super) fn standstill(row: &TopicRow) -> Option<Markup> {
     let figures = &row.figures;
     if row.is_paused {

@@ -14,14 +14,14 @@ pub(super) const ORDERS: [(&str, &str); 4] = [
     ("failures", "failure rate"),
     ("drain", "time to drain"),
 ];
-/// The failure rate from which the other topic tables mention it.
+/// The lowest failure rate that is shown as a hint in topic tables without a column for it.
 const NOTABLE_FAILURE_RATE: f64 = 0.05;
 
 pub(super) fn is_order(sort: &str) -> bool {
     ORDERS.iter().any(|(order, _)| *order == sort)
 }
 
-/// Renders what a topic's state leaves out: how long its backlog takes, and frequent failures.
+/// Renders hints beside a topic's status: the time to drain its backlog, and a high failure rate.
 pub(super) fn hints(figures: &TopicStats) -> Markup {
     html! {
         @if let Some(ms) = figures.drain_ms { span.under { (about(ms)) " to drain" } }

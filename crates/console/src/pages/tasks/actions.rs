@@ -25,7 +25,8 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
         button(shared, expect_op(("tasks", "resume")), &fields, here, label)
     };
     let retry = || {
-        // A refusal then comes with the form that has the options which it asks for.
+        // If the retry is refused, show the full form, which has the options that the error asks
+        // for.
         let mut fields = selector(task);
         fields.push((form::FULL_FORM_FIELD, "yes"));
         button(shared, expect_op(("tasks", "retry")), &fields, here, "Retry")
@@ -99,7 +100,8 @@ pub(super) fn signal_link(task: &Task, here: &str) -> Markup {
 
 /// Renders the form that sends one of the signals that a task waits for.
 pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
-    // A second click, or a second person, must not answer the task's next wait.
+    // The signal's id is derived from this wait, so that a second click, or a second person, cannot
+    // answer the task's next wait.
     let id = format!("parked-{}", task.since.unwrap_or_default());
     html! {
         form.search method="post" action=(form::path(expect_op(("tasks", "signal")))) {

@@ -100,7 +100,7 @@ impl Axis {
     }
 }
 
-/// Renders one span. The kinds differ in height or outline as well as in colour.
+/// Renders one span. The kinds of spans differ in height or outline as well as in colour.
 fn shape(kind: &str, left: u64, width: u64, length: &str) -> Markup {
     let height = match SpanKind::from_name(kind) {
         Some(SpanKind::Delayed) => 2,

@@ -43,7 +43,8 @@ pub(super) fn of_search(found: &Tasks) -> TabCounts {
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
     let counts = LISTS.into_iter().filter_map(|(_, list)| match list {
-        // A search counts both as parked.
+        // These tabs get no count: a search reports held tasks and tasks that need input only as
+        // parked.
         List::NeedsInput | List::State(StateFilter::Held) => None,
         List::State(state) => Some((list, count(state))),
     });

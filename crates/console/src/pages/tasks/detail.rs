@@ -52,7 +52,8 @@ pub(super) async fn show(
         }
     };
     let queue = base_topic(first.topic());
-    // The page of a name follows it to each successor.
+    // A page that was opened by task name follows the name to each task that continues the previous
+    // one.
     let is_name = matches!(id.parse(), Ok(TaskRef::Name(_)));
     let page = ConsolePage {
         title: if is_name { id.to_owned() } else { first.id.clone() },
@@ -68,7 +69,7 @@ pub(super) async fn show(
         return Ok(ConsolePage { body: content, is_final: true, ..page });
     }
     if steps.is_some() {
-        // Each live update would read the whole step log again.
+        // This page has no live updates, because each would read the whole step log again.
         return Ok(ConsolePage { body: content, ..page });
     }
     // Without JavaScript, a reload would discard an answer that is being typed.
@@ -253,7 +254,8 @@ fn outcome(task: &Task) -> Markup {
                 @if let Some(step) = &error.step { " in step " q { (step) } }
             }
             p { strong { (error.summary()) } }
-            // A step may have been tried many times, which the timeline shows.
+            // Do not say "not retried" of a step's error: the step may have been tried many times,
+            // as the timeline shows.
             @if error.is_permanent && error.step.is_none() {
                 p.quiet { "The error is permanent, so the task was not retried." }
             }

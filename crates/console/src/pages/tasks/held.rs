@@ -30,15 +30,16 @@ pub(super) fn advice() -> Markup {
     }
 }
 
-/// Renders the button that accepts all tasks of a queue that are held for `reason`.
+/// Renders the button that accepts the code change for all tasks of a queue that are held for
+/// `reason`.
 pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here: &str) -> Markup {
     let fields = [("topic", queue), ("reason", reason)];
     let label = "Accept all with this reason …";
     button(shared, expect_op(("tasks", "accept")), &fields, here, label)
 }
 
-/// Renders one notice for each reason of a listing. A change is accepted in one queue at a time,
-/// so without a selected `queue` a notice leads to those of its listed tasks.
+/// Renders one notice for each reason for which listed tasks are held. A code change is accepted in
+/// one queue at a time, so without a selected `queue` a notice links to the queues of its tasks.
 pub(super) fn groups(
     shared: &ConsoleState,
     list: &Tasks,

@@ -69,7 +69,8 @@ pub(super) async fn show(
     name_brokers(shared, &mut data.gaps).await;
     let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let rows = html! {
-        // A search by key lists fewer tasks than a button for their reason would accept.
+        // A search by key gets no buttons that accept all held tasks, because they would affect
+        // more tasks than it lists.
         @if key.is_none() { (held::groups(shared, &data, single_queue, &paging.path())) }
         (table(shared, &data, &paging.path()))
         (paging.footer(&data))
@@ -86,7 +87,7 @@ pub(super) async fn show(
             }
         };
         if needs_input || paging.has_cursor() {
-            // The response does not count the key's other tasks.
+            // Show no tab counts, because this response covers only some of the key's tasks.
             return Ok(ConsolePage { body, ..page });
         }
         let tabs = tabs(&path, scope, &counts::of_search(&data));

@@ -42,7 +42,7 @@ pub(super) async fn show(
         let scope = Scope { queue, key: request.query("key"), signal: request.query("signal") };
         return list::show(shared, request, scope).await;
     };
-    // The spaces around a name are a part of it.
+    // Try the untrimmed text first, because the spaces around a task name are a part of it.
     let typed = request.query("id").filter(|text| text.trim() == id).unwrap_or(id);
     for task in [shared.qualify(typed.trim_start()), shared.qualify(id)] {
         if task.parse::<TaskRef>().is_ok() {

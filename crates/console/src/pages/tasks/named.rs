@@ -13,7 +13,7 @@ use maud::html;
 use serde_json::json;
 
 /// Builds the page of the task that has `name`, or a table if several queues have one. Returns
-/// `None` if the text may be something else.
+/// `None` if none is found, since the text may be something else, such as a tree's root.
 pub(super) async fn search(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -21,7 +21,8 @@ pub(super) async fn search(
     name: &str,
 ) -> Option<Result<ConsolePage, ConsoleError>> {
     let arguments = json!({"task_name": name, "topic": queue.map(|queue| shared.qualify(queue))});
-    // A tree's root need not be a valid name, and an earlier broker has no names.
+    // Treat an error as no match: a tree's root need not be a valid task name, and an older broker
+    // does not support names.
     let OpResult::<Tasks> { mut data, command } =
         shared.admin.read(("tasks", "list"), arguments).await.ok()?;
     let first = data.tasks.first()?;

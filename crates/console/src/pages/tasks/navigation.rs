@@ -9,7 +9,7 @@ use danube_ops::tasks::{StateFilter, TaskState};
 pub(super) const SECTION: &str = "/tasks";
 pub(super) const SCHEDULES: &str = "/tasks/schedules";
 
-/// The `state` in the address of [`List::NeedsInput`].
+/// The value of the URL parameter `state` that selects [`List::NeedsInput`].
 const NEEDS_INPUT: &str = "needs-input";
 
 /// The tasks that a tab selects.
@@ -32,7 +32,7 @@ impl List {
             .map_err(|fault| ConsoleError::invalid(fault.message))
     }
 
-    /// Returns the `state` in the list's address.
+    /// Returns the value of the URL parameter `state` that selects this list.
     pub(super) fn name(self) -> Option<&'static str> {
         match self {
             List::ALL => None,
@@ -42,7 +42,7 @@ impl List {
     }
 }
 
-/// The lists with their labels.
+/// The task lists that have a tab, with their labels.
 pub(super) const LISTS: [(&str, List); 12] = [
     ("Unfinished", List::ALL),
     ("Needs input", List::NeedsInput),
@@ -64,7 +64,8 @@ pub(super) struct Scope<'a> {
     /// A queue or a pattern, as the user has typed it.
     pub(super) queue: Option<&'a str>,
     pub(super) key: Option<&'a str>,
-    /// An awaited signal. Only [`List::NeedsInput`] keeps it.
+    /// Selects the tasks that wait for this signal. Only the tab [`List::NeedsInput`] keeps this
+    /// filter.
     pub(super) signal: Option<&'a str>,
 }
 
@@ -94,7 +95,8 @@ pub(super) fn tree_path(root: &str) -> String {
     with_query(SECTION, &[("root", root)])
 }
 
-/// Returns the tabs, of which the one with the path `here` is current. The lists keep `scope`.
+/// Returns the tabs, of which the one with the path `here` is current. Their links keep the search
+/// filters in `scope`.
 pub(super) fn tabs(here: &str, scope: Scope<'_>, counts: &TabCounts) -> Vec<Tab> {
     let lists = LISTS.into_iter().map(|(name, list)| {
         // A search by key includes finished tasks.

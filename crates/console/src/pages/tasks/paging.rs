@@ -17,7 +17,7 @@ const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
 /// The cursor of the first page.
 const START: &str = "start";
-/// Number of empty pages that one request passes over.
+/// Maximum number of empty result pages that one request skips.
 const SKIPPED_PAGES: usize = 8;
 
 #[derive(Debug, Clone, Copy)]
@@ -70,7 +70,7 @@ impl<'a> Paging<'a> {
         shared.admin.read(("tasks", "list"), arguments).await
     }
 
-    /// Says whether `listed` is everything, and links to the rest.
+    /// Renders a footer that says whether `listed` is the whole list, and links to the rest.
     pub(super) fn footer(self, listed: &Tasks) -> Markup {
         let Some(cursor) = self.cursor else { return self.footer_without_cursor(listed) };
         html! {

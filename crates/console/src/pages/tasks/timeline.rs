@@ -40,7 +40,7 @@ pub(super) fn render(task: &Task) -> Markup {
     let state =
         Event { at: task.since.filter(|_| task.state() != TaskState::Waiting), description: state };
     match task.events.last() {
-        // The event says the same as the state, and more.
+        // Omit the current state if the last event already shows it, with more detail.
         Some(last) if last.kind == task.state => {}
         Some(last) if last.kind == "retried" && task.is_retried => {
             events.insert(events.len() - 1, state);
@@ -102,7 +102,7 @@ fn attempt(task: &Task, attempt: &TaskAttempt) -> Event {
     Event { at: attempt.ended, description }
 }
 
-/// Describes the run that a park has ended, if the task was running.
+/// Describes the run that ended when the task was parked, if the task was running.
 fn run_before(park: &TaskEvent) -> Option<Event> {
     let started = park.started?;
     let description = html! {
@@ -113,9 +113,11 @@ fn run_before(park: &TaskEvent) -> Option<Event> {
 }
 
 fn happened(task: &Task, event: &TaskEvent) -> Event {
-    // The broker itself ends a wait for children.
+    // An answer without a principal or text comes from the broker itself, which has ended a wait
+    // for child tasks.
     let is_woken = event.kind == "answered" && event.principal.is_none() && event.detail.is_none();
-    // The end of a sleep or of a step's backoff is no failure. A wait records its own timeout.
+    // The end of a sleep or of a step's backoff is shown as "resumed", because it is no failure. A
+    // wait that times out records that separately.
     let is_due = event.kind == "timed_out" && event.detail.is_none() && task.steps.is_some();
     let name = if is_woken || is_due { "resumed" } else { &event.kind };
     let description = html! {

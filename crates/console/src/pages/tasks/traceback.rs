@@ -3,7 +3,7 @@
 use danube_ops::tasks::user_frames;
 use maud::{Markup, html};
 
-/// Renders `traceback`. A live update keeps its full text open by `id`.
+/// Renders `traceback`. The element `id` lets a live update keep the full text expanded.
 pub(super) fn render(traceback: &str, id: &str) -> Markup {
     let short = user_frames(traceback);
     html! {
@@ -17,7 +17,7 @@ pub(super) fn render(traceback: &str, id: &str) -> Markup {
     }
 }
 
-/// Like [`render`], but closed until the user opens it.
+/// Renders `traceback` as [`render`] does, but collapsed until the user opens it.
 pub(super) fn collapsed(traceback: &str, id: &str) -> Markup {
     html! { details id=(id) { summary { "Traceback" } (render(traceback, id)) } }
 }

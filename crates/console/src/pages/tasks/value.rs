@@ -122,7 +122,8 @@ fn json_string(value: &TaskResult) -> Option<String> {
     serde_json::from_str(&value.payload).ok()
 }
 
-/// Sends the stored bytes. Their content type is the user's, so the browser must not act on it.
+/// Sends a value's stored bytes as a download. Their content type comes from the application, so
+/// the browser must not act on it.
 pub(crate) async fn download(
     shared: &ConsoleState,
     request: &PageRequest,
