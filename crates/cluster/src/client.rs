@@ -97,8 +97,8 @@ impl Peers {
         self.call_with_messages(to, 0, rpc).await
     }
 
-    /// Makes a [`call`](Self::call) that carries `bytes` of messages, on a separate connection and
-    /// with a timeout that grows with the size.
+    /// Makes a [`call`](Self::call) that carries `bytes` of messages. A large one uses a separate
+    /// connection, and its timeout grows with its size.
     pub(crate) async fn call_with_messages<T, F>(
         &self,
         to: NodeId,
