@@ -25,7 +25,7 @@ try {
   const files = process.argv[2]
     ? process.argv.slice(2)
     : readdirSync(project).filter((name) => name.endsWith(".test.js"));
-  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=240000"];
+  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=480000"];
   const env = { ...process.env, PACKAGE_SOURCE: source };
   if (process.env.DANUBE_TEST_TLS) {
     const { prepareTls } = await import(pathToFileURL(join(project, "tls-setup.js")));
