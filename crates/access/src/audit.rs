@@ -24,7 +24,8 @@ use tokio::sync::{mpsc, oneshot};
 const QUEUED_ENTRIES_MAX: usize = 1_024;
 /// Maximum number of denials of one caller per second that get their own audit entry.
 const DENIALS_MAX: u64 = 20;
-/// The same for all principals together, and again for all callers without a valid token.
+/// Maximum number of denials per second that get their own audit entry, for all principals
+/// together. The callers without a valid token share a second limit of this size.
 const ALL_DENIALS_MAX: u64 = 160;
 
 /// An audit entry and the sender for the result of its write.
@@ -68,7 +69,7 @@ impl Denied {
 #[derive(Default)]
 struct Denials {
     second: u64,
-    /// The entries written in that second for each caller.
+    /// The number of audit entries written for each caller in the current second.
     of_principals: HashMap<String, u64>,
     of_networks: HashMap<Option<Holder>, u64>,
     missed: u64,

@@ -105,7 +105,7 @@ impl BrowserGuard {
     }
 
     fn is_allowed_host(&self, authority: &str) -> bool {
-        // The usual case, which needs no allocation.
+        // An IPv4 address with a port is the usual host, and checking it needs no allocation.
         if authority.parse::<SocketAddrV4>().is_ok() {
             return true;
         }

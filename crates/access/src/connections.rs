@@ -151,9 +151,9 @@ impl ConnectionSlots {
         ConnectionSlots::new(Slots::new("raft", BROKERS_MAX, is_secured, None, memory))
     }
 
-    /// Counts a connection that this broker opens for `holder` like one of the holder's own.
-    /// Returns `None` if the holder has its share of such connections, of all connections, or of
-    /// their memory.
+    /// Counts a connection that this broker opens for the caller `holder` like one of that caller's
+    /// own. Returns `None` if the caller has used up its share of outgoing connections, of all
+    /// connections, or of their memory.
     pub fn take_outgoing(&self, holder: &Holder) -> Option<OutgoingSlot> {
         self.slots.take_outgoing(holder)
     }
@@ -219,7 +219,7 @@ struct PendingConnection {
 }
 
 impl PendingConnection {
-    /// `is_unexpected` means that the listener has TLS.
+    /// Accepts the connection as plaintext. `is_unexpected` means that the listener has TLS.
     fn into_plaintext(self, slots: &ConnectionSlots, is_unexpected: bool) -> AcceptedConnection {
         let slot = Arc::clone(self.socket.slot());
         let peer = Peer::new(self.from, Some(slot), is_unexpected, Vec::new());

@@ -146,7 +146,7 @@ struct PeerState {
     /// The principal of the first authenticated call on this connection.
     principal: OnceLock<ConnectionQuotaGuard>,
     open: Mutex<OpenRoles>,
-    /// `None` only in tests.
+    /// The connection's slot under the listener's connection limit. `None` only in tests.
     slot: Option<Arc<Slot>>,
     identities: Identities,
     memory: ConnectionMemory,
@@ -233,7 +233,8 @@ impl Peer {
         self.0.slot.as_ref().is_none_or(|slot| slot.is_established())
     }
 
-    /// Establishes a client's connection to a broker that requires no token.
+    /// Counts a client's connection against its share and protects it from eviction, on a broker
+    /// that requires no token.
     ///
     /// # Errors
     /// `Exhausted` if the client's network has its share of the connections.
@@ -255,7 +256,7 @@ impl Peer {
         self.0.slot.as_ref().map_or(Ok(()), |slot| slot.establish(holder, priority))
     }
 
-    /// See [`Slot::grow_buffers`].
+    /// Records that the connection's buffers have grown to `len` bytes. See [`Slot::grow_buffers`].
     pub(crate) fn grow_buffers(&self, len: u64) -> Result<(), Fault> {
         self.0.slot.as_ref().map_or(Ok(()), |slot| slot.grow_buffers(len))
     }

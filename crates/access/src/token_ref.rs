@@ -1,4 +1,5 @@
-//! Names the token for which the broker keeps something after the call has ended.
+//! Identifies the token behind state that outlives its call, such as a lease, so that a revocation
+//! can find that state.
 
 use danube_catalog::{Catalog, IssuedToken};
 use danube_core::WallMs;
@@ -25,8 +26,8 @@ impl TokenRef {
     }
 }
 
-/// Returns whether there is a token, and it is revoked. An expired one is not: its client can go on
-/// with a renewed token.
+/// Returns whether `token` is present and revoked. Expiry does not count, because the client can
+/// continue with a renewed token.
 pub fn is_revoked(view: &Catalog, token: Option<&TokenRef>) -> bool {
     token.is_some_and(|TokenRef(issue)| view.is_revoked(&issue.subject, issue.issued_at))
 }

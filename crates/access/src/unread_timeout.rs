@@ -1,8 +1,8 @@
 //! Closes an HTTP/2 connection when its client leaves any one response unread for too long.
 //!
-//! This is `dispatch.unread_timeout_ms`. Unlike the deadlines of the [watchdog](crate::watchdog),
-//! it also ends a consumer that has paused, and the connection of a proxy. On HTTP/1, the socket's
-//! own deadline covers a client that does not read.
+//! The timeout is `dispatch.unread_timeout_ms`. Unlike the deadlines of the
+//! [watchdog](crate::watchdog), it also ends a consumer that has paused, and the connection of a
+//! proxy. On HTTP/1, the socket's own deadline covers a client that does not read.
 
 use crate::peer::Peer;
 use axum::Router;
@@ -35,7 +35,8 @@ async fn handle(State(unread_timeout): State<Duration>, request: Request, next: 
     let (unwritten, watched) = watch::channel(0);
     tokio::spawn(async move {
         if stalls(watched, unread_timeout).await {
-            // A status would wait behind the unread data, so only the log can give the reason.
+            // An error status for the client would queue behind the unread data, so the reason is
+            // only logged.
             tracing::warn!(
                 from = %peer.address(),
                 principal = peer.principal(),
@@ -107,7 +108,8 @@ impl HttpBody for TimedBody {
         } else {
             unwritten.send_modify(|_| ());
         }
-        // An empty slice of the chunk would keep it alive.
+        // Take the last piece whole, because splitting would leave an empty slice that keeps the
+        // chunk alive.
         let is_last = rest.len() <= PIECE_LEN;
         let piece = if is_last { std::mem::take(rest) } else { rest.split_to(PIECE_LEN) };
         Poll::Ready(Some(Ok(Frame::data(piece))))

@@ -17,7 +17,8 @@ const REVOCATION_GRACE: Duration = Duration::from_millis(400);
 const GRACE_STEPS: u32 = 8;
 /// How long all large responses of an HTTP/2 connection may wait for flow-control credit.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a stream's chunk may wait for it, while the caller has its share of unread responses.
+/// How long a stream's chunk may wait for flow-control credit while unread responses fill its
+/// caller's share.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(300);
 const UNREAD_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -57,11 +58,13 @@ async fn close_unread(connections: &Connections) {
     }
 }
 
-/// Must be called once in each `UNREAD_CHECK_INTERVAL`.
+/// Closes the connection if its responses have been unread for too long. Must be called once in
+/// each `UNREAD_CHECK_INTERVAL`.
 fn close_if_unread(peer: &Peer) {
     let responses_stalled_for = UNREAD_CHECK_INTERVAL * peer.memory().count_stall();
     let stream_stalled_for = UNREAD_CHECK_INTERVAL * peer.response_streams().count_stall();
-    // One caller must not end the calls of others. Its share still bounds what it holds.
+    // Keep a connection that several callers share, because one must not end the calls of the
+    // others. The stalled caller's share still bounds its memory.
     if peer.identities().is_shared() {
         return;
     }
@@ -69,7 +72,8 @@ fn close_if_unread(peer: &Peer) {
         tracing::debug!(from = %peer.address(), "closing a connection that reads nothing");
         peer.close();
     } else if stream_stalled_for > STREAM_TIMEOUT {
-        // A status would wait behind the unread chunks, so only the log can give the reason.
+        // An error status for the client would queue behind the unread chunks, so the reason is
+        // only logged.
         tracing::warn!(
             from = %peer.address(),
             principal = peer.principal(),

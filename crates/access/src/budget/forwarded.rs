@@ -27,14 +27,15 @@ pub struct ForwardBudget {
 }
 
 impl ForwardBudget {
-    /// Returns `None` for a call from inside the process.
+    /// Returns the budget of the call with `context`, or `None` for a call from inside the process.
     pub fn of(access: &AccessControl, context: &CallContext) -> Option<ForwardBudget> {
         let budget = CallBudget::of(access, context).ok()?;
         let reserved_len = context.reserved_response_len;
         Some(ForwardBudget { budget, reserved_len, memory: OnceLock::new() })
     }
 
-    /// Calls `path`, whose response may have `len_max` bytes and counts until it is dropped.
+    /// Forwards `request` to the RPC `path`. The response may have up to `len_max` bytes, and
+    /// counts against the caller's budget until it is dropped.
     ///
     /// # Errors
     /// That of the call, or `UNAVAILABLE` if the caller is well beyond its share.

@@ -27,13 +27,14 @@ use std::task::{Context, Poll};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CallKind {
     Unary,
-    /// A unary call with which an administrator may use the reserves.
+    /// A unary admin call, for which an administrator may use the capacity reserved for operators.
     Administration,
     /// One request, and a stream of deliveries that flow control bounds.
     Deliveries,
     /// Streams in both directions. The service authenticates the call before it reads.
     Session,
-    /// Like a session, with a stream of deliveries that may come from another broker.
+    /// Streams in both directions, like `Session`. The responses are deliveries, which may come
+    /// from another broker.
     Consume,
     /// A health check or a watch of the health, which needs no token.
     Health,
@@ -85,7 +86,8 @@ async fn serve(access: &AccessControl, request: Request, next: Next) -> Result<R
         return Ok(next.run(request).await);
     }
     let (mut head, body) = request.into_parts();
-    // No broker forwards to a standalone one. With authentication, the claim is refused later.
+    // No broker forwards to a standalone one, so drop a header that claims otherwise. With
+    // authentication, a call with that header is refused later.
     if access.security().tokens.is_none() && !access.is_in_cluster() {
         head.headers.remove(FORWARDED);
     }
@@ -120,7 +122,8 @@ fn watch_unread(access: &AccessControl, budget: &CallBudget, body: Body) -> Watc
     budget.peer.unread().watch(body, &account)
 }
 
-/// Returns the call's budget. On a broker without authentication, also establishes its connection.
+/// Returns the call's budget. On a broker without authentication, also marks the connection as
+/// established, so that it counts against its caller's share and is not evicted.
 fn budget_of(access: &AccessControl, head: &Parts, kind: CallKind) -> Result<CallBudget, Fault> {
     let peer = head.extensions.get::<Peer>();
     let peer = peer.ok_or_else(|| Fault::internal("the request has no connection"))?;
@@ -163,7 +166,8 @@ async fn serve_one_request(
     let reader = BodyReader::of_grpc(budget, body, len_max);
     let mut body = match reader.read(access, UNCHECKED_WAIT, authorize).await {
         Ok(body) => body,
-        // The service refuses the prefix, and names its own limit.
+        // Pass on only the start of an oversized message. The service refuses it by its length
+        // prefix, with an error that names the service's own limit.
         Err(BodyError::TooLarge(prefix)) => {
             return Ok(next.run(Request::from_parts(head, prefix.into())).await);
         }

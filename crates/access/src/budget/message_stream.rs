@@ -24,11 +24,13 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-/// How long a stream may wait for memory if its connection has no place for a long wait.
+/// How long a stream may wait for memory if its connection already has the maximum number of
+/// streams that wait without a deadline.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream's buffers include this many chunks of whole messages that await their handler.
 const QUEUED_CHUNKS: u64 = 4;
-/// The least and the most that such a chunk counts as. A service counts larger messages itself.
+/// The minimum and maximum size that is charged for one queued chunk. A service counts larger
+/// messages itself.
 const SMALL_CHUNK_LEN: u64 = 2 << 10;
 const LARGE_CHUNK_LEN: u64 = 64 << 10;
 
@@ -69,8 +71,8 @@ impl Framing {
 /// The memory of the incomplete message.
 enum Memory {
     None,
-    /// The wait is a task, so that it does not block the caller's other waits while this stream is
-    /// not polled.
+    /// The stream waits for memory. The wait is a spawned task, so that it does not block the
+    /// caller's other waits while this stream is not polled.
     Awaited(AbortOnDropHandle<Result<Permit, Fault>>),
     Held {
         _charge: Charge,
@@ -91,19 +93,19 @@ pub(super) struct MessageStream {
     body: WatchedBody,
     budget: CallBudget,
     framing: Framing,
-    /// Covers the queued chunks, at the largest size so far.
+    /// The memory for chunks that await their handler, sized by the largest chunk so far.
     buffers: Permit,
     memory: Memory,
     /// Whether `memory` belongs to a message that is complete.
     is_complete: bool,
-    /// Checks for progress. It is reset only when it expires.
+    /// The timer that detects a stalled client. It is reset only when it expires.
     timer: Option<Pin<Box<Sleep>>>,
     /// The bytes since the timer was set. A completed message counts as `PROGRESS_LEN`.
     progress: usize,
 }
 
 impl MessageStream {
-    /// Takes the requests' part out of the stream's `buffers`.
+    /// Wraps `body`, and splits the memory for queued request chunks off the stream's `buffers`.
     pub(super) fn new(
         body: WatchedBody,
         budget: CallBudget,

@@ -1,9 +1,10 @@
 //! Counts the memory of requests and responses against their caller's shares, on every protocol.
 //!
-//! Small calls use their connection's allowance, and the rest the pools `RequestBytes` and
-//! `ResponseBytes`.
+//! Small calls use their connection's *allowance*, a fixed amount of memory outside the shared
+//! pools. Other calls use the pools `RequestBytes` and `ResponseBytes`.
 //!
-//! Invariant: a request holds more than that allowance only after its head is authorized.
+//! Invariant: a request holds more than its connection's allowance only after it has been
+//! authorized by its URL and headers.
 
 mod forwarded;
 mod grpc;
@@ -72,8 +73,8 @@ impl CallBudget {
         access.shares().try_take(Resource::ConnectionBytes, self.holder(), STREAM_LEN)
     }
 
-    /// Counts an HTTP/2 request that announces no body, until the result is dropped. Any other is
-    /// counted with its body, or is the only one of its connection.
+    /// Charges the memory of an HTTP/2 request that announces no body, until the result is dropped.
+    /// Other requests are charged with their body, or are alone on their HTTP/1 connection.
     ///
     /// # Errors
     /// `Exhausted`, with the name of the setting.
@@ -84,8 +85,8 @@ impl CallBudget {
         Ok(RequestHead { _memory: memory.transpose()? })
     }
 
-    /// Counts one of several calls that a request makes at once, until the result is dropped. The
-    /// request's head must be authorized.
+    /// Charges the memory of one of several concurrent calls that a request makes, until the result
+    /// is dropped. The request must already be authorized by its URL and headers.
     ///
     /// # Errors
     /// `Exhausted`, with the name of the setting.
@@ -93,7 +94,8 @@ impl CallBudget {
         Ok(RequestHead { _memory: Some(self.take(&self.identity.requests, CALL_LEN)?) })
     }
 
-    /// Lets an administrative call use the reserves, if its caller administers the cluster.
+    /// Lets an administrative call use the memory reserved for operators, if its caller administers
+    /// the cluster.
     fn for_administration(self, access: &AccessControl) -> CallBudget {
         if !access.is_administrator(self.identity.claims.as_ref()) {
             return self;
@@ -121,13 +123,13 @@ impl CallBudget {
     }
 }
 
-/// Refuses a call that would lease messages, if its caller has almost its share of unread
-/// responses. A response that does not fit is dropped, and its leases would run out unused.
+/// Refuses a call that would lease messages, if unread responses almost fill its caller's share of
+/// memory. A response that does not fit is dropped, and its leases would expire unused.
 ///
 /// # Errors
 /// `Exhausted`, with the name of the setting.
 pub fn check_room_for_response(access: &AccessControl, context: &CallContext) -> Result<(), Fault> {
-    // The broker that has forwarded a call holds its response.
+    // The response to a forwarded call is buffered at the forwarding broker, not here.
     if context.peer.is_none() || context.is_forwarded() {
         return Ok(());
     }
@@ -155,7 +157,7 @@ impl Charge {
     }
 }
 
-/// A part of a connection's allowance.
+/// Bytes taken from the fixed amount that a connection may use outside the shared pools.
 struct Allowance {
     peer: Peer,
     len: u64,

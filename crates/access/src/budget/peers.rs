@@ -3,8 +3,9 @@
 //! A call counts at the largest size that it has had, so a stream that is in use takes no lock of
 //! the pool.
 //!
-//! Invariant: clients cannot use up the memory that Raft needs. What they cause counts against the
-//! share of a broker or a namespace, and only the Raft port may use the reserve.
+//! Invariant: clients cannot use up the memory that Raft needs. The peer calls that they cause
+//! count against the share of a broker or a namespace, and only the Raft port may use the reserved
+//! part of the pool.
 
 use super::reserving_body::{Chunk, ReservingBody};
 use super::response_stream::count_chunks;
@@ -18,9 +19,9 @@ use danube_core::Fault;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The memory for all other brokers together, as a multiple of `limits.request_bytes`. A caller's
-/// share of that setting bounds the requests that a broker forwards for it, which thus remain a
-/// small part of that broker's share here.
+/// The memory for all other brokers together, as a multiple of `limits.request_bytes`. The requests
+/// that a broker forwards for one client are bounded by that client's share of the setting, so they
+/// take only a small part of the forwarding broker's share here.
 const REQUEST_BYTES_FACTOR: u64 = 24;
 const PEER_BYTES_MIN: u64 = 48 << 20;
 /// The Raft port may use this much even if the pool is smaller. Its connections, entries and parts
@@ -44,7 +45,8 @@ impl Default for PeerBudget {
     }
 }
 
-/// An extension of each request of another broker, for the client calls that it carries.
+/// An HTTP extension on each request from another broker, through which the handler charges the
+/// memory of the client calls that the request carries.
 #[derive(Debug, Clone)]
 pub struct PeerAccount {
     pool: Pool,
@@ -54,7 +56,8 @@ pub struct PeerAccount {
 }
 
 impl PeerAccount {
-    /// Counts a carried call whose request has `len` bytes, and whose response is small.
+    /// Charges the memory of a client call that a peer request carries. The call's request has
+    /// `len` bytes, and its response must be small.
     ///
     /// # Errors
     /// `Exhausted` if the other broker has its share.
@@ -75,7 +78,8 @@ impl PeerAccount {
 impl PeerBudget {
     pub fn new(limits: &SharedLimits) -> PeerBudget {
         let capacity = limits.get(Resource::RequestBytes).saturating_mul(REQUEST_BYTES_FACTOR);
-        // Half the range leaves room for the sums of the rule that divides the pool.
+        // Cap the capacity at half of `u64::MAX`, so that the sums in the sharing rule cannot
+        // overflow.
         let pool = Pool::of_peer_bytes(capacity.clamp(PEER_BYTES_MIN, u64::MAX / 2));
         PeerBudget(pool.with_room_for_operators(RAFT_BYTES_MIN))
     }
@@ -106,7 +110,7 @@ impl PeerBudget {
         let memory = Arc::new(Mutex::new(account.empty_permit()));
         let for_body = Arc::clone(&memory);
         let body = ReservingBody::new(peer.unread().watch(body, &account), move |chunk: Chunk| {
-            // The message, and its decoded form.
+            // Charge twice the length: once for the encoded message, and once for its decoded form.
             for_body.lock().try_grow_to(2 * chunk.announced_len.max(chunk.len) as u64)
         });
         head.extensions.insert(PeerAccount {

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long the next `PROGRESS_LEN` bytes of a request may take to arrive.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const PROGRESS_LEN: usize = 4 << 10;
-/// How long a small body may take before its head is authorized. One that arrives in time goes
-/// straight to its handler, whose denial names the exact resource.
+/// How long to wait for a small body before authorizing the request by its URL and headers alone. A
+/// body that arrives in time goes straight to its handler, whose denial names the exact resource.
 pub(super) const UNCHECKED_WAIT: Duration = Duration::from_millis(500);
 /// Length of the prefix of a gRPC message: a flag and the message's length.
 pub(super) const GRPC_PREFIX_LEN: usize = 5;
@@ -144,7 +144,8 @@ impl<'a> BodyReader<'a> {
         }
     }
 
-    /// Returns whether the whole body has fitted into the allowance.
+    /// Reads the body while it fits the connection's memory allowance. Returns whether all of it
+    /// did.
     async fn read_within_allowance(&mut self) -> Result<bool, BodyError> {
         while self.reserve_allowance() {
             self.keep_chunk();
@@ -186,7 +187,7 @@ impl<'a> BodyReader<'a> {
         }
     }
 
-    /// Returns `false` at the end of the body.
+    /// Receives the next chunk. Returns `false` at the end of the body.
     async fn receive_chunk(&mut self) -> Result<bool, BodyError> {
         let Some(chunk) = self.chunks.next().await else { return Ok(false) };
         self.chunk = chunk
@@ -204,7 +205,8 @@ impl<'a> BodyReader<'a> {
         self.bytes.extend_from_slice(&std::mem::take(&mut self.chunk));
     }
 
-    /// Returns whether the allowance covers the expected length.
+    /// Reserves the body's expected length from the connection's memory allowance, and returns
+    /// whether it fits.
     fn reserve_allowance(&mut self) -> bool {
         if self.expected_len > self.len_max {
             return false;

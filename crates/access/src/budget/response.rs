@@ -39,7 +39,8 @@ pub struct Unread {
 }
 
 impl Unread {
-    /// Wraps a few bytes that a stream must be able to send whatever its caller holds.
+    /// Wraps a few bytes without charging them, so that a stream can send them even if its caller
+    /// has used up its share.
     pub fn uncounted(bytes: Bytes) -> Unread {
         Unread { rest: bytes, watched: None }
     }
@@ -83,7 +84,7 @@ impl Drop for CountedBytes {
 /// Memory for a response that is not built yet.
 pub struct Reservation {
     permit: Permit,
-    /// The length that it was made for, which may be more than the caller's whole share.
+    /// The requested response length, which may be more than the caller's whole share.
     len: usize,
 }
 

@@ -1,6 +1,6 @@
 //! Counts the chunks of a gRPC response stream until the connection has written them.
 //!
-//! While their caller has its share, deliveries stay with their topics, and the
+//! While a caller's share of response memory is used up, deliveries stay with their topics, and the
 //! [watchdog](crate::watchdog) gives each stream a deadline for reading its chunks.
 
 use super::CallBudget;
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Smaller chunks are part of a stream's buffers, and take no lock unless the socket is blocked.
+/// The size from which a chunk is charged on its own. Smaller chunks count as part of a stream's
+/// buffers, and take no lock unless the socket is blocked.
 const COUNTED_LEN_MIN: usize = 16 << 10;
 /// What HTTP/2 needs to queue a chunk, apart from its bytes.
 const QUEUE_ENTRY_LEN: u64 = 512;
@@ -26,7 +27,8 @@ const QUEUE_ENTRY_LEN: u64 = 512;
 const RELEASED_LEN: u64 = 128 << 10;
 
 impl CallBudget {
-    /// Counts a stream of deliveries, which is not polled while its caller has its share.
+    /// Charges the chunks of a stream of deliveries. The stream is not polled while its caller's
+    /// share of response memory is used up.
     pub(super) fn count_deliveries(&self, response: Response, buffers: Permit) -> Response {
         let account = self.identity.responses.clone();
         let gate = Some(DeliveryGate::new(account.clone()));
@@ -36,14 +38,15 @@ impl CallBudget {
         })
     }
 
-    /// Counts a stream that carries acks, which must pass while its caller has its share. Its
-    /// service holds back deliveries with a [`DeliveryGate`] of its own.
+    /// Charges the chunks of a stream that carries acks, which must flow even while its caller's
+    /// share is used up. Its service holds back deliveries with a [`DeliveryGate`] of its own.
     pub(super) fn count_session(&self, response: Response, buffers: Permit) -> Response {
         count_chunks(response, self.identity.responses.clone(), self.peer.clone(), buffers)
     }
 }
 
-/// Counts a response's chunks against `account`. Well beyond the share, a large one ends the call.
+/// Counts a response's chunks against `account`. If the account is well over its share, a large
+/// chunk ends the call.
 pub(super) fn count_chunks(
     response: Response,
     account: Account,
@@ -55,7 +58,7 @@ pub(super) fn count_chunks(
     })
 }
 
-/// Holds back a stream's deliveries while its caller has its share of unread responses.
+/// Holds back a stream's deliveries while unread responses fill its caller's share of memory.
 pub struct DeliveryGate {
     account: Account,
     /// Completes once the caller is below its share again. It is a task, so that it does not block
@@ -91,7 +94,7 @@ struct ResponseStream {
     gate: Option<DeliveryGate>,
     peer: Peer,
     buffers: Permit,
-    /// Present from the first chunk that counts against `account`.
+    /// Tracks whether the client reads. Set at the first chunk that counts against `account`.
     progress: Option<Arc<StreamProgress>>,
 }
 
@@ -118,7 +121,8 @@ impl ResponseStream {
             if !self.peer.memory().is_write_blocked() {
                 return Ok(bytes);
             }
-            // Not from the share of responses, because acks must pass while that is used up.
+            // Charge a small chunk to the stream's buffers, because acks must flow even while the
+            // share of response memory is used up.
             let memory = self.buffers.account().try_take(len + QUEUE_ENTRY_LEN)?;
             return Ok(Bytes::from_owner(CountedChunk {
                 bytes,
@@ -126,7 +130,8 @@ impl ResponseStream {
                 _unwritten: None,
             }));
         }
-        // The chunk's size was not known before, and its deliveries have left their queues.
+        // Allow an overdraft, because the chunk's size was not known in advance and its deliveries
+        // have already left their queues.
         let memory = match self.gate {
             Some(_) => self.account.overdraw(len),
             None => self.account.try_overdraw(len)?,

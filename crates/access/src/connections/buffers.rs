@@ -6,7 +6,8 @@
 use crate::shares::{Resource, SharedLimits};
 use crate::slots::NEWCOMER_LEN;
 
-/// The allowance for small calls, and 32 KiB for the connection's task and what it writes.
+/// The fixed memory of a plaintext connection: its allowance for small calls, and 32 KiB for its
+/// task and its writes.
 const PLAINTEXT_LEN: u64 = 96 << 10;
 /// What TLS adds: 64 KiB to send, and two records to receive.
 const TLS_LEN: u64 = 96 << 10;
@@ -17,7 +18,7 @@ const READ_STEP_LEN: u64 = 16 << 10;
 
 /// The buffers of one connection.
 pub(super) struct Buffers {
-    /// The size of those that do not grow.
+    /// The total size of the buffers that do not grow.
     fixed_len: u64,
     /// The largest size of all buffers so far.
     len: u64,
@@ -28,7 +29,8 @@ impl Buffers {
         Buffers { fixed_len: PLAINTEXT_LEN, len: 0 }
     }
 
-    /// `read_len` is the size of the read buffer below TLS.
+    /// Returns the buffers of a TLS connection. `read_len` is the size of the read buffer below
+    /// TLS.
     pub(super) fn encrypted(read_len: usize) -> Buffers {
         Buffers { fixed_len: PLAINTEXT_LEN + TLS_LEN + read_len as u64, len: 0 }
     }

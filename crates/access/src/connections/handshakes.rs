@@ -31,7 +31,7 @@ const TLS: u8 = 22;
 /// [`HANDSHAKE_FAILURE_LABELS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HandshakeFailure {
-    /// The client's network had its share of the handshakes or of the new connections.
+    /// The client's network had used up its share of the handshakes or of the new connections.
     TooMany,
     /// The handshake timed out.
     Timeout,

@@ -42,7 +42,8 @@ pub struct Caller {
     pub peer: Option<Peer>,
     /// The id of the client's own connection, even if another broker forwarded the call.
     pub connection: Option<Connection>,
-    /// Set for a broker's own call that counts against a tenant's shares.
+    /// The tenant against whose shares the call counts, if a broker makes it on that tenant's
+    /// behalf.
     pays: Option<Box<Holder>>,
 }
 
@@ -102,7 +103,8 @@ impl Caller {
         self.claims.as_ref()
     }
 
-    /// Returns the holder against whose shares the call counts.
+    /// Returns the identity, such as a principal or a network, whose shares of the broker's limits
+    /// the call uses.
     pub fn holder(&self) -> Holder {
         self.pays
             .as_deref()

@@ -9,7 +9,7 @@ use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED, FROM_CLIENT};
 #[derive(Debug, Clone, Default)]
 pub struct CallContext {
     pub headers: HeaderMap,
-    /// `None` for a call from inside the process.
+    /// The call's connection, or `None` for a call from inside the process.
     pub peer: Option<Peer>,
     /// Brokers that did not respond, whose topics this broker reports on in their place.
     pub unresponsive_brokers: Option<UnresponsiveBrokers>,

@@ -331,7 +331,8 @@ pub fn has_valid_token(control: &AccessControl, context: &CallContext) -> bool {
     control.authenticate(&context.headers, context.peer.as_ref()).is_ok()
 }
 
-/// Returns the holder against whose shares a call counts that is authorized elsewhere.
+/// Returns the identity whose shares of the broker's limits a call uses. Does not authorize the
+/// call.
 pub fn holder_of(control: &AccessControl, context: &CallContext) -> shares::Holder {
     let claims = control.authenticate(&context.headers, context.peer.as_ref());
     Caller::of(context, claims.unwrap_or_default()).holder()
@@ -353,7 +354,7 @@ pub fn may_forward(
     claims.is_ok_and(|claims| claims.is_none_or(may))
 }
 
-/// Returns the permission that admits a call besides that of its access rule, if there is one.
+/// Returns a second permission that also admits the call of the rule `access`, if there is one.
 pub fn alternative_permission(access: &Access) -> Option<Permission> {
     STEP_READS.iter().any(|read| read.call == access.call).then_some(Permission::ReadPayload)
 }

@@ -251,8 +251,9 @@ impl AuthorizableRequest for PullSource {
     }
 }
 
-/// Returns the partition of a task that is cancelled on its whole `queue`. Only its owner knows the
-/// task's chain. Brokers of earlier releases expect the call at the first partition.
+/// Returns the partition of the task `root`, for a cancellation that names the whole `queue`. Only
+/// that partition's owner knows the task's successors. Returns `None` during an upgrade, because
+/// brokers of earlier releases expect the call at the first partition.
 fn partition_of_root(view: &Catalog, queue: &str, root: &str) -> Option<TopicName> {
     let task: TaskId = root.parse().ok().filter(|_| view.accepts_level(WORKFLOWS_LEVEL))?;
     view.partitions(&TopicName::parse(queue).ok()?).contains(&task.topic).then_some(task.topic)
@@ -280,7 +281,8 @@ impl AuthorizableRequest for task::CancelTasksRequest {
     fn single_task(&self) -> Option<TaskId> {
         let task: TaskId = self.root.parse().ok().filter(|_| self.task_name.is_empty())?;
         let topic = TopicName::parse(&self.topic).ok()?;
-        // Each padded spelling of the id would get a tombstone of its own.
+        // A task token does not cover an id with padding, such as leading zeros, because each
+        // spelling would get a cancellation tombstone of its own.
         let is_padded = self.root.len() > task.to_string().len();
         (!is_padded && (topic == task.topic || topic == task.topic.base())).then_some(task)
     }
@@ -352,7 +354,7 @@ macro_rules! cluster {
     )+};
 }
 
-/// Stands for a request about this topic.
+/// A bare topic name is authorized like a request about that topic.
 impl AuthorizableRequest for TopicName {
     fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
         Ok(AuthResource::Topic(self.clone()))

@@ -22,7 +22,8 @@ use std::time::Duration;
 /// Maximum interval between checks of token expiry, because the wall clock may be adjusted.
 const EXPIRY_CHECK_INTERVAL_MS: u64 = 60_000;
 
-/// The number of decisions from which a stream forgets those about topics that do not exist.
+/// The number of cached authorization decisions at which a stream starts to drop those about topics
+/// that do not exist.
 const PRUNE_FROM: usize = 1_024;
 
 /// The authorization decisions on which a stream may still rely.
@@ -51,7 +52,8 @@ impl Decisions {
         self.granted.insert((permission, topic.clone()), may);
     }
 
-    /// Returns whether a forgotten decision may no longer hold in `view`.
+    /// Returns whether an authorization decision that was pruned from the cache may no longer hold
+    /// in `view`.
     fn is_in_doubt(&self, view: &Catalog) -> bool {
         self.has_forgotten && self.valid_at != Some(view.security_changes())
     }
@@ -110,8 +112,8 @@ impl StreamAuthorization {
         }
     }
 
-    /// Returns a state with only this one's token, for what outlives the connection. It does not
-    /// count against the principal's connection quota.
+    /// Returns a new authorization with the same token and no connection, for work that outlives
+    /// the connection. It does not count against the principal's connection quota.
     pub fn without_connection(&self) -> StreamAuthorization {
         StreamAuthorization::new(self.claims.clone(), None)
     }
@@ -144,7 +146,7 @@ impl StreamAuthorization {
         principal.or_else(|| self.address.map(|address| address.to_string())).unwrap_or_default()
     }
 
-    /// Returns the holder against whose shares the stream counts.
+    /// Returns the identity whose shares of the broker's limits the stream uses.
     pub fn holder(&self) -> Holder {
         Holder::admitted(self.token(), self.address)
     }

@@ -1,6 +1,6 @@
 //! Limits a task token to the calls about its task, and counts the readers of tasks' output.
 //!
-//! Within that limit, a call is authorized as one of the token's issuer.
+//! Within the token's scope, a call is authorized with the permissions of the token's issuer.
 
 use super::{AccessControl, AuthResource, AuthorizableRequest, CallContext, Caller, refused};
 use crate::shares::{Holder, Permit, Resource};
@@ -76,7 +76,8 @@ pub(super) fn check_scope(
     Ok(())
 }
 
-/// Returns whether the id of the token's task may now be that of another topic's message.
+/// Returns whether the token's topic was replaced by another of the same name, in which its task id
+/// may identify a different message.
 fn is_replaced(view: &Catalog, scope: &TaskScope) -> bool {
     view.topic(&scope.task.topic).is_some_and(|topic| topic.id != scope.topic_id)
         && !view.is_of_deleted_queue(&scope.task)

@@ -11,10 +11,11 @@ use danube_core::{Fault, TopicName};
 use danube_keys::TokenClaims;
 use std::sync::Arc;
 
-/// What a request's head reveals about the call.
+/// What a request's URL reveals about the call, before its body is read.
 #[derive(Debug, Clone, Copy)]
 pub struct CallHead<'a> {
-    /// The path of the RPC. Any other text, such as a protocol's name, needs some permission.
+    /// The path of the RPC. With any other text, such as a protocol's name, the caller only needs
+    /// at least one permission of any kind.
     pub call: &'a str,
     /// The topic that the URL names, if it names one.
     pub topic: Option<&'a str>,
@@ -67,8 +68,8 @@ impl AccessControl {
         self.catalog.in_cluster()
     }
 
-    /// Returns whether the caller may use the reserves. Without authentication, any caller may
-    /// administer the cluster.
+    /// Returns whether the caller administers the cluster, and so may use the capacity reserved for
+    /// operators. Without authentication, every caller does.
     pub(crate) fn is_administrator(&self, claims: Option<&TokenClaims>) -> bool {
         let Some(claims) = claims else { return self.security.tokens.is_none() };
         let view = self.catalog.view();
@@ -122,7 +123,8 @@ impl AccessControl {
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
         match CALLS.iter().find(|access| access.call == head.call) {
             Some(access) if access.resource == Resource::Caller => Ok(()),
-            // Edges make calls that need `Lookup` without having it.
+            // Do not require `Lookup` here, because edge brokers make such calls without that
+            // permission.
             Some(access) if access.permission != Permission::Lookup => {
                 self.authorize_call(view, claims, access, target)
             }

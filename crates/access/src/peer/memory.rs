@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 const ALLOWANCE_LEN_MAX: u64 = 64 << 10;
 /// A connection that has carried the tokens of more subjects than this is taken to be a proxy's.
 const TRACKED_SUBJECTS: usize = 8;
-/// The streams of a connection that may wait for memory without a deadline. Their flow-control
-/// windows add up to half of the connection's.
+/// Maximum number of a connection's streams that may wait for memory without a deadline. Their
+/// flow-control windows add up to half of the connection's.
 const LONG_WAITS_MAX: u32 = 2;
 
 /// A caller, with its accounts in the pools of memory.
@@ -55,7 +55,7 @@ impl Identities {
     pub(crate) fn find(&self, token: &str) -> Option<Arc<Identity>> {
         let tokens = self.tokens.lock();
         let (last, identity) = tokens.last.as_ref()?;
-        // In constant time, because behind a proxy the last token may be another caller's.
+        // Compare in constant time, because behind a proxy the last token may be another caller's.
         let difference = last.bytes().zip(token.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
         (difference == 0 && last.len() == token.len()).then(|| Arc::clone(identity))
     }
@@ -93,14 +93,14 @@ impl Identities {
 pub(crate) struct ConnectionMemory {
     allowance_used: AtomicU64,
     long_waits: AtomicU32,
-    /// The HTTP/2 responses that hold memory of the pool.
+    /// The number of unread HTTP/2 responses that hold memory from the shared pool.
     unread_responses: AtomicU32,
-    /// The calls of `count_stall` since one of those responses made progress.
+    /// The number of watchdog checks (`count_stall`) since an unread response last made progress.
     stalls: AtomicU32,
     is_write_blocked: AtomicBool,
 }
 
-/// One of a connection's places for a stream that waits for memory.
+/// A permit for one of a connection's streams to wait for memory without a deadline.
 pub(crate) struct LongWait<'a>(&'a ConnectionMemory);
 
 impl Drop for LongWait<'_> {
@@ -110,14 +110,16 @@ impl Drop for LongWait<'_> {
 }
 
 impl ConnectionMemory {
-    /// Returns `None` if all places are taken.
+    /// Returns a permit to wait for memory without a deadline, or `None` if `LONG_WAITS_MAX`
+    /// streams already have one.
     pub(crate) fn begin_long_wait(&self) -> Option<LongWait<'_>> {
         let take = |waits: u32| (waits < LONG_WAITS_MAX).then_some(waits + 1);
         self.long_waits.fetch_update(Relaxed, Relaxed, take).ok()?;
         Some(LongWait(self))
     }
 
-    /// Takes `len` bytes of the allowance, if that many are left.
+    /// Takes `len` bytes of the memory that the connection may use outside the pools, if that many
+    /// are left.
     pub(crate) fn take_allowance(&self, len: u64) -> bool {
         let take = |used: u64| used.checked_add(len).filter(|used| *used <= ALLOWANCE_LEN_MAX);
         self.allowance_used.fetch_update(Relaxed, Relaxed, take).is_ok()
@@ -151,7 +153,8 @@ impl ConnectionMemory {
         self.record_progress();
     }
 
-    /// Returns how many calls in a row, including this one, have found responses without progress.
+    /// Records a watchdog check. Returns how many checks in a row, including this one, have found
+    /// unread responses without progress.
     pub(crate) fn count_stall(&self) -> u32 {
         if self.unread_responses.load(Relaxed) == 0 {
             return 0;

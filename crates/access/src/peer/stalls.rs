@@ -1,8 +1,9 @@
-//! Finds the response streams of a connection whose unread chunks keep their caller at its share.
+//! Finds the response streams of a connection whose unread chunks use up their caller's share of
+//! memory.
 //!
-//! A stream that is not read counts as stalled only while its caller has that share. Otherwise it
-//! may be a consumer that has paused, whose end would use up delivery attempts and drop the
-//! messages of a `NonReliable` topic.
+//! An unread stream counts as stalled only while its caller's share is used up. Otherwise it may be
+//! a consumer that has paused, and ending it would use up delivery attempts and drop the messages
+//! of a `NonReliable` topic.
 
 use crate::shares::Account;
 use parking_lot::Mutex;
@@ -10,13 +11,14 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-/// The response streams of one connection that have had a counted chunk.
+/// The response streams of one connection that have had a chunk charged to their caller.
 #[derive(Default)]
 pub(crate) struct ResponseStreams(Mutex<Vec<Weak<StreamProgress>>>);
 
-/// How far the client of one stream has read. The chunks keep it after the stream has ended.
+/// How far the client of one stream has read. Unwritten chunks keep this value alive after the
+/// stream has ended.
 pub(crate) struct StreamProgress {
-    /// Pays for the chunks.
+    /// The account to which the memory of the stream's chunks is charged.
     account: Account,
     unwritten_chunks: AtomicU32,
     /// The checks in a row that have found the stream stalled.
@@ -37,7 +39,7 @@ impl ResponseStreams {
         let mut streams = self.0.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
-            // Room for as many again keeps these passes rare.
+            // Reserve twice the live count, so that the removal of ended streams stays rare.
             let live = streams.len();
             streams.reserve(live);
         }
@@ -45,7 +47,8 @@ impl ResponseStreams {
         stream
     }
 
-    /// Returns how many calls in a row, including this one, have found the same stream stalled.
+    /// Records a watchdog check. Returns how many checks in a row, including this one, have found
+    /// the same stream stalled.
     pub(crate) fn count_stall(&self) -> u32 {
         let streams: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         streams.iter().map(|stream| stream.count_stall()).max().unwrap_or(0)

@@ -22,17 +22,18 @@ use tonic::Status;
 /// stall on window updates.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The estimate is charged each time that a connection has received this much more.
+/// The estimate of unread data is charged again each time a connection has received this many
+/// bytes.
 const CHARGE_INTERVAL_LEN: u64 = 128 << 10;
 
 /// The request streams of one connection.
 #[derive(Default)]
 pub(crate) struct UnreadStreams {
-    /// The bytes received since the last charge.
+    /// The bytes received since the streams were last charged for unread data.
     received: AtomicU64,
-    /// The estimate at the last charge.
+    /// The estimated unread bytes when the streams were last charged.
     estimate: AtomicU64,
-    /// The bytes that streams have taken since the last charge.
+    /// The bytes that handlers have read since the streams were last charged.
     taken: Arc<AtomicU64>,
     streams: Mutex<Vec<Weak<Stream>>>,
 }
@@ -48,7 +49,8 @@ enum Input {
     Ended,
 }
 
-/// Stands between a body and its handler's task, to see whether data has arrived for it.
+/// A waker that records that data has arrived for a request body, and then wakes its handler's
+/// task.
 #[derive(Default)]
 struct Arrival {
     /// Whether the body had nothing at its last poll, and has not woken its task since.
@@ -75,7 +77,7 @@ impl UnreadStreams {
         let mut streams = self.streams.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
-            // Room for as many again keeps these passes rare.
+            // Reserve twice the live count, so that the removal of ended streams stays rare.
             let live = streams.len();
             streams.reserve(live);
         }
@@ -119,7 +121,8 @@ impl Stream {
         !self.arrival.is_drained.load(SeqCst) && matches!(*self.input.lock(), Input::Open { .. })
     }
 
-    /// Makes the stream hold `len` bytes, or else ends it. Returns whether it holds them.
+    /// Sets the memory charged for this stream to `len` bytes, and ends the stream if that is
+    /// refused. Returns whether the bytes are charged.
     fn charge(&self, len: u64) -> bool {
         let mut input = self.input.lock();
         let Input::Open { memory, .. } = &mut *input else { return false };
@@ -146,7 +149,8 @@ pub(crate) struct WatchedBody {
 }
 
 impl WatchedBody {
-    /// Completes if the stream is refused. For a handler that waits for something else than data.
+    /// Completes if the stream is ended for lack of memory. A handler polls this while it waits for
+    /// something other than data.
     pub(crate) fn poll_refusal(&self, context: &Context<'_>) -> Poll<Status> {
         self.stream.arrival.task.register(context.waker());
         match &*self.stream.input.lock() {
@@ -175,7 +179,8 @@ impl HttpBody for WatchedBody {
             Input::Refused(why) => return Poll::Ready(Some(Err(Status::unavailable(&*why)))),
             Input::Ended => return Poll::Ready(None),
         };
-        // Set before the poll, so that data which arrives right after it clears it again.
+        // Set `is_drained` before the poll, so that data which arrives right after the poll clears
+        // it.
         arrival.is_drained.store(true, SeqCst);
         let Poll::Ready(frame) = Pin::new(body).poll_frame(&mut Context::from_waker(&self.waker))
         else {

@@ -12,9 +12,10 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How long a stop or a move waits for the responses to webhook requests.
+/// How long a broker shutdown or a topic move waits for the responses to webhook requests.
 const RESPONSE_GRACE: Duration = Duration::from_millis(2_500);
-/// How long it then waits for the interrupted requests to release their messages.
+/// How long a shutdown or a topic move waits for interrupted webhook requests to release their
+/// messages.
 const RELEASE_GRACE: Duration = Duration::from_millis(500);
 
 /// Names a webhook, which covers all partitions of its topic.
@@ -33,7 +34,7 @@ impl WebhookName {
 /// The state of one broker's webhooks.
 #[derive(Default)]
 pub struct PushActivity {
-    /// An entry lives as long as its [`RequestGate`].
+    /// The gate of each partition with webhooks. An entry lives as long as its [`RequestGate`].
     gates: Arc<Gates>,
     /// The last failure of each webhook that is backing off.
     outages: Mutex<HashMap<WebhookName, String>>,
@@ -45,12 +46,13 @@ type Gates = Mutex<HashMap<TopicId, Weak<RequestGate>>>;
 pub struct RequestGate {
     partition: TopicId,
     gates: Arc<Gates>,
-    /// Requests hold it for reading, and a drain for writing.
+    /// Webhook requests hold this lock for reading, and a drain of the partition for writing.
     lock: Arc<RwLock<()>>,
     interrupt: Mutex<CancellationToken>,
 }
 
-/// Makes a stop or a move wait. Keep it until the outcomes of the requests are recorded.
+/// A guard that makes a shutdown or a topic move wait for webhook requests. Keep it until their
+/// outcomes are recorded.
 pub struct GatePass {
     _guard: OwnedRwLockReadGuard<()>,
     interrupt: CancellationToken,
@@ -132,7 +134,7 @@ impl Drop for RequestGate {
 }
 
 impl GatePass {
-    /// Waits until the requests must be given up.
+    /// Waits until a drain of the partition interrupts the webhook requests.
     pub async fn until_interrupted(&self) {
         self.interrupt.cancelled().await;
     }

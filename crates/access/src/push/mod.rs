@@ -25,8 +25,8 @@ pub struct WebhookStall {
     pub why: String,
 }
 
-/// Rewords a reason to wait that speaks of consumers, for a subscription that has only a webhook.
-/// Returns `None` for the other reasons.
+/// Explains for a webhook's subscription why its messages wait, if the usual text for `why_code`
+/// speaks of consumers. Returns `None` for other codes.
 pub fn explain_wait(why_code: &str, in_flight: u64) -> Option<String> {
     if !matches!(why_code, "consumers_full" | "awaiting_ack") {
         return None;

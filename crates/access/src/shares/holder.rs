@@ -7,7 +7,8 @@ use danube_keys::TokenClaims;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// A caller that has a share of its own in each pool.
+/// A *holder*: the identity, such as a principal or a network, that has its own share of each
+/// broker-wide limit.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Holder {
     /// All tokens and connections of one principal.
@@ -18,7 +19,8 @@ pub enum Holder {
     Network(IpAddr),
     /// The callers from one network that have not presented a valid token.
     Unauthenticated(IpAddr),
-    /// Probes, cluster administration and the brokers' own work. Only these can use the reserve.
+    /// Probes, cluster administration and the brokers' own work. Only these can use the reserved
+    /// part of a pool.
     Operator,
 }
 

@@ -1,4 +1,5 @@
-//! Tracks how much of one resource each holder has, and lets callers wait for their share.
+//! Tracks how much of one resource each *holder* (a principal, namespace or network) uses, and lets
+//! callers wait until their share has capacity.
 
 use super::reads::ReadTurns;
 use super::rule::{HolderClass, Usage};
@@ -19,13 +20,13 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct Pool(Arc<PoolState>);
 
-/// What a pool limits, which its refusals name.
+/// The resource that a pool limits, for its error messages.
 #[derive(Debug, Clone, Copy)]
 enum Limited {
     Resource(Resource),
-    /// The limit of open files sets their number.
+    /// Connections, whose maximum number follows from the limit of open files.
     Connections,
-    /// The amount follows from the setting of `RequestBytes`.
+    /// Memory for calls between brokers, whose limit is derived from that of `RequestBytes`.
     PeerBytes,
 }
 
@@ -33,7 +34,8 @@ enum Limited {
 struct PoolState {
     limited: Limited,
     ledger: Mutex<Ledger>,
-    /// An entry lives as long as an [`Account`] or a [`Permit`] of its holder.
+    /// The account of each caller. An entry lives as long as an [`Account`] or a [`Permit`] of that
+    /// caller.
     accounts: Mutex<HashMap<Holder, Weak<AccountState>>>,
     released: Notify,
     refusals: AtomicU64,
@@ -65,7 +67,7 @@ struct Ledger {
     has_waiters: bool,
 }
 
-/// The figures of a pool, for metrics.
+/// The statistics of a pool, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolStatus {
     pub capacity: u64,
@@ -78,7 +80,7 @@ pub struct PoolStatus {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stored {
     pub total: u64,
-    /// The part of `total` that belongs to the holder.
+    /// The part of `total` that belongs to the requesting caller.
     pub own: u64,
 }
 
@@ -95,7 +97,7 @@ impl Pool {
         Pool::of(Limited::PeerBytes, capacity)
     }
 
-    /// Lets a lone tenant have seven eighths instead of three quarters.
+    /// Lets a tenant that is alone in the pool use seven eighths of it instead of three quarters.
     pub(crate) fn with_larger_lone_share(self) -> Pool {
         self.0.ledger.lock().usage.kept_free /= 2;
         self
@@ -144,7 +146,7 @@ impl Pool {
     }
 }
 
-/// One holder's access to one pool. Cheap to clone.
+/// One caller's handle for taking capacity from one pool. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Account(Arc<AccountState>);
 
@@ -153,9 +155,9 @@ struct AccountState {
     pool: Arc<PoolState>,
     holder: Holder,
     class: HolderClass,
-    /// Changed only under the lock of the pool's ledger.
+    /// The amount that this account holds. Changed only under the lock of the pool's ledger.
     held: AtomicU64,
-    /// Orders the holder's waiting calls, so that a release wakes one call of each holder.
+    /// Queues this account's waiting calls, so that freed capacity wakes only one call per account.
     queue: tokio::sync::Mutex<()>,
     read_turns: ReadTurns,
 }
@@ -163,7 +165,7 @@ struct AccountState {
 impl Drop for AccountState {
     fn drop(&mut self) {
         let mut accounts = self.pool.accounts.lock();
-        // The holder may already have a new account.
+        // Remove only a dead entry, because the same caller may already have a new account.
         if accounts.get(&self.holder).is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&self.holder);
         }
@@ -276,25 +278,27 @@ impl PartialEq for Account {
 }
 
 impl Account {
-    /// Returns whether the holder could take `amount`, and then half as much as it has. A buffer
-    /// that can do with less should grow only so far, which leaves the rest for essential uses.
+    /// Returns whether this account could take `amount` and still have *headroom*: free capacity
+    /// for half of its new total. A buffer that can do with less should grow only so far, which
+    /// leaves the rest for essential uses.
     pub fn has_headroom_after(&self, amount: u64) -> bool {
         self.0.has_headroom_after(&self.0.pool.ledger.lock(), amount)
     }
 
-    /// Returns the most that the holder can take, even while the pool is otherwise unused.
+    /// Returns the most that this account can take, even while the pool is otherwise unused.
     pub fn largest_share(&self) -> u64 {
         self.0.pool.ledger.lock().usage.largest_share(self.0.class)
     }
 
-    /// Returns whether the holder has something, and can take no more.
+    /// Returns whether this account has used up its share: it holds something, and can take no
+    /// more.
     pub(crate) fn has_its_share(&self) -> bool {
         let held = self.0.held.load(Relaxed);
         held > 0 && !self.0.pool.ledger.lock().usage.allows(self.0.class, held, 1)
     }
 
     /// Counts `amount` that is already in use, even beyond the share. The caller must stop using
-    /// more while the holder [has its share](Self::has_its_share).
+    /// more while the [share is used up](Self::has_its_share).
     pub(crate) fn overdraw(&self, amount: u64) -> Permit {
         let mut ledger = self.0.pool.ledger.lock();
         ledger.usage.add(self.0.class, amount);
@@ -302,7 +306,8 @@ impl Account {
         Permit { account: self.clone(), amount }
     }
 
-    /// Like [`overdraw`](Self::overdraw), for a caller that cannot stop at the share.
+    /// Like [`overdraw`](Self::overdraw), but fails once the pool is overdrawn too far. For a
+    /// caller that cannot pause when its share is used up.
     ///
     /// # Errors
     /// As [`try_take`](Self::try_take), if the holder is well beyond its share already.
@@ -331,7 +336,8 @@ impl Account {
         self.take_if_free(amount).ok_or_else(|| self.0.refuse_amount(amount))
     }
 
-    /// Like [`try_take`](Self::try_take), for a caller that refuses nothing if it gets no permit.
+    /// Takes `amount` if it is available. Unlike [`try_take`](Self::try_take), a failure is not
+    /// counted or logged as a refusal.
     pub fn take_if_free(&self, amount: u64) -> Option<Permit> {
         self.0.try_charge(amount).then(|| Permit { account: self.clone(), amount })
     }
@@ -345,8 +351,9 @@ impl Account {
         Ok(permit)
     }
 
-    /// Waits until the holder may take `amount`, or its whole share if that is less. One holder's
-    /// calls are served in order. The wait has no timeout, and cancelling it takes nothing.
+    /// Waits until this account may take `amount`, or its whole share if that is less. One
+    /// account's calls are served in order. The wait has no timeout, and cancelling it takes
+    /// nothing.
     pub async fn take(&self, amount: u64) -> Permit {
         let account = &*self.0;
         if let Ok(_first_in_queue) = account.queue.try_lock()
@@ -366,7 +373,7 @@ impl Account {
     }
 
     /// Like [`take`](Self::take), but also waits for [headroom](Self::has_headroom_after), unless
-    /// the holder has nothing. It does not hold up the holder's other waits.
+    /// the account holds nothing. It does not block the account's other waits.
     pub(super) async fn take_from_headroom(&self, amount: u64) -> Permit {
         let account = &*self.0;
         let amount = amount.min(account.pool.ledger.lock().usage.largest_share(account.class));
@@ -388,12 +395,12 @@ impl Account {
         self.0.refuse()
     }
 
-    /// Like [`refusal`](Self::refusal), with what the holder can do about it.
+    /// Counts a refusal, and returns an error that suggests `remedy` to the caller.
     pub(super) fn refusal_with(&self, remedy: &str) -> Fault {
         self.0.refuse_with(remedy)
     }
 
-    /// Checks that the holder could take an eighth more than it has.
+    /// Checks that this account could take an eighth more than it holds.
     ///
     /// # Errors
     /// As [`try_take`](Self::try_take).
@@ -412,7 +419,7 @@ impl Account {
     }
 }
 
-/// An amount that a holder has taken from a pool. Dropping it gives the amount back.
+/// An amount that a caller has taken from a pool. Dropping it gives the amount back.
 #[derive(Debug)]
 #[must_use]
 pub struct Permit {
@@ -478,8 +485,8 @@ impl Permit {
         Ok(())
     }
 
-    /// Takes `amount` more if the holder could afterwards still take as much as it has now, and
-    /// `spare` on top. For work that can wait, and must leave room for the holder's other work.
+    /// Takes `amount` more if the account could afterwards still take as much as it holds now, plus
+    /// `spare`. For work that can wait, and must leave capacity for the caller's other work.
     pub fn grow_if_spare(&mut self, amount: u64, spare: u64) -> bool {
         let account = &*self.account.0;
         let mut ledger = account.pool.ledger.lock();
@@ -492,7 +499,7 @@ impl Permit {
         is_charged
     }
 
-    /// Takes `amount` more if the holder may, with `stored` counted as in use.
+    /// Takes `amount` more if the account's share allows it, with `stored` counted as in use.
     pub(super) fn grow_beside(&mut self, stored: Stored, amount: u64) -> bool {
         let account = &*self.account.0;
         let mut ledger = account.pool.ledger.lock();

@@ -1,9 +1,9 @@
 //! Reserves memory for the messages that a call reads from disk, before it reads them.
 //!
-//! A caller's reads use only the headroom of its share, so that their responses fit afterwards and
-//! its pulls are not refused. One read at a time may go beyond that. Otherwise a client that has
-//! stopped reading would block the caller's small calls, and an event stream would wait for the
-//! memory that it has reserved itself.
+//! A caller's reads stay *within the headroom*: they leave part of its share free, so that their
+//! responses fit afterwards and its pulls are not refused. One read at a time may use that part
+//! too. Otherwise a client that has stopped reading would block the caller's small calls, and an
+//! event stream would wait for the memory that it has reserved itself.
 
 use super::{Account, Holder, Permit, Pool, Resource, Shares};
 use danube_core::Fault;
@@ -12,19 +12,20 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of a caller's reads within the headroom. The log has few reader threads, so more
-/// would not be faster.
+/// Maximum number of a caller's concurrent reads that leave part of its share free. The log has few
+/// reader threads, so more would not be faster.
 const READS_MAX: usize = 16;
 /// How long a read waits for memory. It is below the timeout of a call, so that the error can name
 /// the setting.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(18);
-/// How long a read with a large response waits for the headroom before it may go beyond it.
+/// How long a read with a large response waits before it may use the part of its caller's share
+/// that reads normally leave free.
 const HEADROOM_WAIT: Duration = Duration::from_secs(15);
 /// The memory for the largest message, which a read returns even beyond its limit, and 1 MiB for
 /// what the call keeps of earlier reads. A read thus never waits for more while it holds some.
 const READ_LEN: u64 = DELIVERED_LEN_MAX as u64 + (1 << 20);
 
-/// Orders the reads of one holder.
+/// The semaphores that limit one caller's concurrent reads.
 #[derive(Debug)]
 pub(super) struct ReadTurns {
     within_headroom: Semaphore,
@@ -100,13 +101,15 @@ impl ReadBudget {
         ReadBudget { len: self.len + len as u64, ..self }
     }
 
-    /// Makes the call wait while its caller has many unread responses. It suits a call that returns
-    /// all that it reads, because such a response would be dropped.
+    /// Makes the call wait while its caller has many unread responses. Use it for a call that
+    /// returns all that it reads, whose large response would otherwise be dropped for lack of
+    /// memory.
     pub fn for_large_response(self) -> ReadBudget {
         ReadBudget { headroom_wait: HEADROOM_WAIT, ..self }
     }
 
-    /// Waits for the memory. The call must not already have some, nor keep it during a long poll.
+    /// Waits for the memory of one read. The call must not already hold a `ReadPermit`, nor keep
+    /// one during a long poll.
     ///
     /// # Errors
     /// `Exhausted`, with the name of the setting, if the wait takes too long.

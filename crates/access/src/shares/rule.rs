@@ -1,12 +1,14 @@
-//! Decides whether a holder may take more of a pool. It does no I/O and keeps no state.
+//! Decides whether a caller (a *holder*) may take more of a pool. It does no I/O and keeps no
+//! state.
 //!
-//! Nothing is taken away from a holder, so the rule keeps part of the pool free instead. Up to
-//! three quarters go to any holder. Beyond that, a holder may have at most half as much as stays
-//! free, which leaves some for the next one however many came before.
+//! Capacity is never taken back from a caller, so the rule keeps part of the pool free instead. Any
+//! caller may fill up to three quarters. Beyond that, a caller may have at most half as much as
+//! stays free, which leaves some for the next one however many came before.
 
 /// The part of a pool that only operators can use is its capacity divided by this.
 const RESERVE_DIVISOR: u64 = 16;
-/// Holders may overdraw a lone tenant's share by the capacity divided by this.
+/// A pool's total use may exceed the largest share of one tenant by the capacity divided by this,
+/// before overdrafts are refused.
 const OVERDRAFT_DIVISOR: u64 = 16;
 /// One unauthenticated network may hold the capacity divided by this.
 const NETWORK_DIVISOR: u64 = 8;
@@ -27,9 +29,9 @@ pub(crate) struct Usage {
     pub used: u64,
     /// The part of `used` that unauthenticated callers hold.
     pub unauthenticated: u64,
-    /// What a lone tenant must leave free.
+    /// The amount that a tenant must leave free even if it is alone in the pool.
     pub kept_free: u64,
-    /// The use up to which operators may take more. It is at least `capacity`.
+    /// The total use up to which operators may take more. It is at least `capacity`.
     pub operator_capacity: u64,
 }
 
@@ -39,7 +41,7 @@ impl Usage {
         Usage { capacity, used: 0, unauthenticated: 0, kept_free, operator_capacity: capacity }
     }
 
-    /// Returns the most that a holder of this class can get while the pool is otherwise unused.
+    /// Returns the most that a caller of this class can get while the pool is otherwise unused.
     pub(super) fn largest_share(&self, class: HolderClass) -> u64 {
         match class {
             HolderClass::Tenant => self.capacity - self.kept_free,
@@ -48,7 +50,7 @@ impl Usage {
         }
     }
 
-    /// Returns whether a holder that has `held` may take `amount` more.
+    /// Returns whether a caller that holds `held` may take `amount` more.
     pub(crate) fn allows(&self, class: HolderClass, held: u64, amount: u64) -> bool {
         let used = self.used.saturating_add(amount);
         let wanted = held.saturating_add(amount);
@@ -63,8 +65,8 @@ impl Usage {
         }
     }
 
-    /// Returns whether a holder that has `held` can take no more, and memory that was counted
-    /// beyond the shares has begun to use up what is kept free for other holders.
+    /// Returns whether a caller that holds `held` can take no more, and overdrafts have begun to
+    /// use up the capacity that is kept free for other callers.
     pub(super) fn is_overdrawn(&self, class: HolderClass, held: u64) -> bool {
         let tolerated = self.largest_share(HolderClass::Tenant) + self.capacity / OVERDRAFT_DIVISOR;
         held > 0 && self.used > tolerated && !self.allows(class, held, 1)
@@ -76,8 +78,8 @@ impl Usage {
             || is_modest(unreserved.checked_sub(used), held, wanted)
     }
 
-    /// Applies the same rule within the part that unauthenticated callers can use, so that a few
-    /// networks cannot keep all others from presenting a token.
+    /// Applies the sharing rule within the part of the pool that unauthenticated callers can use,
+    /// so that a few networks cannot keep all others from presenting a token.
     fn leaves_enough_unauthenticated(&self, held: u64, amount: u64) -> bool {
         let capacity = (self.capacity / UNAUTHENTICATED_DIVISOR).max(1);
         let used = self.unauthenticated + amount;
@@ -100,8 +102,8 @@ impl Usage {
     }
 }
 
-/// Returns whether a holder may have `wanted` of a busy pool, in which `free` would remain. Its
-/// first item only has to fit, so that it can send a message of any size.
+/// Returns whether a caller may hold `wanted` of a busy pool, in which `free` would remain. Its
+/// first allocation only has to fit, so that it can send a message of any size.
 fn is_modest(free: Option<u64>, held: u64, wanted: u64) -> bool {
     free.is_some_and(|free| held == 0 || wanted <= free / 2)
 }

@@ -38,8 +38,9 @@ impl Shares {
             self.pool(resource).account(&holder).try_take_beside(stored, added)
         };
         let growth = view.growth(change, Clock::wall());
-        // Each subscription keeps its own state of the stored messages. A partition's first one is
-        // admitted, so that its backlog can be worked off.
+        // A further subscription needs free `StateBytes`, because each keeps its own state for the
+        // stored messages. A partition's first subscription is exempt, so that its backlog can be
+        // consumed.
         if let Some(growth) = &growth
             && view.adds_further_subscription(change)
         {
@@ -57,7 +58,8 @@ impl Shares {
         Ok(permits)
     }
 
-    /// Returns the figures of a pool, including what the catalog `view` keeps of its resource.
+    /// Returns the statistics of a pool, including the amount of its resource that the catalog
+    /// `view` stores.
     pub fn status(&self, resource: Resource, view: &Catalog) -> PoolStatus {
         let status = self.pool(resource).status();
         PoolStatus { used: status.used + amount(view.footprint(), resource), ..status }

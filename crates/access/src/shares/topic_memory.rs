@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The most that a report takes from the pool at once. The rule lets a first item take all that is
-/// free.
+/// The most that `report` takes from the pool in one step. The sharing rule would let a namespace's
+/// first allocation take all that is free.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// The amounts of one resource that topics keep. A topic that keeps nothing has no entry.
 pub struct TopicMemory {
     resource: Resource,
     pool: Pool,
-    /// What a refused namespace can do.
+    /// The advice in the error for a namespace that has used up its share.
     remedy: &'static str,
     counts: Mutex<Counts>,
     /// The number of namespaces that keep more than their permits cover.

@@ -1,7 +1,8 @@
-//! Decides whose work runs next, where only a few pieces may run at a time and the rest wait.
+//! Schedules work fairly among its owners, such as callers or namespaces, where only a few jobs may
+//! run at a time. A *turn* is the permit to run one job.
 //!
-//! Each owner queues with at most as many pieces as may run. However many more it has, another
-//! owner's work waits for only those.
+//! Each owner may have at most as many jobs in the shared queue as can run at once. However large
+//! its backlog, another owner waits for only those jobs.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -1,7 +1,8 @@
 //! Decides which connections stay open when a listener runs short of file descriptors.
 //!
-//! A connection begins as a newcomer, which counts against its network. Its first admitted call
-//! establishes it, and from then on it counts against its caller's share. Probes remain newcomers.
+//! A connection begins as a *newcomer*, which counts against its network and can be evicted. Its
+//! first admitted call *establishes* it, and from then on it counts against its caller's share.
+//! Probes remain newcomers.
 //!
 //! Invariant: a new connection gets a slot, from an older newcomer if necessary, so callers that
 //! stall or hold their whole share cannot keep out a probe or an administrator, even at the same
@@ -23,12 +24,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::net::TcpStream;
 
-/// While a listener has fewer newcomers than this, another one may use the reserve.
+/// While a listener has fewer connections than this that are not established yet, a new one may use
+/// the capacity reserved for operators.
 const RESERVED_NEWCOMERS: usize = 4;
-/// The memory of a newcomer. It covers an idle connection of any kind, so a probe needs no more.
+/// The memory charged for a connection that is not established yet. It covers an idle connection of
+/// any kind, so a probe needs no more.
 pub(crate) const NEWCOMER_LEN: u64 = 512 << 10;
-/// The connections that a broker opens for callers may use its slots divided by this. Callers can
-/// do without them, and each also takes a slot at the other broker, where no share limits it.
+/// A listener's slots divided by this is the limit on the connections that this broker opens to
+/// other brokers for callers. Callers can do without them, and each also takes a slot at the other
+/// broker, where no share limits it.
 const OUTGOING_DIVISOR: u64 = 16;
 
 /// The pool for the buffers of a listener's connections.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The newcomers of one listener, by network and by order of arrival.
+/// A listener's connections that have had no admitted call yet, by network and by order of arrival.
 pub(super) struct Newcomers<T> {
     networks: BTreeMap<IpAddr, BTreeMap<u64, T>>,
-    /// One entry for each of `networks`.
+    /// The order of eviction, with one entry for each of `networks`.
     ranks: BTreeSet<Rank>,
     len: usize,
 }

@@ -25,7 +25,7 @@ pub(super) struct SharedStream(Mutex<Option<OpenStream>>);
 struct OpenStream {
     stream: TcpStream,
     reader: Option<Waker>,
-    /// Present while a write is blocked.
+    /// The waker of a blocked write, if there is one.
     writer: Option<Waker>,
 }
 
@@ -37,7 +37,8 @@ impl SharedStream {
     pub(super) fn close(&self) {
         let Some(OpenStream { stream, reader, writer }) = self.0.lock().take() else { return };
         if writer.is_some() {
-            // Otherwise the kernel would keep the unread data. Closing works without it too.
+            // Zero linger makes the kernel drop the unread data. An error is ignored, because
+            // closing works without it.
             let _ = stream.set_zero_linger();
         }
         drop(stream);
@@ -113,7 +114,8 @@ impl BlockedWrite {
         loop {
             ready!(self.retry.as_mut().poll(context));
             match rustix::io::writev(stream, slices) {
-                // The timer stays expired, so that the next writes fill the rest of the space.
+                // The retry timer stays expired, so that the next writes fill the rest of the send
+                // buffer at once.
                 Ok(len) => {
                     self.full_since = None;
                     return Poll::Ready(Ok(len));

@@ -64,8 +64,8 @@ impl Client {
         }
     }
 
-    /// Returns a text that is the same for all pulls of one worker. Without an identified process,
-    /// each name that the pulls give is a worker.
+    /// Returns a key that is the same for all pulls of one worker. If the client does not identify
+    /// its process, each distinct `worker` name counts as a separate worker.
     pub(super) fn identity(&self, worker: Option<&ConsumerName>) -> String {
         let principal = self.principal().map(ToString::to_string).unwrap_or_default();
         match &self.process {
@@ -95,7 +95,7 @@ pub fn user_agent(headers: &HeaderMap) -> &str {
     let is_forwarded = headers.contains_key(FORWARDED);
     let value =
         if is_forwarded { headers.get(CLIENT_AGENT) } else { headers.get(header::USER_AGENT) };
-    // Such a value is ASCII, so it can be cut anywhere.
+    // `to_str` accepts only ASCII, so the text can be truncated at any byte.
     let text = value.and_then(|value| value.to_str().ok()).unwrap_or_default();
     text[..text.len().min(CLIENT_LEN_MAX)].trim_end()
 }

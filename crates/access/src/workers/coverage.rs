@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// The workers of one subscription, by their identity.
 type Members = BTreeMap<String, Arc<PullConsumer>>;
 
-/// The workers of one source, by the principal that limits them, so that one check covers all of a
-/// tenant's, and by their subscription.
+/// The workers of one topic or pattern, by principal and then by subscription. One permission check
+/// thus covers all workers of a principal.
 type Groups = HashMap<Option<Principal>, HashMap<SubscriptionName, Members>>;
 
 /// A snapshot of the live workers that pull, at this broker or another.

@@ -4,7 +4,7 @@
 //! pulls is recorded by each pull. It may serve topics whose owner it has not called for long, so
 //! brokers report such workers to each other.
 //!
-//! Invariant: no call fails because of this record. A worker beyond its caller's share is served,
+//! Invariant: tracking workers never fails a call. A worker beyond its caller's share is served,
 //! and is not listed.
 
 mod client;
@@ -33,18 +33,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long another broker's report is used, in milliseconds.
+/// How long another broker's report of its live workers stays valid, in milliseconds.
 pub const REPORT_VALID_MS: u64 = 15_000;
 /// How long a snapshot of the live workers is used unless one comes or goes, in milliseconds.
 const COVERAGE_VALID_MS: u64 = 1_000;
-/// The number of workers above which a snapshot is used for that long even if some come or go.
-/// Otherwise a tenant could make each partition of a request build a new one.
+/// The number of workers above which a snapshot is reused for `COVERAGE_VALID_MS` even if workers
+/// come or go. Otherwise a tenant could make each partition of a request build a new snapshot.
 const COSTLY_WORKERS: usize = 256;
 const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The record of one broker's workers.
 pub struct Workers {
-    /// Pays for the pullers. The limit on open streams bounds the rest.
+    /// The pool to which the entries of pulling workers are charged. The limit on open streams
+    /// bounds the other workers.
     pool: Pool,
     clock: Clock,
     streams: Mutex<Vec<Stream>>,
@@ -69,7 +70,7 @@ struct Pulls {
 struct Snapshot {
     coverage: Arc<PullCoverage>,
     workers: usize,
-    /// The [`Pulls::changes`] that it includes.
+    /// The value of [`Pulls::changes`] when this snapshot was taken.
     changes: u64,
     valid_until: Tick,
 }
@@ -103,7 +104,8 @@ pub struct PullingClient {
 }
 
 impl PullingClient {
-    /// `principal` is the one whose bindings limit the caller, and `worker` the name that it gives.
+    /// Describes a pulling worker. `principal` is the one whose role bindings restrict the caller,
+    /// and `worker` is the name that the caller gives.
     pub fn new(
         client: Client,
         token: Option<TokenRef>,
@@ -142,7 +144,8 @@ impl PullInProgress<'_> {
         &self.puller
     }
 
-    /// Marks the call as a part of a pull from several topics, whose end shows nothing.
+    /// Marks the call as one part of a pull from several topics. The end of such a part does not
+    /// show whether the worker is still live.
     pub fn mark_as_part(&mut self) {
         self.end = PullEnd::Part;
     }
@@ -201,7 +204,8 @@ impl Workers {
         }
     }
 
-    /// Records the start of a pull. Returns `None` if the caller has its share of the record.
+    /// Records the start of a pull. Returns `None` if the caller has used up its share of the
+    /// memory for tracking workers.
     pub fn begin_pull(&self, worker: PullingClient) -> Option<PullInProgress<'_>> {
         let mut pulls = self.pulls.lock();
         let puller = self.find_or_add(&mut pulls, worker)?;
@@ -222,7 +226,7 @@ impl Workers {
     }
 
     /// Records a worker's lease from before its topic was loaded here. Returns `None` if the caller
-    /// has its share of the record.
+    /// has used up its share of the memory for tracking workers.
     pub fn adopt_lease(&self, worker: PullingClient) -> Option<PulledLease> {
         let mut pulls = self.pulls.lock();
         let lease = PulledLease::new(&self.find_or_add(&mut pulls, worker)?);

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 #[derive(Debug)]
 pub struct PatternMap<T> {
-    /// By the text of the pattern, so that those with the same first parts are adjacent.
+    /// Keyed by the pattern's text, so that patterns with a common prefix are adjacent.
     entries: BTreeMap<String, (TopicPattern, T)>,
 }
 
@@ -30,7 +30,7 @@ impl<T: Default> PatternMap<T> {
     /// Returns the patterns that match `topic`, with their values.
     pub fn matching(&self, topic: &TopicName) -> Vec<&(TopicPattern, T)> {
         let mut found = Vec::new();
-        // The beginnings of patterns that match the parts so far.
+        // The pattern prefixes that match the parts of the topic's name seen so far.
         let mut beginnings = vec![String::new()];
         for part in topic.parts() {
             let mut longer = Vec::new();

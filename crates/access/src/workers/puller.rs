@@ -25,14 +25,15 @@ pub struct PullConsumer {
     pub subscription: SubscriptionName,
     /// The principal whose bindings limit the topics of a pattern; `None` if none do.
     pub principal: Option<Principal>,
-    /// The same for all pulls of one worker.
+    /// A key that is the same for all pulls of one worker.
     pub identity: String,
-    /// The name among the subscription's consumers.
+    /// The name under which the worker is listed among the subscription's consumers.
     pub name: String,
 }
 
 impl PullConsumer {
-    /// Estimates the memory of a puller. Its identity is counted twice, for the client's copy.
+    /// Estimates the memory of this worker's `Puller`. `identity` is counted twice, because
+    /// `client` holds a copy of its parts.
     pub(super) fn bytes(&self, client: &Client) -> u64 {
         let source = match &self.source {
             PullSource::Topic(name) => name.as_str(),
@@ -73,7 +74,7 @@ pub(super) struct Activity {
     /// Counts how often the worker has interrupted its pulls.
     pub(super) interrupts: u32,
     last_contact: Tick,
-    /// Until when the last response shows that the worker is live.
+    /// The time until which the worker counts as live because of its last answered pull.
     answered_until: Tick,
 }
 
@@ -83,7 +84,8 @@ pub(super) enum PullEnd {
     Answered,
     /// The worker has disconnected, or the pull has failed.
     Abandoned,
-    /// It was part of a pull from several topics, whose own broker knows how that ends.
+    /// The pull was one part of a pull from several topics. The broker that received the whole pull
+    /// records how that ends.
     Part,
 }
 
@@ -92,8 +94,8 @@ impl Activity {
         self.pulls > 0 || self.leases > 0 || now < self.answered_until
     }
 
-    /// Returns whether the puller can be forgotten. One that is not live is kept for a while,
-    /// because the parts of a worker's pulls would otherwise create it again and again.
+    /// Returns whether the worker's entry can be removed. One that is not live is kept for a while,
+    /// because each part of a pull from several topics would otherwise create it again.
     pub(super) fn is_gone(&self, now: Tick) -> bool {
         !self.is_live(now) && now >= self.last_contact.after_ms(LIVE_AFTER_PULL_MS)
     }
