@@ -55,7 +55,8 @@ async fn back_up(
         return Err(Fault::precondition(BackupError::SharedStorage(location).to_string()));
     }
     if let Err(fault) = deps.backups.admit(&target.storage).await {
-        // A new location that does not work is only a mistake in the command.
+        // Record the failure only for the location of the last good backup. A new location that
+        // does not work is just a mistake in the command.
         if view.backups().last_good.as_ref().is_some_and(|good| good.location == location) {
             deps.backups.record_refusal(location, &fault).await;
         }

@@ -159,7 +159,7 @@ pub(super) async fn remove(
         Catalog::clone(&view).apply(&change)?;
     }
     match deps.catalog.meta().change_membership(MembershipChange::Remove { node: broker.0 }).await {
-        // An earlier attempt has got this far.
+        // An earlier attempt has already removed the broker from the Raft membership.
         Err(fault) if fault.kind == FaultKind::NotFound && view.broker(broker).is_some() => {}
         removed => removed?,
     }
@@ -172,7 +172,7 @@ pub(super) async fn remove(
         sleep_until(Instant::now() + OWN_REMOVAL_DELAY).await;
     } else if view.broker(broker).is_some() {
         match deps.catalog.commit_and_wait(RemoveBroker { broker }).await {
-            // The leader was faster.
+            // The leader has already removed the broker from the catalog.
             Err(fault) if fault.kind == FaultKind::NotFound => {}
             removed => drop(removed?),
         }
@@ -234,7 +234,7 @@ pub(super) async fn force_move(
     brokers.insert(broker);
     let mut topics = 0;
     for &broker in &brokers {
-        // One change plans a bounded number of topics.
+        // One `ForceMove` covers a bounded number of topics, so repeat it until all are covered.
         loop {
             let change = ForceMove { broker, topic: topic.clone() };
             let outcome = deps.access.commit_and_wait_as(change, &caller).await?;

@@ -27,7 +27,7 @@ pub(super) async fn call(
     delete(deps, caller, name, deletion).await
 }
 
-/// Deletes a topic with the deferred tasks and children that it has not published.
+/// Deletes a topic, and drops the deferred tasks and child tasks that it has not published yet.
 pub(super) async fn force(
     deps: &Arc<AdminDeps>,
     caller: Caller,
@@ -58,8 +58,9 @@ async fn delete(
     Ok(proto::TopicResponse { success: true })
 }
 
-/// Awaits the deletion of `name` at the broker that the client has called. The topic's owner
-/// handles that call, but a second one, for the dead-letter topic, finds no owner and stays here.
+/// Awaits the deletion of `name`, and remembers its dead-letter topic at the broker that the client
+/// called. The deletion runs at the topic's owner, but a later call to delete the dead-letter topic
+/// finds no owner and is handled here.
 pub(super) async fn remembering<E>(
     deps: &AdminDeps,
     name: &str,
@@ -71,7 +72,8 @@ pub(super) async fn remembering<E>(
     let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
     let response = routed.await?;
     if name.is_dead_letter() {
-        // It may have outlived its source, or be remembered twice because this is the owner.
+        // Forget the dead-letter topic. It may have outlived its source topic, or be listed twice
+        // because this broker is the owner.
         deps.state.deleted_with_source.lock().retain(|entry| *entry != name);
     }
     if let Some(dlq) = dlq {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How often a queue is told again to refuse spawns. It stops refusing by itself after some time.
+/// How often a queue that is being deleted is told again to refuse new child tasks. The refusal
+/// expires unless it is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps queues from accepting spawns until the outcome of their deletion is known.
@@ -28,11 +29,13 @@ impl Deletion {
         topic: &TopicName,
         subscription: Option<&SubscriptionName>,
     ) -> Result<(), Fault> {
-        // The first check spares a queue that stays the refusal of its spawns.
+        // Check for deferred tasks first, so that a queue that cannot be deleted is not made to
+        // refuse spawns.
         check_none_deferred(deps, topic, subscription).await?;
         deps.partitions.drain_spawns(topic, subscription).await?;
         check_none_deferred(deps, topic, subscription).await?;
-        // A task may have deferred another before the refusal, and ended just now.
+        // Drain again: a task may have deferred another before spawns were refused, and have ended
+        // just now.
         deps.partitions.drain_spawns(topic, subscription).await?;
         let partitions = Arc::clone(&deps.partitions);
         let topic = topic.clone();

@@ -57,7 +57,7 @@ pub(super) async fn call(
         first.and_then(|name| view.topic(&name)).is_some_and(|queue| queue.has_task_intent());
     response.suggestions = match response.backlog {
         0 => Vec::new(),
-        // `danube consume` would acknowledge the tasks without running them.
+        // Do not suggest `danube consume`, which would acknowledge the tasks without running them.
         _ if is_task_queue && worst.why_code == "no_consumer" => {
             let flag = shell_flag("subscription", subscription.as_str());
             vec![format!(

@@ -23,12 +23,12 @@ use std::sync::Arc;
 const MESSAGES_MAX: u32 = 1_000;
 /// Maximum total size of the messages in one response. The first message may exceed it.
 const BYTES_MAX: usize = 8 << 20;
-/// The size of the messages from several partitions at which a peek drops those that it will not
-/// return.
+/// Once a peek has collected this many bytes from several partitions, it drops the messages that it
+/// will not return.
 const WORKING_BYTES: usize = 2 * BYTES_MAX;
 
-/// Waits until the caller's share has the memory for one peek at topic `name`. That is too much to
-/// take beyond the share, as a smaller read may.
+/// Waits until the caller's share has the memory for one peek at topic `name`. Unlike a smaller
+/// read, a peek needs too much to be allowed beyond the share.
 pub(super) async fn reserve_memory(
     deps: &AdminDeps,
     caller: &Caller,
@@ -181,7 +181,7 @@ fn drop_unreachable(reads: &mut [PeekedPartition]) -> Result<(), Fault> {
     let mut kept = vec![VecDeque::new(); reads.len()];
     let mut bytes = 0;
     let mut count = 0;
-    // The message that exceeds the limit stays, so that the merge reports the cut.
+    // Keep the first message beyond the limit, so that the merge reports the truncation.
     while bytes <= BYTES_MAX || count < 2 {
         let unread = reads.iter_mut().zip(&mut kept).filter(|(read, _)| !read.messages.is_empty());
         let Some((read, kept)) = unread.min_by_key(|(read, _)| read.published()) else { break };

@@ -27,7 +27,7 @@ pub(super) async fn call(
             new_start: to.0,
             error: None,
         };
-        // If nothing is left to remove, an earlier purge may still have to become durable.
+        // Purge even if nothing is left to remove, because an earlier purge may not be durable yet.
         if !request.dry_run && to > Offset(0) {
             match deps.partitions.purge(&partition, to).await {
                 Ok(()) => tracing::info!(topic = %partition, %start, %to, "topic purged"),

@@ -23,8 +23,8 @@ const DEFAULT_TOKEN_TTL_S: u64 = 24 * 60 * 60;
 const COMPACT_TOKEN_LEVEL: u32 = 20;
 /// Milliseconds per second. Token timestamps are rounded down to whole seconds.
 const SECOND_MS: u64 = 1_000;
-/// The longest wait of a repeated revocation: a second, and another for a broker whose clock is
-/// ahead.
+/// The longest that a repeated revocation waits for tokens that are dated in the future: one
+/// second, and another for a broker whose clock is ahead.
 const REVOCATION_WAIT_MS: u64 = 2 * SECOND_MS;
 
 pub(super) async fn create_role(

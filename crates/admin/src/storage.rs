@@ -90,7 +90,8 @@ async fn directory_warnings(deps: &AdminDeps, storage: &Storage) -> Vec<&'static
     if location.is_within(deps.backups.own_dirs()).await {
         warnings.push("it is inside the broker's data directory, and would be lost with it");
     }
-    // The probe's directory has the mode that those of the log will get.
+    // Check the probe's directory, which has the same file mode that the log's directories will
+    // get.
     if location.is_exposed(PROBE_PREFIX).await {
         warnings.push("every local user can read messages and secrets there, until chmod o-rwx");
     }

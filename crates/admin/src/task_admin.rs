@@ -18,7 +18,8 @@ use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 pub struct TaskAdminService {
     pub admin: Admin,
     pub tasks: TaskService,
-    /// Whether it refuses all calls, because only the admin port tells operators from clients.
+    /// Whether this service refuses all calls, which it does where only the admin port tells
+    /// operators from clients.
     pub is_closed: bool,
 }
 

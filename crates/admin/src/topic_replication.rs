@@ -98,8 +98,8 @@ impl ReplicationWait {
         Ok(wait)
     }
 
-    /// Waits for the messages from before the change. Returns an explanation if that takes too
-    /// long.
+    /// Waits until the messages from before the change of settings are replicated. Returns an
+    /// explanation if that takes too long.
     pub(super) async fn finish(self, deps: &AdminDeps, name: &TopicName) -> Option<String> {
         let owner = self.lagging_owner(deps, name).await?;
         Some(format!(

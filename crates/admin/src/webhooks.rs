@@ -80,7 +80,7 @@ fn update(
     }
     let url = match request.url.as_deref() {
         Some(url) if !url.contains(REDACTED) => Some(deps.push_policy.allowed_url(url)?),
-        // The hidden query may be a token, so it never moves to another URL.
+        // A redacted query string may hold a token, so it is never carried over to another URL.
         Some(url) if Some(url) != current_url => {
             return Err(Fault::invalid(format!(
                 "the webhook's URL contains `{REDACTED}`; give its real query"

@@ -165,7 +165,8 @@ fn check_against_depth(part: &PartitionSnapshot<'_>, item: Attention) -> Option<
     }
 }
 
-/// Returns a reminder of each pause of a topic, for its first partition.
+/// Returns an attention item for each pause of a topic or its subscriptions. Only the first
+/// partition reports them.
 fn pauses(view: &Catalog, part: &PartitionSnapshot<'_>) -> Vec<Attention> {
     let is_first = |_: &&Pause| view.partitions(&part.name.base()).first() == Some(part.name);
     let Some(pause) = view.pause(part.name).filter(is_first) else { return Vec::new() };
@@ -186,7 +187,7 @@ fn pauses(view: &Catalog, part: &PartitionSnapshot<'_>) -> Vec<Attention> {
     pause.since.map(|since| item(None, since)).into_iter().chain(own).collect()
 }
 
-/// Returns whether an item only reports that what is paused has no consumer.
+/// Returns whether an item only reports that a paused topic or subscription has no consumer.
 fn is_caused_by_pause(view: &Catalog, item: &Attention) -> bool {
     let is_paused = || {
         let partition = TopicName::parse(&item.topic).ok()?;

@@ -1,4 +1,4 @@
-//! Adds the depth to the snapshots of partitions.
+//! Adds the queue depth (the backlog by state) to the snapshots of partitions.
 
 use super::PartitionSnapshot;
 use crate::deps::AdminDeps;
@@ -7,7 +7,8 @@ use danube_catalog::{Catalog, Topic};
 /// Measures the partitions that `is_wanted` selects. Tasks that wait for a first subscription are
 /// added to the backlog, because no subscription's gauge has them.
 ///
-/// Those that `is_shown` selects are counted first and anew. The others may get a recent count.
+/// The partitions that `is_shown` selects are counted first and anew. The others may get a recent
+/// cached count.
 pub(super) async fn measure(
     deps: &AdminDeps,
     view: &Catalog,

@@ -26,7 +26,8 @@ pub(super) async fn items(deps: &AdminDeps, caller: &Caller, view: &Catalog) -> 
     problems.retain(|problem| problem.kind != ProblemKind::Damaged);
     // The diagnosis may be a few seconds older than this overview.
     for broker in caller.unresponsive_brokers.iter().flat_map(|brokers| brokers.0.iter()) {
-        // A broker that is declared dead is not asked, even if it responds.
+        // Do not report a broker twice. One that is declared dead is not queried, so it is listed
+        // as unresponsive even if it would respond.
         let is_reported = |problem: &Problem| {
             problem.broker == Some(*broker)
                 && matches!(problem.kind, ProblemKind::BrokerDown | ProblemKind::NotServing)

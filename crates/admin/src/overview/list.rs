@@ -30,7 +30,8 @@ pub(crate) async fn call(
     };
     let in_namespace = |of: &NamespaceName| namespace.as_ref().is_none_or(|filter| filter == of);
     let is_reported = |topic| merge::is_reported_here(deps, &caller, topic);
-    // A later page begins with a seek. The first has no name to seek.
+    // A later page seeks to the topic name in `after`. The first page has no such name, and scans
+    // from the start.
     let after = TopicName::parse(&request.after).ok();
     let from_start = after.is_none().then(|| view.topics()).into_iter().flatten();
     let from_after = view.topics_with_prefix(String::new(), &request.after);

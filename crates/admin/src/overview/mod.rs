@@ -139,7 +139,7 @@ struct PartitionSnapshot<'a> {
     log: Option<TopicLog>,
     bounds: TopicBounds,
     gauges: TopicGaugeSnapshot,
-    /// Empty until it is [measured](depth::measure).
+    /// The depth of each subscription. Empty until the partition is [measured](depth::measure).
     depths: Vec<SubscriptionDepth>,
     is_loaded: bool,
     /// Whether another broker owns the partition, so that its state is unknown here.
@@ -407,12 +407,13 @@ enum OverviewOrder {
     Statistic(fn(&Figures) -> f64),
 }
 
-/// Puts a topic without the figure after those whose figure is 0.
+/// Returns a sort key that puts a topic with no duration after those whose duration is 0.
 fn sort_key(ms: Option<u64>) -> f64 {
     ms.map_or(-1.0, |ms| ms as f64)
 }
 
-/// Ready messages of which none is being finished take longest.
+/// Returns the sort key for the time to drain a backlog. It is infinite if messages are ready and
+/// none is being finished.
 fn drain_order(figures: &Figures) -> f64 {
     match figures.drain_ms() {
         None if figures.depth.is_some_and(|depth| depth.ready > 0) => f64::INFINITY,

@@ -26,7 +26,8 @@ impl ReplayPlan {
     fn matches(&self, record: &Record) -> bool {
         let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
         let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
-        // A task that was replayed to another queue keeps its first origin.
+        // A task that was replayed to another queue still has its first queue in `ORIGINAL_TOPIC`,
+        // so also match the queue in which it failed.
         let returns_to = |queue: &TopicName| {
             self.to.as_ref().zip(record.failed_task()).is_some_and(|(to, failed)| {
                 failed.topic.base() == *queue && to.contains(&failed.topic)
@@ -79,7 +80,8 @@ impl ReplayPlan {
                 let round_robin = usize::try_from(offset.0 % count as u64).unwrap_or(0);
                 let index =
                     record.routing_key().map_or(round_robin, |key| partition_of(key, count));
-                // Only in its own partition is a task linked to its retry.
+                // Prefer the failed task's own partition, because only there can the task be linked
+                // to its retry.
                 let own = record.failed_task().map(|task| task.topic);
                 own.filter(|own| partitions.contains(own))
                     .unwrap_or_else(|| partitions[index].clone())
@@ -140,8 +142,8 @@ impl ReplayCandidate {
             return None;
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
-        // The producer's time can precede the queue's creation, which would make the id look
-        // reused. Only the dead letters of earlier releases rely on it.
+        // Only the dead letters of earlier releases use the producer's publish time. It can precede
+        // the queue's creation, which would make the task's id look reused.
         let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
             plan.log.stored_at(offset, record.publish_time())
         } else {
@@ -184,8 +186,8 @@ impl ReplayCandidate {
         }
     }
 
-    /// Gives the retry its options, and asks the owner of its queue what runs again. A refusal
-    /// becomes the error of the dead letter, which stays pending.
+    /// Sets the retry's options, and asks the owner of its queue which steps will run again. A
+    /// refusal becomes the error of the dead letter, which stays pending.
     pub(super) async fn plan_steps(&mut self, plan: &ReplayPlan, deps: &AdminDeps) {
         let Some((to, replayed)) = &mut self.publish else { return };
         let attributes = &mut replayed.message.attributes;
@@ -196,7 +198,7 @@ impl ReplayCandidate {
             return;
         }
         let may_be_refused = retry::may_be_refused(attributes) || plan.retry.names_steps();
-        // Searches for a dead letter are dry runs, and should not read every log.
+        // Searches for a dead letter are dry runs, and should not read every task's step log.
         if !may_be_refused && (plan.dry_run || !retry::has_steps(attributes)) {
             return;
         }

@@ -6,7 +6,8 @@ use danube_core::{Offset, TopicName};
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_AS};
 use danube_wire::record::{Record, encode_trusted};
 
-/// The partitions whose dead letters in one topic may name them by a former name.
+/// The partitions of a restored queue, which the dead letters in `dlq` may still refer to by their
+/// former names.
 pub(super) struct RenamedQueue {
     dlq: TopicName,
     partitions: Vec<TopicName>,
@@ -17,7 +18,8 @@ fn owns(partition: &TopicName, dlq: &TopicName) -> bool {
 }
 
 impl RenamedQueue {
-    /// Looks at the queue `origin`, or without one at the queue that owns `dlq`.
+    /// Finds the restored partitions of the queue `origin`, or by default of the queue that owns
+    /// `dlq`.
     pub(super) fn find(
         view: &Catalog,
         origin: Option<&TopicName>,
@@ -33,7 +35,8 @@ impl RenamedQueue {
         RenamedQueue { dlq: dlq.clone(), partitions }
     }
 
-    /// Returns a dead letter with the present ids of its task, if it has former ones.
+    /// Returns a copy of a dead letter with its task ids rewritten to the queue's current name, or
+    /// `None` if they do not use a former name.
     pub(super) fn update(&self, view: &Catalog, record: &Record) -> Option<Record> {
         if self.partitions.is_empty() {
             return None;

@@ -1,7 +1,8 @@
 //! Remembers which dead letters may have been replayed, after `--again` has cleared that progress.
 //!
-//! A further copy of a workflow needs other new keys than the first. A later replay without
-//! `--again` publishes it if that one was interrupted, limited or filtered.
+//! A second retry of a workflow needs new keys that differ from those of its first retry. A later
+//! replay without `--again` publishes that second retry if the replay with `--again` was
+//! interrupted, limited or filtered.
 
 use super::REPLAY;
 use danube_core::Offset;
@@ -10,10 +11,12 @@ use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::task::KeyHash;
 use danube_store::TopicLog;
 
-/// The key of the entry that has the topic's end at the time when its progress was last cleared.
+/// The key of the entry that stores the dead-letter topic's end offset at the time when the replay
+/// progress was last cleared.
 const CLEARED: KeyHash = KeyHash([0; 16]);
 
-/// Returns the step that must follow the one that clears the progress below `end`.
+/// Returns the journal step which records that the replay progress below `end` was cleared. It must
+/// follow the step that clears the progress.
 pub(super) fn mark_cleared(end: Offset) -> ProgressStep {
     TaskStep::Dedup(CLEARED, Some(DedupEntry { offset: end, ..DedupEntry::default() })).into()
 }

@@ -11,7 +11,8 @@ use std::collections::btree_map::Entry;
 /// Maximum number of queues listed for one worker.
 const QUEUES_MAX: usize = 20;
 
-/// What tells processes apart. With the principal, no tenant can add to the row of another.
+/// Identifies a worker process. It includes the principal, so that no tenant can add to another
+/// tenant's row.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ProcessKey {
     Identified { host: String, pid: u32, instance: String, principal: String },

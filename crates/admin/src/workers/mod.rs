@@ -58,7 +58,8 @@ pub(super) async fn list(
     })
 }
 
-/// Asks only the topics whose gauges show messages in flight.
+/// Counts each worker's running tasks. Queries only the topics whose gauges show messages in
+/// flight.
 async fn count_running(deps: &AdminDeps, view: &Catalog, scope: &Scope<'_>) -> Running {
     let now = deps.clock.now();
     let mut busy = Vec::new();

@@ -10,14 +10,15 @@ use danube_core::{Fault, TopicName, TopicPattern};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// The principals whose bindings limit the workers of a pattern; `None` for workers without any.
+/// The principals of the workers that pull from one pattern. `None` stands for workers that no role
+/// bindings restrict.
 type Principals = HashSet<Option<Principal>>;
 
 pub(super) struct Scope<'a> {
     view: &'a Catalog,
-    /// `None` if the caller may see everything.
+    /// The principal whose permissions filter the list, or `None` if the caller may see everything.
     viewer: Option<Principal>,
-    /// `None` selects all topics.
+    /// The topic or pattern that the request names. `None` selects all topics.
     requested: Option<PullSource>,
 }
 
@@ -54,7 +55,8 @@ impl<'a> Scope<'a> {
             }
         }
         let serving = self.serving(&patterns);
-        // Many workers have the same topic, whose check may visit all its partitions.
+        // Cache the result per topic, because many workers share one and a check may visit all its
+        // partitions.
         let mut checked = HashMap::new();
         pullers.retain(|puller| match &puller.consumer.source {
             PullSource::Topic(name) => *checked.entry(name.clone()).or_insert_with(|| {
@@ -67,7 +69,7 @@ impl<'a> Scope<'a> {
         pullers
     }
 
-    /// Returns the principals of each pattern that may consume a covered topic through it.
+    /// Returns for each pattern the principals that may consume a matching topic within this scope.
     fn serving(&self, patterns: &PatternMap<Principals>) -> HashMap<TopicPattern, Principals> {
         let mut serving: HashMap<TopicPattern, Principals> = HashMap::new();
         if patterns.is_empty() {
