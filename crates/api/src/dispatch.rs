@@ -180,7 +180,8 @@ impl Dispatcher {
 trait ErasedCall: Send {
     fn request(&self) -> &dyn RoutedRequest;
 
-    /// Runs the handler and keeps its reply. The last run needs no copy of the request.
+    /// Runs the handler and keeps its reply. With `is_last`, no retry follows, so the request is
+    /// moved instead of cloned.
     fn handle(&mut self, caller: Caller, is_last: bool) -> BoxFuture<'_, Result<(), Fault>>;
 }
 

@@ -2,8 +2,8 @@
 //! in other namespaces, and those that were being published while it searched. The parent's
 //! subscription keeps its step log until that is done, so a crash only delays it.
 //!
-//! Invariant: only a queue from which the cancelling principal may consume gets a tombstone, and
-//! that names a task of the parent's own topic.
+//! Invariant: a queue gets a cancellation tombstone only if the cancelling principal may consume
+//! from it, and the tombstone names a task of the parent's own topic.
 
 use super::family::{Family, Lineage};
 use super::watches::ParentId;
@@ -47,7 +47,8 @@ pub(super) async fn pass_on(
     if security.tokens.is_some() && !Principal::parse(&tombstone.by).is_ok_and(may_consume) {
         return Ok(());
     }
-    // One tombstone then serves all parents of the tree.
+    // Reuse the cancelled root if it is in the parent's topic, so that one tombstone serves all
+    // parents in its tree.
     let is_own = |root: TaskId| root.topic.base() == family.name.base();
     let root: &str =
         if tombstone.root.parse().is_ok_and(is_own) { &tombstone.root } else { &lineage.parent };
@@ -68,8 +69,8 @@ pub(super) async fn pass_on(
     Ok(())
 }
 
-/// Passes the cancellations of these parents on, and ends those that have reached every queue. The
-/// others stay pending.
+/// Propagates the cancellations of these parents to their children's queues. A cancellation stays
+/// pending until it has reached every such queue.
 pub(super) async fn pass_on_pending(
     family: &Family,
     parents: Vec<(ParentId, LogHead)>,
@@ -91,8 +92,8 @@ pub(super) async fn pass_on_pending(
     result
 }
 
-/// Cancels a task's children on each queue that its log names. It skips those that have been
-/// `unavailable`, and adds to them.
+/// Cancels a task's children on each queue that its step log names. Skips the queues in
+/// `unavailable`, and adds those that fail to that set.
 async fn pass_on_to_all(
     family: &Family,
     task: Offset,

@@ -1,5 +1,5 @@
-//! Asks the queues of the open children of dead parents to archive their ends, so that a retry of
-//! the parent finds them after `keep_finished`.
+//! When a parent task is dead, asks the queues of its unfinished children to archive their
+//! outcomes, so that a retry of the parent finds them even after `keep_finished`.
 //!
 //! Invariant: a list of children stays pending until their partition has stored the request, or is
 //! deleted.
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long one partition may hold up the others.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Periodically sends the pending archive requests to the children's partitions. Never returns.
 pub(super) async fn run(deps: &TaskDeps) {
     loop {
         sleep(INTERVAL).await;
@@ -32,7 +32,8 @@ pub(super) async fn run(deps: &TaskDeps) {
     }
 }
 
-/// Skips the partitions that have been `unavailable`, and adds to them.
+/// Sends the pending archive requests of `queue`. Skips the partitions in `unavailable`, and adds
+/// those that fail to that set.
 async fn pass_on_pending(
     deps: &TaskDeps,
     queue: TopicId,

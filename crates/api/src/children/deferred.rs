@@ -7,7 +7,8 @@ use danube_core::task::attribute;
 use danube_core::{Delivery, Fault, Intent, TopicName};
 use danube_wire::proto::stream::Message;
 
-/// Creates the queue of deferred tasks again, if it has expired or was deleted since their entry.
+/// Creates the target queue of deferred tasks again, if it has expired or was deleted since they
+/// were recorded.
 pub(super) async fn ensure_queue(family: &Family, target: &TopicName) -> Result<(), Fault> {
     let deps = &family.deps;
     let is_missing = || deps.catalog.view().partitions(target).is_empty();
@@ -26,6 +27,7 @@ pub(super) fn release(task: &mut Message, parent: &str, end: ParentEnd) {
     }
     task.attributes.insert(attribute::DEFERRED_BY.to_owned(), parent.to_owned());
     task.attributes.insert(attribute::PARENT_END.to_owned(), end.state().to_string());
-    // Its queue sets the time, from which its wait and its deduplication window count.
+    // Let the target queue set the publish time, from which the task's wait and its deduplication
+    // window count.
     task.publish_time = 0;
 }

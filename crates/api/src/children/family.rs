@@ -1,4 +1,4 @@
-//! The partition whose tasks are the parents, as the jobs of its supervisor read it.
+//! Gives a supervisor's jobs access to the partition that holds the parent tasks.
 
 use super::lanes::Spawn;
 use super::watches::ParentId;
@@ -15,7 +15,7 @@ use danube_wire::proto::stream::Message;
 use danube_wire::record::Record;
 use std::sync::Arc;
 
-/// One partition, for as long as this broker owns it.
+/// One partition of parent tasks, for as long as this broker owns it.
 pub(super) struct Family {
     pub deps: Arc<TaskDeps>,
     pub id: TopicId,
@@ -24,13 +24,13 @@ pub(super) struct Family {
     log: TopicLog,
 }
 
-/// The names by which a cancellation reaches the children of one task.
+/// The parent, root and ancestor ids by which a cancellation reaches the children of one task.
 pub(super) struct Lineage {
     pub parent: String,
     /// The parent's ids before a restore under another name, which its earlier children have.
     pub former_ids: Vec<TaskId>,
     root: String,
-    /// Begins with the parent.
+    /// The ids of the children's ancestors, beginning with the parent.
     ancestors: String,
 }
 
@@ -39,7 +39,7 @@ impl Lineage {
         std::iter::once(self.root.as_str()).chain(lineage::ids(&self.ancestors))
     }
 
-    /// Gives a child those attributes of its place in the tree that it lacks.
+    /// Sets a child's parent, root and ancestors attributes, unless it has them already.
     pub(super) fn add_to(&self, child: &mut Message) {
         for (name, value) in [
             (attribute::PARENT, &self.parent),
@@ -52,7 +52,7 @@ impl Lineage {
 }
 
 impl Family {
-    /// Returns `None` unless this broker owns the partition.
+    /// Opens the partition `id`. Returns `None` unless this broker owns it.
     pub(super) fn of(deps: &Arc<TaskDeps>, id: TopicId) -> Option<Family> {
         let view = deps.catalog.view();
         let (name, topic) = view.topic_by_id(id)?;
@@ -66,7 +66,7 @@ impl Family {
         })
     }
 
-    /// Returns whether this broker has `partition` too.
+    /// Returns whether this broker also owns `partition`.
     pub(super) fn is_neighbour(&self, partition: &TopicName) -> bool {
         let catalog = &self.deps.catalog;
         catalog.view().topic(partition).is_some_and(|topic| topic.owner == catalog.node())
@@ -84,13 +84,14 @@ impl Family {
         self.handle().await?.barrier().await
     }
 
-    /// Makes the spawns pending again that a failed write and a crash have lost.
+    /// Restores the pending spawns that were lost by a failed write and a crash.
     pub(super) async fn restore_spawns(&self) -> Result<(), Fault> {
         let queue = self.handle().await?;
         self.deps.topics.restore_spawns(&queue).await
     }
 
-    /// Returns an account of the parents' namespace, which pays for all of the supervisor's work.
+    /// Returns the account of the parents' namespace, to which all of the supervisor's work is
+    /// charged.
     pub(super) fn account(&self, resource: Resource) -> Account {
         self.deps.access.shares().pool(resource).account(&self.holder())
     }
@@ -107,7 +108,7 @@ impl Family {
         TaskId { topic: self.name.clone(), offset }
     }
 
-    /// Passes the stored logs of each subscription to `read`. The topic is locked meanwhile.
+    /// Passes each subscription's table of task logs to `read`. The topic is locked meanwhile.
     fn for_each_table(&self, mut read: impl FnMut(SubscriptionId, &LogTable)) {
         let view = self.deps.catalog.view();
         let Some((_, topic)) = view.topic_by_id(self.id) else { return };
@@ -118,7 +119,8 @@ impl Family {
         }
     }
 
-    /// Returns what `read` finds in the stored logs of a subscription, if that exists.
+    /// Returns what `read` finds in a subscription's table of task logs, if the subscription
+    /// exists.
     pub(super) fn find<T>(
         &self,
         subscription: SubscriptionId,
@@ -139,7 +141,8 @@ impl Family {
         has_work
     }
 
-    /// Returns whether the queue must be loaded, for its deferrals or its handovers.
+    /// Returns whether the queue must be loaded, because it has deferred tasks, or ended tasks
+    /// whose signals or successor are still to be handed over.
     pub(super) fn needs_actor(&self) -> bool {
         let mut has_any = false;
         self.for_each_table(|_, logs| {
@@ -148,7 +151,7 @@ impl Family {
         has_any
     }
 
-    /// Returns all pending spawns, and all tasks with open children.
+    /// Returns all pending spawns, and all tasks that have children without a recorded outcome.
     pub(super) fn scan(&self) -> (Vec<Spawn>, Vec<ParentId>) {
         let mut spawns = Vec::new();
         let mut parents = Vec::new();
@@ -160,7 +163,8 @@ impl Family {
         (spawns, parents)
     }
 
-    /// Returns the tasks whose cancellation is still to be passed on, with the heads of their logs.
+    /// Returns the tasks whose cancellation has yet to reach their children, each with the end of
+    /// its step log.
     pub(super) fn cancelled_parents(&self) -> Vec<(ParentId, LogHead)> {
         let mut parents = Vec::new();
         self.for_each_table(|subscription, logs| {

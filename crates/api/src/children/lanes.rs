@@ -3,8 +3,9 @@
 //! A *lane* has the spawns of one producer for one topic. It publishes them in *rounds*, one at a
 //! time, so an unavailable topic holds up only its own lanes.
 //!
-//! Invariant: a round is the start of its lane, and has at most [`ROUND_SPAWNS`] spawns. A target
-//! therefore sees each producer's numbers in order, and still knows the offsets of every repeat.
+//! Invariant: each round publishes the oldest spawns of its lane, at most [`ROUND_SPAWNS`]. The
+//! target topic therefore sees each producer's sequence numbers in order, and still knows the
+//! offsets of every batch that is sent again.
 
 use super::watches::ParentId;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
@@ -15,10 +16,11 @@ use danube_core::{SubscriptionId, TopicName};
 use danube_wire::proto::stream::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A partition remembers the offsets of this many of a producer's batches.
+/// Maximum number of spawns published in one round. A partition remembers the offsets of only this
+/// many of a producer's batches.
 const ROUND_SPAWNS: usize = RUNS_MAX;
 
-/// A spawn that was pending when it was last seen.
+/// A parent's request to publish children, which was pending when it was last seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spawn {
     pub id: SpawnId,
@@ -35,14 +37,15 @@ impl Spawn {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LaneId {
     pub producer: u64,
-    /// Never a partition, because spawns to it and to its topic share their numbers.
+    /// The children's topic. Never a partition, because spawns to a partition and to its topic
+    /// share their sequence numbers.
     pub target: TopicName,
 }
 
 pub(super) struct Round {
     pub lane: LaneId,
     pub spawns: Vec<Spawn>,
-    /// The number of the lane's rounds that have failed in a row.
+    /// The number of consecutive failed attempts to publish this producer's spawns to this topic.
     pub failures: u32,
 }
 
@@ -54,16 +57,16 @@ struct Lane {
 
 #[derive(Default)]
 pub(super) struct Lanes {
-    /// The spawns whose entries must be read to learn their targets.
+    /// The spawns whose step log entries must be read to learn their target topics.
     unread: BTreeSet<Spawn>,
     is_reading: bool,
     lanes: BTreeMap<LaneId, Lane>,
-    /// The lanes that have no round in progress.
+    /// The lanes (pairs of producer and topic) that have no publish in progress.
     ready: BTreeSet<LaneId>,
 }
 
 impl Lanes {
-    /// Adds a spawn. A producer's earlier ones must be added before the next read.
+    /// Adds a spawn. The same producer's earlier spawns must be added before `next_read` is called.
     pub(super) fn add(&mut self, spawn: Spawn) {
         self.unread.insert(spawn);
     }
@@ -72,7 +75,7 @@ impl Lanes {
         self.unread.is_empty() && self.lanes.is_empty()
     }
 
-    /// Returns the spawns whose targets to read now.
+    /// Returns the next spawns whose target topics must be read from their step logs.
     pub(super) fn next_read(&mut self) -> Option<Vec<Spawn>> {
         if self.unread.is_empty() || std::mem::replace(&mut self.is_reading, true) {
             return None;
@@ -80,7 +83,8 @@ impl Lanes {
         Some(self.unread.iter().copied().take(ROUND_SPAWNS).collect())
     }
 
-    /// Takes the targets of the first spawns of a read. One without a target is no longer pending.
+    /// Records the target topics of a prefix of the spawns from `next_read`. A spawn without a
+    /// target is no longer pending.
     pub(super) fn on_read(&mut self, targets: &[(Spawn, Option<TopicName>)]) {
         self.is_reading = false;
         for (spawn, target) in targets {
@@ -101,7 +105,8 @@ impl Lanes {
         Some(Round { spawns, failures: lane.failures, lane: id })
     }
 
-    /// Ends a round, of which the first spawns are `confirmed`. It has failed if none is.
+    /// Ends a round of publishing. `confirmed` is the prefix of its spawns that succeeded, and is
+    /// empty if the round failed.
     pub(super) fn on_round(&mut self, id: &LaneId, confirmed: &[Spawn]) {
         let Some(lane) = self.lanes.get_mut(id) else { return };
         lane.failures = if confirmed.is_empty() { lane.failures.saturating_add(1) } else { 0 };
@@ -131,8 +136,8 @@ pub(super) struct Placement {
     pub sequence: u64,
 }
 
-/// Places the children of a spawn. Those of one partition get consecutive numbers, so they are one
-/// batch.
+/// Assigns each child of a spawn a partition and a sequence number. The children of one partition
+/// get consecutive numbers, so they form one batch.
 pub(super) fn place(id: SpawnId, children: &[Message], partitions: usize) -> Vec<Placement> {
     let mut next = vec![id.first_published(); partitions.max(1)];
     let place_one = |(turn, child): (u64, &Message)| {

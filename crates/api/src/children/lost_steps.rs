@@ -14,7 +14,7 @@ use danube_wire::proto::task::StepEntry;
 /// The type of a lost spawn's error, and the name of the signal that ends a parent's wait.
 const STEPS_LOST: &str = "StepsLost";
 
-/// Ends a pending spawn whose entry is lost. It would hold up all later ones.
+/// Fails a pending spawn whose step log entry is lost, because it would block all later spawns.
 pub(super) async fn end_spawn(family: &Family, spawn: &Spawn) -> Result<(), Fault> {
     let task = family.task_id(spawn.parent.task);
     let error = Some(outcome::error(STEPS_LOST, &steps_lost(&task).message));
@@ -24,8 +24,8 @@ pub(super) async fn end_spawn(family: &Family, spawn: &Spawn) -> Result<(), Faul
     wake(family, spawn.parent).await
 }
 
-/// Ends the wait of a parent, or the one that it is about to begin. No outcome can end it, because
-/// its children are unknown.
+/// Signals a parent whose steps were lost, which ends its current or next wait. No child's outcome
+/// can end that wait, because the children are unknown.
 pub(super) async fn wake(family: &Family, parent: ParentId) -> Result<(), Fault> {
     let view = family.deps.catalog.view();
     let mut subscriptions =
@@ -45,7 +45,7 @@ pub(super) async fn wake(family: &Family, parent: ParentId) -> Result<(), Fault>
     tracing::error!(%task, "steps of a task were lost; it no longer waits for its children");
     let signal = StepEntry { name: STEPS_LOST.to_owned(), ..StepEntry::default() };
     match queue.try_signal(parent.task, Some(name.clone()), Signal::new(signal, false)?).await {
-        // Its log is full.
+        // The parent's step log is full.
         Err(fault) if fault.kind == FaultKind::Precondition => Ok(()),
         signalled => signalled.map(drop),
     }

@@ -1,10 +1,12 @@
 //! Publishes the children that tasks spawn, and appends their outcomes to the tasks' step logs. See
 //! `docs/design/steps.md`.
 //!
-//! Each partition with pending spawns or open children has one supervisor, on its owner. `lanes`,
-//! `watches` and `outcome` make its decisions, and have no I/O.
+//! A *spawn* is a step log entry that asks for children to be published. A child is *open* until
+//! its outcome is in its parent's step log. Each partition with pending spawns or open children has
+//! one *supervisor*, an async task on its owner. `lanes`, `watches` and `outcome` make its
+//! decisions, and have no I/O.
 //!
-//! Invariant: a supervisor knows nothing that its successor cannot read from the queue's logs.
+//! Invariant: a new supervisor can rebuild all of the previous one's state from the queue's logs.
 
 mod cancel;
 mod dead_parents;
@@ -62,7 +64,7 @@ pub fn run(queues: &QueueService, deps: Arc<TaskDeps>) -> BoxFuture<'static, ()>
     })
 }
 
-/// A supervisor that has ended, and the news that it has not read.
+/// A supervisor that has ended, and its unread notifications of changes to its queue.
 struct Ended {
     queue: TopicId,
     inbox: UnboundedReceiver<Vec<SpawnNews>>,
@@ -91,7 +93,7 @@ impl Supervisors {
         for id in ids {
             tokio::task::consume_budget().await;
             if let Some(running) = self.running.get(&id) {
-                // The supervisor may be newer than `view`.
+                // Check the current catalog, because the supervisor may be newer than `view`.
                 if !running.family.is_owned(&self.deps.catalog.view()) {
                     running.left.cancel();
                 }
@@ -106,7 +108,7 @@ impl Supervisors {
         for (queue, news) in news {
             self.start(queue, |_| true);
             if let Some(Running { inbox, .. }) = self.running.get(&queue) {
-                // The receiver outlives its supervisor.
+                // The send cannot fail, because the channel's receiver outlives its supervisor.
                 let _ = inbox.send(news);
             }
         }

@@ -1,4 +1,4 @@
-//! Decides what the row of a child means for its parent.
+//! Turns the reported state of a child task into the outcome for its parent's step log.
 
 use danube_core::task::{REFUSED_CHILD, TaskId, TaskState, UnknownOutcome};
 use danube_core::{Offset, WallMs};
@@ -9,16 +9,18 @@ use danube_wire::proto::task::{StepEntry, Task};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
     Outcome(Box<StepEntry>),
-    /// An outcome that a retry of the task may still replace. `since` is 0 if it is not known.
+    /// The outcome of a dead task, which a retry may still replace. `since` is the time of the
+    /// failure, or 0 if that is unknown.
     Dead {
         outcome: Box<StepEntry>,
         since: WallMs,
     },
-    /// The task at this offset of the same partition runs in its place.
+    /// The task is a duplicate, and its original is at this offset of the same partition.
     DuplicateOf(Offset),
 }
 
-/// Returns `None` while the task is unfinished, which a blocked one is.
+/// Returns how the task in `row` has ended, or `None` while it is unfinished. A blocked task is
+/// unfinished.
 pub(super) fn of_row(row: Task) -> Option<Finding> {
     if !row.state().has_ended() {
         return None;

@@ -1,7 +1,7 @@
 //! Answers a supervisor's calls at the owner of its children's partition.
 //!
-//! They are not authorized again, and use no quota: both happened when the spawn was recorded. They
-//! count against the shares of the parents' namespace.
+//! A supervisor's calls are not authorized again, and use no quota: both were checked when the
+//! spawn was recorded. They count against the shares of the parents' namespace.
 
 use crate::queues::{InternalCalls, Message, Source};
 use crate::tasks::{self, TaskDeps};
@@ -62,7 +62,8 @@ impl ChildCalls for ChildOwner {
                 source,
                 numbered,
             );
-            // A deferred task is given up only if it is a repeat whose offset has been forgotten.
+            // A deferred task is refused for good only if an earlier attempt has stored it and the
+            // partition has forgotten its offset.
             let may_refuse =
                 |number| !request.is_deferred || self.has_stored(partition, request, number);
             let results = published.await?.into_iter().zip(request.children.keys());

@@ -22,38 +22,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The size at which a round takes no further spawn.
+/// The size of the children, in bytes, at which a round of publishing takes no further spawn.
 const ROUND_BYTES: u64 = 1 << 20;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The type of the error of children that were not published, because their tree is cancelled.
 const CANCELLED: &str = "Cancelled";
 
-/// A spawn of a round, and its `spawned` entry as far as it is known.
+/// A spawn that is being published, with the `spawned` entry that is being built for its parent's
+/// step log.
 struct Prepared {
     spawn: Spawn,
     lineage: Lineage,
     spawned: StepEntry,
-    /// A partition of its target, which may have its children from an earlier try too.
+    /// A partition of the spawn's target topic, which may also hold children from an earlier
+    /// attempt.
     partition: Option<TopicName>,
 }
 
 /// A child in the request to one partition.
 struct Outgoing {
-    /// The index of its spawn in the round, and its own in that spawn.
+    /// The index of the child's spawn among those being published. `number` is the child's index in
+    /// that spawn.
     spawn: usize,
     number: usize,
     message: Bytes,
 }
 
-/// The children of a round by their partitions and sequence numbers.
+/// The children to publish, by partition and sequence number.
 type Requests = BTreeMap<TopicName, BTreeMap<u64, Outgoing>>;
 
 fn pending(family: &Family, spawn: &Spawn) -> Option<PendingSpawn> {
     family.find(spawn.parent.subscription, |logs| logs.spawn(spawn.id).copied())
 }
 
-/// Returns the entry of a spawn, unless that has ended. Ends a spawn whose entry is lost.
+/// Returns the step log entry of a spawn that is still pending. Fails a spawn whose entry is lost.
 async fn read_entry(
     family: &Family,
     spawn: &Spawn,
@@ -72,7 +75,8 @@ async fn read_entry(
     Ok(None)
 }
 
-/// Returns the target of each spawn that is pending. That is durable, and so safe to act on.
+/// Returns the target topic of each spawn that is still pending. Waits first until the spawns are
+/// durable, so that they are safe to publish.
 pub(super) async fn read_targets(
     family: &Family,
     spawns: Vec<Spawn>,
@@ -89,16 +93,17 @@ pub(super) async fn read_targets(
     Ok(targets)
 }
 
-/// Publishes and confirms the first spawns of a round, and returns them.
+/// Publishes and confirms a prefix of the spawns in `round`, and returns that prefix.
 pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spawn>, Fault> {
     let mut memory = family.account(Resource::RequestBytes).empty_permit();
     let mut requests = Requests::new();
     let mut prepared: Vec<Prepared> = Vec::new();
     let mut handled = Vec::new();
-    // Deferred tasks have producers of their own, so a round has only them or none.
+    // Deferred tasks have producers of their own, so either all of these spawns are deferred or
+    // none is.
     let mut is_deferred = false;
     for spawn in &round.spawns {
-        // A retry of its task can bring a spawn a second time.
+        // A retry of the parent task can queue the same spawn a second time.
         let is_repeat = prepared.last().is_some_and(|last| last.spawn.id == spawn.id);
         if !is_repeat && let Some((found, stored)) = read_entry(family, spawn).await? {
             is_deferred = found.parent_end.is_some();
@@ -115,8 +120,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
                 prepared.len(),
                 &mut requests,
             )?;
-            // Spawns that are dropped end in a round of their own, which needs no target. Otherwise
-            // they would stay pending for as long as the next one is held up.
+            // Dropped spawns are confirmed in a round of their own, which calls no target topic.
+            // Otherwise they would stay pending for as long as the next spawn is blocked.
             let is_dropped = |one: &Prepared| one.spawned.error.is_some();
             if prepared.first().is_some_and(is_dropped) && !is_dropped(&one) {
                 requests.clear();
@@ -170,7 +175,8 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
     Ok(handled)
 }
 
-/// Covers the parents that have finished, and so have no cancellation of their own.
+/// Cancels the new children of cancelled trees. This covers parents that have finished, and so have
+/// no pending cancellation of their own.
 async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result<(), Fault> {
     for Prepared { lineage, partition, .. } in prepared {
         if let Some(partition) = partition {
@@ -196,7 +202,8 @@ fn prepare(
     let mut partitions = view.partitions(&target);
     partitions.retain(|name| view.topic(name).is_some_and(|t| t.delivery == Delivery::Reliable));
     if *recorded > 0 {
-        // A repeat must be split in the same way, even if the topic has grown.
+        // A repeated publish must be split in the same way, even if the topic has gained
+        // partitions.
         partitions.truncate(*recorded as usize);
     }
     let children = vec![String::new(); messages.len()];
@@ -233,7 +240,8 @@ fn prepare(
     Ok((Prepared { spawn, lineage, spawned, partition }, bytes))
 }
 
-/// Returns a child with what it inherits, and without the reserved attributes of its worker.
+/// Decodes child `number` of a spawn, removes any reserved attributes that the worker has set, and
+/// adds those that the child inherits.
 pub(super) fn child_of(stored: &StoredStep, number: usize) -> Result<Message, Fault> {
     let decoded = stored.messages.get(number).and_then(|bytes| Message::decode(bytes.clone()).ok());
     let mut child = decoded.ok_or_else(|| Fault::internal("a stored child is malformed"))?;
@@ -275,8 +283,8 @@ pub(super) async fn send(
     Ok(published.into_iter().map(|one| one.offset.map(Offset).ok_or(one.refusal)).collect())
 }
 
-/// Confirms spawns in their order. It does not give up, because the next round would push their
-/// offsets out of the targets' memory.
+/// Confirms published spawns in order, and does not give up. Publishing further spawns first would
+/// make the target partitions forget these children's offsets.
 async fn confirm(family: &Family, prepared: &[Prepared]) {
     let mut unconfirmed = Vec::from_iter(prepared);
     while !unconfirmed.is_empty() {

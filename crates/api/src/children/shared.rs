@@ -1,8 +1,8 @@
 //! Publishes a workflow's child again if it was a duplicate, and its original has been cancelled
 //! with the tree of another parent.
 //!
-//! Invariant: each copy has a producer that names the child and the cancelled task. A later
-//! supervisor follows the same duplicates, and gets the same copy.
+//! Invariant: the producer name of each republished child identifies that child and the cancelled
+//! task. A later supervisor follows the same duplicates, so its publish returns the same copy.
 
 use super::family::Family;
 use super::watches::{ParentId, SharedChild};
@@ -12,7 +12,8 @@ use danube_core::{Fault, Offset};
 use danube_wire::task_log::{StoredStep, kind};
 use danube_wire::unary::Message as _;
 
-/// Returns for each child the offset of its copy, or `None` if the cancellation is its outcome.
+/// Publishes the children again. Returns for each its new offset, or `None` if it is to end as
+/// cancelled.
 pub(super) async fn publish_again(
     family: &Family,
     parent: ParentId,
@@ -53,7 +54,7 @@ async fn publish_copy(
 ) -> Result<Option<Offset>, Fault> {
     let lineage = family.lineage(parent).await?;
     let name = original.to_string();
-    // A cancellation of the job itself applies to all that wait for it.
+    // A cancellation that names the original task itself applies to all parents that wait for it.
     let is_named = family.deps.catalog.view().cancellation(&original.topic, [&*name]).is_some();
     if is_named || cancel::of_parent(family, &lineage).is_some() {
         return Ok(None);

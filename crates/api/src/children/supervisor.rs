@@ -20,15 +20,16 @@ use tokio_util::sync::CancellationToken;
 /// How often a supervisor looks for parents that have ended before their children, and for
 /// cancellations to pass on.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// After this many sweeps without work a supervisor ends. After as many without room for all
-/// parents, it lets the others have a turn.
+/// A supervisor ends after this many periodic sweeps without work. If it lacks the capacity to
+/// watch all parents for as many sweeps, it switches to the parents that have been waiting.
 const SWEEPS_OF_WAITING: u32 = 5;
-/// A sweep ends after this many unfinished parents. The next one continues there.
+/// Maximum number of unfinished parents that one periodic sweep checks. The next sweep continues
+/// there.
 const PARENTS_PER_SWEEP: usize = 2_048;
-/// This many open children count as one of the broker's watchers.
+/// This many watched children count as one watcher under the broker's limit on watchers.
 const CHILDREN_PER_WATCHER: usize = 100;
-/// The delay before a call, for each of its children. A call's work grows with their number, so
-/// results that come one by one would otherwise take quadratic time.
+/// The delay before a call that watches children, per child. A call's work grows with their number,
+/// so results that come one by one would otherwise take quadratic time.
 const DELAY_PER_CHILD: Duration = Duration::from_micros(25);
 /// The delay after a first failure. It doubles up to [`LAST_RETRY_DELAY`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -37,9 +38,11 @@ const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often the restoration of lost spawns is tried. All other parents wait for it.
 const RESTORE_TRIES: usize = 10;
-/// How many parents' shared children are published again at a time.
+/// The number of parents for which children are published again at a time, after the tasks that
+/// those children duplicated were cancelled.
 const CONCURRENT_COPIES: usize = 16;
-/// A lane that is held up logs a warning after each this many failed rounds, about once a minute.
+/// A warning is logged each time the publishing of children to one topic has failed this many more
+/// times, about once a minute.
 const FAILURES_PER_WARNING: u32 = 30;
 
 /// The result of a job.
@@ -63,9 +66,9 @@ struct Supervisor {
     is_cancelling: bool,
     copies_in_progress: usize,
     has_dead_children: bool,
-    /// The share of the broker's watchers for the open children.
+    /// What the watched children use of the broker's limit on watchers.
     watchers: Permit,
-    /// The last parent that a sweep has visited, unless that was the last of all.
+    /// The parent after which the next periodic sweep continues. `None` starts at the first.
     swept_to: Option<ParentId>,
     idle_sweeps: u32,
     crowded_sweeps: u32,
@@ -82,9 +85,11 @@ pub(super) async fn run(
 }
 
 async fn supervise(family: Arc<Family>, inbox: &mut UnboundedReceiver<Vec<SpawnNews>>) {
-    // The scan must cover all news that went to an earlier supervisor.
+    // Wait for pending writes, so that the initial scan sees every change that was reported to an
+    // earlier supervisor.
     while after_delay_if_failed(&family, family.barrier().await).await.is_err() {}
-    // Before the scan, because a spawn is refused once a later one of its producer is published.
+    // Restore lost spawns before the initial scan, because a spawn is refused once a later one of
+    // its producer is published.
     for _ in 0..RESTORE_TRIES {
         if after_delay_if_failed(&family, family.restore_spawns().await).await.is_ok() {
             break;
@@ -171,8 +176,9 @@ impl Supervisor {
         }
     }
 
-    /// Makes the share of watchers match the open children. Returns whether more may be read. As
-    /// much again stays free, for the calls themselves.
+    /// Resizes the `watchers` permit to match the watched children, and returns whether more
+    /// parents may be read. As much of the share as is in use stays free, for the watch calls
+    /// themselves.
     fn has_room(&mut self) -> bool {
         let needed = (self.watches.open_children() / CHILDREN_PER_WATCHER) as u64;
         let held = self.watchers.amount();
@@ -209,7 +215,8 @@ impl Supervisor {
         }
     }
 
-    /// A queue that is loaded applies the cancellations that it has missed.
+    /// Starts a job that loads the queue, which makes it apply the cancellations that it has
+    /// missed.
     fn start_loading_queue(&mut self) {
         let family = Arc::clone(&self.family);
         self.jobs.spawn(async move {
@@ -309,13 +316,14 @@ impl Supervisor {
         let family = Arc::clone(&self.family);
         self.jobs.spawn(async move {
             let result = cancel::pass_on_pending(&family, parents).await;
-            // The next sweep tries the rest again.
+            // The next periodic sweep retries the cancellations that are still pending.
             let _ = after_delay_if_failed(&family, result).await;
             Done::Cancellation
         });
     }
 
-    /// Takes the results of all jobs that have ended, so that the next ones batch what follows.
+    /// Handles the results of all jobs that have ended, so that the resulting work is batched into
+    /// few new jobs.
     fn on_jobs(&mut self, first: Result<Done, JoinError>) {
         let mut next = Some(first);
         while let Some(ended) = next {
@@ -418,7 +426,8 @@ impl Supervisor {
             self.set_obstacle(Obstructed::DeadChildren, Obstacle { reason, tasks });
         }
         self.drop_past_obstacles();
-        // Parents may wait for children that are themselves parents without room.
+        // Rotate the watched parents when capacity stays short. They may be waiting for children
+        // that are themselves parents and cannot be watched yet.
         self.crowded_sweeps += 1;
         if self.crowded_sweeps > SWEEPS_OF_WAITING && self.watches.has_unread() {
             self.watches.rotate();

@@ -17,21 +17,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The timeout of a call, which waits for at most 5 s.
+/// The timeout of a call that watches children. The call itself waits for at most 5 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long results wait for memory before they are dropped, to be read again.
 const MEMORY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What one call has found, and the memory that this takes.
+/// The ended children that one watch call has found, and the memory reserved for their results.
 pub(super) struct Found {
     pub findings: Vec<(Offset, Finding)>,
     pub memory: Option<Arc<Permit>>,
 }
 
-/// Returns `None` if the parent has ended, has no open children, or has lost its steps.
+/// Reads from a parent's step log the children that have no outcome yet. Returns `None` if the
+/// parent has ended, has no such children, or has lost its steps.
 pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, Fault> {
     let Load { parent, mut after } = load;
-    // Any other read follows a confirmation, which is durable.
+    // Only a read from the start must wait for pending writes. Any other follows the confirmation
+    // of a spawn, which is durable.
     if after == 0 {
         family.barrier().await?;
     }
@@ -72,7 +74,7 @@ fn apply(children: &mut BTreeMap<ChildId, OpenChild>, step: StoredStep) {
         for (number, id) in (0..).zip(entry.children) {
             let mut task = id.parse::<TaskId>().map_err(|_| Arc::clone(&refusal));
             if let Ok(task) = &mut task {
-                // Neighbours share the memory of their topic's name.
+                // Consecutive children of one topic share the allocation of its name.
                 let shared = last_topic.take().filter(|topic| *topic == task.topic);
                 task.topic =
                     last_topic.insert(shared.unwrap_or_else(|| task.topic.clone())).clone();
@@ -91,7 +93,8 @@ pub(super) async fn call(
 ) -> Result<Found, Fault> {
     let ended = |offset, outcome| (offset, Finding::Outcome(Box::new(outcome)));
     let view = family.deps.catalog.view();
-    // This catalog is no older than the publish of the children, which another broker's may be.
+    // Check for a deleted queue here: this broker's catalog is at least as new as the publish of
+    // the children, while another broker's may be older.
     if view.topic(partition).is_none_or(|topic| topic.delivery != Delivery::Reliable) {
         let deleted = offsets.into_iter().map(|offset| ended(offset, outcome::queue_deleted()));
         return Ok(Found { findings: deleted.collect(), memory: None });
@@ -118,7 +121,8 @@ pub(super) async fn call(
     Ok(Found { findings: rows.chain(lost).collect(), memory })
 }
 
-/// Returns false, and stores nothing, if the parent has ended or its log has another stamp.
+/// Appends children's outcomes to their parent's step log. Returns false, and stores nothing, if
+/// the parent has ended, or its log was replaced or has gained an outcome since it was read.
 pub(super) async fn append(family: &Family, append: Append) -> Result<bool, Fault> {
     let Append { parent, stamp, outcomes, memory: _memory } = append;
     let queue = family.handle().await?;

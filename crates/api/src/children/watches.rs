@@ -1,9 +1,9 @@
 //! Decides whose step logs to read, which children to watch in which calls, and which outcomes to
 //! append.
 //!
-//! Invariant: a parent has at most one read or append in progress, and an append names the
-//! [`Stamp`] of the log that lacks its outcomes. After any doubt the parent is read again, so each
-//! child gets one outcome.
+//! Invariant: a parent has at most one read or append in progress, and an append is conditional on
+//! the version ([`Stamp`]) of the step log that lacks its outcomes. If an append's result is
+//! uncertain, the log is read again, so each child gets one outcome.
 
 use super::outcome::{self, Finding};
 use danube_broker_access::shares::Permit;
@@ -25,7 +25,8 @@ pub(super) use shared::SharedChild;
 
 /// The most children that one call watches.
 pub(super) const CALL_CHILDREN: usize = 1_000;
-/// The most calls to one partition that are not full. Beyond it, new children join the smallest.
+/// The most watch calls to one partition that have fewer than `CALL_CHILDREN` children. Beyond
+/// that, new children join the smallest call.
 const PARTIAL_CALLS: usize = 4;
 const CONCURRENT_LOADS: usize = 16;
 const CONCURRENT_APPENDS: usize = 256;
@@ -45,7 +46,8 @@ pub(super) struct ChildId {
     pub number: u32,
 }
 
-/// Changes when a step log is replaced, and with each outcome.
+/// The version of a step log, for conditional appends. It changes when the log is replaced, and
+/// with each outcome of a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub oldest: Offset,
@@ -61,15 +63,16 @@ impl Stamp {
 /// A child without an outcome in its parent's log.
 #[derive(Debug, Clone)]
 pub(super) struct OpenChild {
-    /// The name of its spawn.
+    /// The name of the step that spawned the child.
     pub name: Arc<str>,
-    /// Its id, or the outcome of its refusal.
+    /// The child's task id, or its outcome if its publish was refused.
     pub task: Result<TaskId, Arc<StepEntry>>,
     /// Set while its retried parent waits for a retry of the child.
     pub retry_wait: Option<RetryWait>,
 }
 
-/// Asks for the open children among the entries after a position.
+/// A request to read a parent's step log after the position `after`, to find the children without
+/// an outcome.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub parent: ParentId,
@@ -87,7 +90,7 @@ pub(super) struct Call {
     pub offsets: Vec<Offset>,
     /// The number of calls to the partition that have failed in a row.
     pub failures: u32,
-    /// A call that is to be abandoned, because this one has its children.
+    /// The id of an earlier watch call to abandon, because this call takes over its children.
     pub replaces: Option<u64>,
 }
 
@@ -95,7 +98,7 @@ pub(super) struct Append {
     pub parent: ParentId,
     pub stamp: Stamp,
     pub outcomes: Vec<StepEntry>,
-    /// Keep it until the outcomes are stored.
+    /// The memory reserved for the outcomes. Keep it until they are stored.
     pub memory: Vec<Arc<Permit>>,
 }
 
@@ -106,7 +109,8 @@ struct Child {
     duplicates: u32,
     /// Whether `watched` is the original of a duplicate.
     is_duplicate: bool,
-    /// Set while it is a [`SharedChild`].
+    /// The offset of the cancelled task that this child duplicates, while it is set aside as a
+    /// [`SharedChild`].
     cancelled_original: Option<Offset>,
 }
 
@@ -132,14 +136,14 @@ struct Watched {
 #[derive(Default)]
 struct Target {
     tasks: BTreeMap<Offset, Watched>,
-    /// The tasks that are in no call.
+    /// The tasks that no watch call in progress covers.
     idle: BTreeSet<Offset>,
     calls: BTreeMap<u64, Vec<Offset>>,
     failures: u32,
 }
 
 impl Target {
-    /// Ends a call, and makes those of its tasks idle that are still watched.
+    /// Ends a watch call. Its tasks that are still watched go back to `idle`, for the next call.
     fn release(&mut self, call: u64) {
         for offset in self.calls.remove(&call).unwrap_or_default() {
             if let Some(task) = self.tasks.get_mut(&offset).filter(|task| task.call == Some(call)) {
@@ -149,7 +153,8 @@ impl Target {
         }
     }
 
-    /// Returns the smallest call, if there is no room for another that is not full.
+    /// Returns the smallest watch call, if a new one would exceed `PARTIAL_CALLS` and must replace
+    /// it.
     fn call_to_replace(&self) -> Option<u64> {
         let partial = || self.calls.iter().filter(|(_, offsets)| offsets.len() < CALL_CHILDREN);
         let smallest = partial().min_by_key(|(_, offsets)| offsets.len())?;
@@ -165,14 +170,14 @@ pub(super) struct Watches {
     /// The children that were dead at their last check, and may yet be retried.
     dead: BTreeMap<ParentId, Vec<(ChildId, TaskId)>>,
     open_children: usize,
-    /// For each parent that must be read, the position after which that is enough.
+    /// For each parent whose step log must be read, the position after which to start.
     unread: BTreeMap<ParentId, u32>,
     load_order: VecDeque<ParentId>,
     loading: BTreeSet<ParentId>,
     appendable: BTreeSet<ParentId>,
     appending: BTreeSet<ParentId>,
     targets: BTreeMap<TopicName, Target>,
-    /// The targets that may have idle tasks.
+    /// The partitions that may have tasks which no watch call covers yet.
     callable: BTreeSet<TopicName>,
     next_call: u64,
     shared: BTreeMap<ParentId, Vec<SharedChild>>,
@@ -233,7 +238,8 @@ impl Watches {
         *known = after.min(*known);
     }
 
-    /// Lets the unread parents have their turn before the present ones are watched again.
+    /// Stops watching the current parents, and queues them behind those whose step logs have not
+    /// been read yet.
     pub(super) fn rotate(&mut self) {
         for parent in Vec::from_iter(self.parents.keys().copied()) {
             self.abandon(parent);
@@ -275,7 +281,8 @@ impl Watches {
         self.loading.contains(&parent) || self.appending.contains(&parent)
     }
 
-    /// Queues what has waited for a parent's read or append.
+    /// Queues the work for `parent` that had to wait while a read or an append of its step log was
+    /// in progress.
     fn resume(&mut self, parent: ParentId) {
         if self.unread.contains_key(&parent) {
             self.load_order.push_back(parent);
@@ -302,7 +309,8 @@ impl Watches {
         self.read(load.parent, load.after);
     }
 
-    /// Takes the result of a read, which is `None` if the parent has no open children.
+    /// Handles the result of reading a parent's step log, which is `None` if no child lacks an
+    /// outcome.
     pub(super) fn on_loaded(&mut self, Load { parent: id, after }: Load, loaded: Option<Loaded>) {
         self.loading.remove(&id);
         self.resume(id);
@@ -394,7 +402,8 @@ impl Watches {
         self.drop_if_unused(partition);
     }
 
-    /// Takes what a call has found. `memory` is kept while any of these outcomes is.
+    /// Handles the results of a watch call. `memory` is held for as long as any of these outcomes
+    /// is.
     pub(super) fn on_found(
         &mut self,
         partition: &TopicName,
@@ -442,7 +451,8 @@ impl Watches {
         self.drop_if_unused(partition);
     }
 
-    /// Sets a dead child aside, if it died before its parent's retry, and that still waits.
+    /// Sets a dead child aside if it died before its parent was retried, and the parent still waits
+    /// for the child to be retried too.
     fn wait_for_retry(
         &mut self,
         parent: ParentId,
@@ -477,7 +487,8 @@ impl Watches {
         parents
     }
 
-    /// Watches the original of a duplicate, unless that is the parent or the chain has no end.
+    /// Watches the original of a duplicate child. Fails the child instead if the original is its
+    /// parent, or the chain of duplicates has no end.
     fn follow(&mut self, parent: ParentId, id: ChildId, original: TaskId) {
         let is_parent = original.topic == self.queue && original.offset == parent.task;
         let Some(child) = self.child_mut(parent, id) else { return };
@@ -527,7 +538,8 @@ impl Watches {
         None
     }
 
-    /// Ends an append. Unless it `is_stored` for certain, only the log can tell what is open.
+    /// Ends an append of outcomes. Unless it `is_stored` for certain, the parent's step log is read
+    /// again to learn which children still lack one.
     pub(super) fn on_appended(&mut self, id: ParentId, is_stored: bool) {
         self.appending.remove(&id);
         self.resume(id);

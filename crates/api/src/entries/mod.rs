@@ -1,4 +1,5 @@
-//! Admits the steps and the output of one settlement request, on both protocols.
+//! Checks and charges the *entries* (steps and output) in a worker's settlement request, on both
+//! protocols.
 //!
 //! Invariant: an entry that is refused here still reaches the topic, as a refusal. The topic then
 //! skips everything else that the request asks for its task.
@@ -26,7 +27,7 @@ pub(crate) enum Entry {
 }
 
 impl Entry {
-    /// Returns the number of published messages as which the entry counts.
+    /// Returns how many messages the entry counts as under the publish quota.
     fn weight(&self) -> u64 {
         match self {
             Entry::Step(Step { spawn: Some(spawn), .. }) => {
@@ -43,12 +44,13 @@ impl Entry {
         }
     }
 
-    /// Entries of release 0.2.0 never count as too large, because it documents `Busy` for a share.
+    /// Returns whether the entry alone exceeds `share`. Entries of the kinds in release 0.2.0 never
+    /// do, because that release documents `Busy` for an exhausted share.
     fn is_too_large_for(&self, share: u64) -> bool {
         self.needs_workflows() && self.encoded_len() as u64 > share
     }
 
-    /// Refuses an entry for good if it alone exceeds the most that its worker can ever be charged.
+    /// Returns a permanent refusal if the entry alone exceeds its worker's whole `share` of memory.
     fn refusal_beyond(&self, share: u64) -> Option<ClientDisposition> {
         let len = self.is_too_large_for(share).then(|| self.encoded_len())?;
         let (kind, what) = match self {
@@ -90,9 +92,9 @@ pub(crate) struct EntryAdmission<'a> {
 /// The entries of a request, as their topic takes them.
 #[derive(Default)]
 pub(crate) struct AdmittedEntries {
-    /// One for each entry, in order.
+    /// What the topic is to do with each entry, in order.
     pub dispositions: Vec<ClientDisposition>,
-    /// Keep it until the topic has answered.
+    /// The memory reserved for the entries. Keep it until the topic has responded.
     pub memory: Option<Permit>,
 }
 
@@ -130,8 +132,9 @@ impl EntryAdmission<'_> {
         AdmittedEntries { dispositions, memory }
     }
 
-    /// Charges all entries at once. One by one, the first could use up the quota in every try, and
-    /// a task's entries are stored only together. One beyond the whole `share` is refused later.
+    /// Charges the memory and quota of all entries at once, because a task's entries are stored
+    /// only together. If they were charged one by one, the first could use up the quota in every
+    /// attempt. An entry larger than the whole `share` is refused later.
     fn charge(&self, entries: &[Entry], account: &Account, share: u64) -> Result<Permit, Fault> {
         let charged = entries.iter().filter(|entry| !entry.is_too_large_for(share));
         let memory = account.try_take(charged.map(|entry| entry.encoded_len() as u64).sum())?;

@@ -1,7 +1,7 @@
 //! Checks the children of a spawn when it is recorded, as their publish would.
 //!
-//! The broker publishes them later, when their worker can no longer be told of a mistake. Their
-//! topic may be on another broker, so the checks use only the catalog.
+//! The broker publishes the children later, when their worker can no longer be told of a mistake.
+//! Their topic may be on another broker, so the checks use only the catalog.
 
 use super::EntryAdmission;
 use crate::new_message::{check_message, to_stored};

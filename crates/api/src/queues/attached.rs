@@ -214,7 +214,8 @@ impl Consumer {
                     Ok(Vec::new())
                 }
                 () = sleep_until(deadline) => Ok(Vec::new()),
-                // A call for no messages does not read the session, which reports this too.
+                // The session also reports the end of the authorization, but a call for zero
+                // messages does not read the session.
                 fault = auth.ended(access) => Err(fault),
             };
             let has_ended = result.is_err();

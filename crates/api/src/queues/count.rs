@@ -12,7 +12,7 @@ pub(super) async fn at_owner(
     request: Count,
 ) -> Result<Depth, Fault> {
     let Count { topic, subscription } = request;
-    // This also fails if the subscription does not exist.
+    // Reading the backlog also checks that the subscription exists.
     if deps.topics.backlog(&topic, &subscription)? == 0 {
         return Ok(Depth::default());
     }

@@ -24,8 +24,8 @@ use tokio_util::sync::CancellationToken;
 const TOPICS_PER_PERMIT: usize = 25;
 /// The longest that one call waits for a message.
 const WAIT_MS_MAX: u64 = 60_000;
-/// The number of round-robin counters or positions at which all start over, which drops unused
-/// ones.
+/// The size at which the map of round-robin counters, or of pull positions, is cleared to drop
+/// unused entries.
 const COUNTERS_MAX: usize = 65_536;
 
 /// The handles that the handlers of the queue service share.

@@ -35,7 +35,7 @@ impl InternalCalls {
         Box::pin(self.0.topics.until_ready(topic, subscription, 0, true))
     }
 
-    /// See [`QueueService::pull`].
+    /// Leases messages of a local partition. See [`QueueService::pull`].
     pub fn pull(&self, request: Pull) -> BoxFuture<'_, Result<Pulled, Fault>> {
         Box::pin(async move {
             pull::at_owner(&self.0, &CallContext::default(), Caller::default(), request).await
@@ -49,8 +49,8 @@ impl InternalCalls {
         })
     }
 
-    /// Gives back leased messages of one subscription that have not been passed on. Unlike a
-    /// client's release, that does not make them tasks that have started.
+    /// Gives back leased messages of one subscription that were never sent to their recipient.
+    /// Unlike a client's release, this does not mark the tasks as started.
     pub fn give_back(&self, receipts: Vec<LeaseReceipt>) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {
             let view = self.0.catalog.view();
@@ -75,8 +75,8 @@ impl InternalCalls {
         publish::store_numbered(&self.0, holder, partition, producer, source, messages).await
     }
 
-    /// Stores scheduled messages in the same log record as the marks of their schedules. Returns
-    /// the messages that the topic has refused, whose marks are stored too.
+    /// Stores scheduled messages in the same log record as the marks that record their schedules'
+    /// progress. Returns the messages that the topic has refused, whose marks are stored too.
     pub(crate) async fn publish_scheduled(
         &self,
         topic: &TopicHandle,

@@ -1,7 +1,7 @@
 //! Lets a worker end the wait of its own pull, which then responds as usual.
 //!
-//! A disconnect would end it too, but could lose a response with leases, whose tasks would then
-//! use an attempt without having run.
+//! A disconnect would also end the wait, but could lose a response with leases, whose tasks would
+//! then use an attempt without having run.
 
 use super::deps::QueueDeps;
 use super::{Operation, Pull, Pulled, QueueService, presence};
@@ -25,7 +25,8 @@ pub(super) async fn everywhere(
         here(&this.deps, context, &caller, &request);
         ready(Ok::<_, Fault>(()))
     };
-    // This comes first, so that it waits for no broker that is down, and a refusal reaches none.
+    // Interrupt the local pulls first, so that they do not wait for a broker that is down, and a
+    // refused call reaches no other broker.
     this.dispatcher.local(method, context, request.clone(), handler).await?;
     let others = gateway::gather(&this.dispatcher.gateway, method.path(), context, &request);
     if let Some(others) = others {
@@ -49,7 +50,8 @@ pub(super) async fn unless_interrupted<F: Future>(
     let Some(pull) = pull else { return Some(wait.await) };
     tokio::select! {
         biased;
-        // This comes first, because a topic at its rate limit is always ready.
+        // Check for the interrupt first, because the wait for a topic at its rate limit is always
+        // ready.
         () = pull.interrupted() => None,
         output = wait => Some(output),
     }

@@ -19,8 +19,9 @@ pub(super) fn of_pull(
     of(deps, context, caller, source, request.subscription.clone(), request.worker.as_ref())
 }
 
-/// Returns what the client named, if `request` is a part of its pull. A client can set `part_of`
-/// too, and must not thereby pass as a worker of a topic that it may not consume.
+/// Returns the pattern or partitioned topic that the client named, if `request` is one part of that
+/// pull. A client can set `part_of` too, and must not thereby pass as a worker of a topic that it
+/// may not consume.
 pub(super) fn whole_source(request: &Pull) -> Option<&PullSource> {
     request.part_of.as_ref().filter(|whole| match (whole, &request.source) {
         (PullSource::Topic(base), PullSource::Topic(part)) => part.base() == *base,

@@ -29,7 +29,7 @@ const TRACE_HEADER_LEN_MAX: usize = 512;
 /// The producer name under which the broker publishes scheduled messages.
 const SCHEDULES_PRODUCER: &str = "danube-schedules";
 
-/// Where messages come from. Only a client's lose their reserved attributes.
+/// The origin of published messages. Reserved attributes are removed only from a client's messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source<'a> {
     Client,
@@ -40,8 +40,8 @@ pub(crate) enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// Returns the error of the whole request, if a message with this refusal will be sent again.
-    /// Storing those after it would use up its sequence number.
+    /// Returns an error for the whole request, if the message that got `refusal` will be sent
+    /// again. Storing the later messages would use up its sequence number.
     fn postponement(self, refusal: &Fault) -> Option<Fault> {
         let is_transient = matches!(refusal.kind, FaultKind::Retry | FaultKind::Exhausted);
         (self == Source::Deferred || (self == Source::Children && is_transient))
@@ -107,7 +107,8 @@ async fn at_owner(
              fsync_batch"
         )));
     }
-    // The topic may have been created again since `adopts` was decided.
+    // Check again for a schema subject, because the topic may have been recreated since `adopts`
+    // was computed.
     let lacks_subject =
         || deps.catalog.view().topic(&name).is_some_and(|topic| topic.schema_subject.is_none());
     if let Some(choice) = choice.as_ref().filter(|_| adopts || lacks_subject()) {
@@ -245,7 +246,8 @@ async fn store(
     }
 }
 
-/// See [`InternalCalls::publish_numbered`](super::InternalCalls::publish_numbered).
+/// Stores messages under given sequence numbers. See
+/// [`InternalCalls::publish_numbered`](super::InternalCalls::publish_numbered).
 pub(super) async fn store_numbered(
     deps: &QueueDeps,
     holder: &Holder,
@@ -269,7 +271,8 @@ pub(crate) struct Refused {
     pub fault: Fault,
 }
 
-/// See [`InternalCalls::publish_scheduled`](super::InternalCalls::publish_scheduled).
+/// Stores the messages that schedules have fired. See
+/// [`InternalCalls::publish_scheduled`](super::InternalCalls::publish_scheduled).
 pub(super) async fn store_scheduled(
     topic: &TopicHandle,
     messages: Vec<Message>,

@@ -32,8 +32,8 @@ pub(super) fn call<'a>(
     publish::call(this, context, request)
 }
 
-/// Fails only if all partitions fail alike. Otherwise a partition's error is the result of its
-/// messages.
+/// Publishes each partition's part of the request. The call fails only if all partitions fail
+/// alike. Otherwise a partition's error becomes the result of its messages.
 async fn split(
     this: &QueueService,
     context: &CallContext,

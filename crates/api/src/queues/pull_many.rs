@@ -3,8 +3,9 @@
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
 //!
-//! The topics of an owner take turns: a search begins where the last one ended, and stops once it
-//! can fill the pull. Only a pull that waits, and the first of a series, list all topics.
+//! Each broker's topics are served round-robin: a search begins where the last one ended, and stops
+//! once it can fill the pull. Only a pull that waits, and the first of a series of equal pulls,
+//! list all topics.
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::interrupt::{self, unless_interrupted};
@@ -69,7 +70,8 @@ pub(super) async fn call(
     Ok(this.dispatcher.local(Operation::Pull.method(), context, request, handler).await?)
 }
 
-/// Returns false to a caller that is not authenticated, whose pull is then refused as a whole.
+/// Returns whether `name` is a partitioned topic. Returns false to an unauthenticated caller, whose
+/// pull is then refused as a whole.
 async fn is_partitioned(this: &QueueService, context: &CallContext, name: &TopicName) -> bool {
     let deps = &this.deps;
     if deps.catalog.view().topic(name).is_some() || !is_authenticated(&deps.access, context) {
@@ -88,7 +90,8 @@ async fn run(
     let deps = &this.deps;
     let limits = PullLimits::of(deps, &request)?;
     let selection = Selection::parse(&request.source.to_string())?;
-    // Callers with different permissions would make each other skip topics, as would peeks.
+    // Keep a separate round-robin position per principal, and for peeks. With a shared one, they
+    // would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());
     let (series, is_known) = deps.pull_positions.series((
         &request.source,
@@ -192,8 +195,7 @@ impl ManyPull<'_> {
         Ok(by_owner)
     }
 
-    /// Returns all brokers, beginning with another each time, and whether each is dead. Those come
-    /// last.
+    /// Returns all brokers in a rotating order, and whether each is dead. Dead brokers come last.
     fn owners(&self) -> Vec<(NodeId, bool)> {
         let deps = &self.this.deps;
         let view = deps.catalog.view();
@@ -223,8 +225,8 @@ impl ManyPull<'_> {
         outcome.transpose().map(Option::unwrap_or_default)
     }
 
-    /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no
-    /// topics.
+    /// Pulls from the topics of `owner` in round-robin order until some return messages. Returns
+    /// `None` if it has no topics.
     async fn pull_at(&self, owner: NodeId) -> Result<Option<Pulled>, Fault> {
         let deps = &self.this.deps;
         let mut has_succeeded = false;
@@ -296,8 +298,9 @@ impl ManyPull<'_> {
         window
     }
 
-    /// Waits until partitions are ready and returns them, or returns none once `partitions`, which
-    /// are those of `view`, are outdated. Fails if an owner has no room for the wait.
+    /// Waits until some of `partitions` have messages, and returns those. Returns none once the
+    /// list, taken from `view`, is outdated. Fails if an owner has reached its limit on waiting
+    /// calls.
     async fn until_ready(
         &self,
         mut view: Arc<Catalog>,
@@ -330,7 +333,8 @@ impl ManyPull<'_> {
             let wait = async move {
                 match self.find_ready(names, self.request.wait_ms).await {
                     Err(fault) if fault.kind != FaultKind::Exhausted => {
-                        // The next round reports the error or asks again.
+                        // Ignore the error here. The pull's next iteration reports it or calls the
+                        // owner again.
                         sleep(OWNER_TIMEOUT).await;
                         Ok(FindReadyResponse::default())
                     }

@@ -26,7 +26,8 @@ const READ_BYTES_MAX: usize = 2 << 20;
 pub(super) enum Pacing {
     /// The read waits while its caller has many unread responses.
     ByRead,
-    /// An event stream, or the broker that has forwarded the call, takes care of the response.
+    /// The read does not wait, because an event stream or the forwarding broker limits the unread
+    /// responses.
     ByCaller,
 }
 

@@ -3,7 +3,8 @@
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Delivery, Fault, TopicName, TopicPattern};
 
-/// Up to this many topics are cheaper to list again than the changes of a failover are to follow.
+/// A selection of up to this many topics is simply listed again after a catalog change. That is
+/// cheaper than examining all the changes of a failover.
 const RELISTED_MAX: usize = 256;
 
 type Entries<'a> = Box<dyn Iterator<Item = (&'a TopicName, &'a Topic)> + 'a>;

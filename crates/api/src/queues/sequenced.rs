@@ -16,7 +16,8 @@ const PRODUCER_LEN_MAX: usize = 255;
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
 
 impl ProducerSequence {
-    /// Returns `None` for an empty name with the number 0.
+    /// Parses a request's producer name and first sequence number. Returns `None` for an empty name
+    /// with the number 0.
     ///
     /// # Errors
     /// `Invalid` if one of them is missing or out of range.
@@ -33,9 +34,9 @@ impl ProducerSequence {
         }
     }
 
-    /// Makes the producer's name depend on the number of partitions. After the topic has grown, a
-    /// repeat is split differently, and a partition must not mistake its new messages for
-    /// duplicates.
+    /// Makes the producer's name depend on the number of partitions. After the topic has gained
+    /// partitions, a retried request is split differently, and a partition must not mistake its new
+    /// messages for duplicates.
     pub(super) fn rename_for_split(&mut self, partitions: usize) {
         let id = ProducerId::streamless("", &self.producer);
         self.producer = format!("{:x}/{partitions}", id.0);
@@ -49,8 +50,8 @@ pub(super) struct Sequence<'a> {
     first: u64,
     /// The position of each message, if it is not its index in the request.
     positions: &'a [u64],
-    /// Whether a broker publishes the children of tasks. The namespace's share does not refuse it,
-    /// because their parents keep their state until they have run.
+    /// Whether the producer is a broker that publishes child tasks. The namespace's share does not
+    /// refuse it, because the parents keep their state until the children have run.
     is_broker: bool,
 }
 

@@ -39,7 +39,8 @@ pub(super) async fn call(
     context: &CallContext,
     Settle(settlements): Settle,
 ) -> Result<Vec<Settled>, CallError> {
-    // An owner of an earlier release would refuse the whole request, or ignore a park's wait.
+    // Refuse actions on task logs during an upgrade. A topic owner of an earlier release would
+    // refuse the whole request, or ignore what a parked task waits for.
     if settlements.iter().any(|settlement| uses_log(&settlement.action))
         && let Err(fault) = this.deps.catalog.check_steps()
     {
@@ -114,7 +115,7 @@ async fn at_owners(
     {
         deps.catalog.meta().catch_up().await?;
     }
-    // An owner of an earlier release would ignore the field.
+    // A topic owner of an earlier release would ignore `yes_or_no`.
     if settlements.iter().any(|entry| matches!(&entry.action, Action::Park(park) if park.yes_or_no))
         && is_authenticated(&deps.access, context)
     {
@@ -228,7 +229,7 @@ fn check(action: &Action) -> Result<(), Fault> {
             check_duration("lease_ms", extend.lease_ms.unwrap_or(0))?;
             check_len("a checkpoint", extend.checkpoint.as_deref().unwrap_or_default())
         }
-        // A bad entry is refused for its task alone.
+        // An invalid step or output entry fails only its own task, not the whole request.
         Action::Record(_) | Action::Emit(_) => Ok(()),
         Action::Park(park) => {
             check_duration("timeout_ms", park.timeout_ms)?;
@@ -324,7 +325,8 @@ async fn report_renewals(
     issuer: LeaseIssuer,
     offsets: Vec<Offset>,
 ) {
-    // The worker is taken to serve all partitions, as it does unless it names one.
+    // Assume that the worker serves all partitions of the topic, which is true unless its pulls
+    // name a single one.
     let base = issuer.topic.base();
     let serves_all = deps.catalog.view().partition_count(&base).is_some()
         && caller.check(&deps.access, Permission::Consume, &base).is_ok();
@@ -336,7 +338,8 @@ async fn report_renewals(
     }
 }
 
-/// Returns `None` for an entry, which must be admitted.
+/// Converts an action for the topic. Returns `None` for a step or output entry, which must pass
+/// `EntryAdmission` instead.
 fn disposition(action: Action, caller: &Caller) -> Option<ClientDisposition> {
     Some(match action {
         Action::Ack(Ack { may_be_superseded: true, .. }) => ClientDisposition::AckAny,

@@ -58,11 +58,12 @@ pub enum MissingTopic {
     CreateAs(Delivery),
 }
 
-/// With these, an unchanged repeat of a publish stores nothing twice and returns the same ids.
+/// A producer name and sequence number, with which an unchanged retry of a publish stores nothing
+/// twice and returns the same ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerSequence {
     pub(super) producer: String,
-    /// The number of the request's first message.
+    /// The sequence number of the request's first message.
     pub(super) first: u64,
 }
 
@@ -74,7 +75,7 @@ pub type Published = Vec<Result<MessageId, Fault>>;
 pub struct MessageId {
     /// The topic or partition.
     pub topic: TopicName,
-    /// Differs between topics that have had the same name.
+    /// The topic's id, which differs between topics that have had the same name.
     pub topic_id: TopicId,
     pub offset: Offset,
 }
@@ -90,10 +91,10 @@ pub struct Pull {
     pub bytes_max: Option<u32>,
     /// How long to wait for the first message.
     pub wait_ms: u64,
-    /// `None` takes the subscription's ack timeout.
+    /// The duration of the leases. `None` takes the subscription's ack timeout.
     pub lease_ms: Option<u64>,
     pub retry: Option<RetryPolicy>,
-    /// The name that tasks show for these leases.
+    /// The worker name that task listings show for these leases.
     pub worker: Option<ConsumerName>,
     pub creates: PullCreates,
     /// Leases nothing: `worker` has stopped, and no longer counts as a consumer.
@@ -102,14 +103,16 @@ pub struct Pull {
     pub peek: bool,
     /// Leases nothing, and ends the waits of the other pulls that `worker` makes from `source`.
     pub interrupt: bool,
-    /// The number of leases of the subscription at which this pull gets nothing. `None` takes the
+    /// This pull gets nothing while the subscription has this many leases. `None` takes the
     /// default.
     pub leases_max: Option<u32>,
     /// Whether a `KeyShared` subscription may give several messages of one key.
     pub batches_keys: bool,
-    /// See `PullRequest.allows_overlap` in `queue.proto`.
+    /// Whether a key's oldest message may be redelivered while later ones are leased.
+    /// `PullRequest.allows_overlap` in `queue.proto` has the full rules.
     pub allows_overlap: bool,
-    /// Whether the client runs suspects alone, and gets them on standby.
+    /// Whether the client runs a *suspect*, a task that may have crashed its workers, alone. It
+    /// then gets suspects on *standby*: losing the worker before one starts costs it no attempt.
     pub isolates_suspects: bool,
     /// The pattern or partitioned topic that the client named, if this pull is a part of its call.
     pub part_of: Option<PullSource>,
@@ -145,7 +148,8 @@ impl Pull {
 pub enum PullCreates {
     Nothing,
     Subscription,
-    /// The topic too, if a template matches it or the caller may publish to it.
+    /// The subscription, and also the topic if a template matches it or the caller may publish to
+    /// it.
     TopicAndSubscription,
 }
 
@@ -153,9 +157,10 @@ pub enum PullCreates {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Pulled {
     pub leases: Vec<Lease>,
-    /// For example, that an operator's failure policy overrides the pull's retry policy.
+    /// A warning for the client, such as that an operator's failure policy overrides the pull's
+    /// retry policy.
     pub warning: Option<String>,
-    /// The result of a peek.
+    /// For a peek, whether a pull is likely to get a message.
     pub is_ready: bool,
 }
 
@@ -171,13 +176,14 @@ impl Pulled {
 pub struct Lease {
     /// The topic or partition.
     pub topic: TopicName,
-    /// Has the message's offset, and the number of this attempt.
+    /// Identifies the lease. It includes the message's offset and the number of this attempt.
     pub receipt: LeaseReceipt,
     /// The duration of the lease that the broker granted, in milliseconds.
     pub lease_ms: u64,
     pub terms: AttemptTerms,
     pub message: Message,
-    /// `None` from a broker of an earlier release.
+    /// The partition's seed for the idempotency keys of tasks. `None` from a broker of an earlier
+    /// release.
     pub key_seed: Option<KeySeed>,
 }
 
@@ -237,7 +243,7 @@ pub struct Page {
     pub messages: Vec<Stored>,
     /// The offset from which to continue.
     pub next: Offset,
-    /// Differs between topics that have had the same name.
+    /// The topic's id, which differs between topics that have had the same name.
     pub topic_id: TopicId,
 }
 
@@ -317,7 +323,7 @@ impl AuthorizableRequest for Pull {
 }
 
 impl AuthorizableRequest for Settle {
-    /// The handler refuses receipts of other topics than the first one's.
+    /// Returns the topic of the first receipt. The handler refuses receipts of any other topic.
     fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
         let first = self.0.first();
         Ok(first.map_or(AuthResource::Unknown, |first| resource_of_receipt(view, first.receipt)))

@@ -74,8 +74,8 @@ impl Rpc {
             return Ok(messages);
         }
         let is_elsewhere = || is_served_elsewhere(gateway, ConsumerId(request.consumer_id));
-        // The forwarding broker may learn that this one has taken the topic over before this one
-        // does.
+        // After a failover, the forwarding broker may learn that this broker owns the topic before
+        // this broker does.
         let was_elsewhere = is_elsewhere();
         let handler =
             |caller, request| receive_messages::call(&self.deps, context, caller, request);

@@ -21,7 +21,8 @@ use tonic::metadata::MetadataValue;
 /// How long a broker without its lease delays its answer, which may be outdated. The Rust SDK asks
 /// another broker every 500 ms and takes the first answer. Without a quorum, all brokers are late.
 const OUTDATED_ANSWER_DELAY: Duration = Duration::from_millis(1_300);
-/// Marks such an answer, for clients that ask one broker at a time.
+/// The header that marks a possibly outdated answer from a broker without its lease, for clients
+/// that ask one broker at a time.
 const NO_LEASE: &str = "x-danube-no-lease";
 
 pub(super) async fn call(

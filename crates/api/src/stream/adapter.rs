@@ -44,7 +44,7 @@ struct Session {
 struct Call {
     deps: Arc<SessionDeps>,
     client: ClientCall,
-    /// Pays for a decoded request while it waits for its session.
+    /// The account that is charged for a decoded request while it waits for its session.
     requests: Account,
 }
 
@@ -113,13 +113,14 @@ where
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Passes a frame to a session. A large one is counted only until the adapter reads its next
-/// request, so this then waits until the session has handled it.
+/// Passes a frame to a session. For a large frame, waits until the session has handled it, because
+/// its memory is counted only until the adapter reads its next request.
 async fn send_frame(frames: &mpsc::Sender<ClientFrame>, frame: ClientFrame) {
     let is_large = frame_memory::is_large(&frame);
     send(frames, frame).await;
     if is_large {
-        // The session takes this frame from the channel once it has handled the one before.
+        // Send an empty frame as a barrier. The session takes it from the channel only after it has
+        // handled the large one.
         send(frames, ClientFrame::default()).await;
         drop(frames.reserve().await);
     }

@@ -63,8 +63,8 @@ impl ConsumerOptions {
         Ok(ConsumerOptions { subscribe, start, wire, retry })
     }
 
-    /// Returns what the consumer, and each of its joins, counts as under the limit on members: one
-    /// more for each KiB of key filters, of which each join makes copies.
+    /// Returns how much the consumer, and each topic that it joins, counts under the limit on
+    /// session members: one, plus one for each KiB of key filters, which each join copies.
     pub(super) fn weight(options: &Result<ConsumerOptions, Fault>) -> u64 {
         let filters = options.iter().flat_map(|options| &options.subscribe.key_filters);
         1 + filters.map(|filter| size_of::<String>() + filter.len()).sum::<usize>() as u64 / 1024
@@ -112,7 +112,7 @@ pub(super) struct JoinedTopic {
     /// The subscription's cursor at the time of the join.
     pub(super) cursor: Offset,
     pub(super) warning: Option<String>,
-    /// Set for a worker.
+    /// The partition's seed for the idempotency keys of tasks. Set only for a worker.
     pub(super) key_seed: Option<KeySeed>,
     pub(super) knows_workflows: bool,
 }

@@ -8,7 +8,8 @@ use danube_wire::proto::stream as proto;
 use danube_wire::stream::ClientFrame;
 use tonic::Status;
 
-/// Smaller frames are part of what each stream costs, and take no lock.
+/// The size from which a frame is charged on its own. Smaller frames are part of each stream's
+/// fixed cost, and take no lock.
 const COUNTED_LEN_MIN: usize = 64 << 10;
 
 /// Takes the memory of the frame's entries from `account`. It does not wait, because the memory is

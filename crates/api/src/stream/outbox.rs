@@ -42,8 +42,8 @@ const RESPONSE_BYTES: u64 = 64;
 /// The memory of unsent responses is charged in steps of this size. The first step is part of what
 /// every session costs.
 const CHARGE_STEP_BYTES: u64 = 16 << 10;
-/// Responses cannot wait for memory. A session ends if the share does not cover all but this much
-/// of their texts.
+/// The most bytes of text in unsent responses that may exceed the client's share. Beyond that the
+/// session ends, because responses cannot wait for memory.
 const UNCOVERED_BYTES_MAX: u64 = 64 << 10;
 
 /// The state that both halves of a session share: unsent responses and the consumers' delivery
@@ -54,7 +54,7 @@ pub(super) struct Outbox {
     account: Account,
     /// Notified when the writing half has drained the buffered responses.
     drained: Notify,
-    /// Notified when the unsent responses have outgrown that share.
+    /// Notified when the unsent responses have outgrown the client's share of memory.
     overflowed: Notify,
     /// Notified when dormant queues need to be reattached to their topics.
     reattach_needed: Notify,
@@ -65,7 +65,7 @@ struct OutboxState {
     ready: proto::BrokerFrame,
     /// The size of the texts and lists in the responses of `ready`.
     text_bytes: usize,
-    /// Covers the memory of `ready`. `None` once the session has ended.
+    /// The memory charged for the unsent responses in `ready`. `None` once the session has ended.
     memory: Option<Permit>,
     /// Set once `ready` has outgrown the share. The client gets only this error from then on, so
     /// that it sees no gap in its responses.
@@ -81,8 +81,9 @@ struct OutboxState {
     scheduler: FairScheduler,
     queues: FastMap<u32, DeliveryQueue>,
     reattach_requests: Vec<ReattachRequest>,
-    /// The workers' queues whose streams may have ended. A busy worker has no credit, and must
-    /// still rejoin in time to keep its leases.
+    /// The workers' delivery queues whose streams from their topics may have ended. They are
+    /// checked regardless of credit, because a busy worker has none and must still rejoin in time
+    /// to keep its leases.
     ended_queues: Vec<u32>,
     last_queue: u32,
     waker: Option<Waker>,
@@ -231,8 +232,8 @@ impl Outbox {
         self.update_and_wake(|state| state.scheduler.add_credit(consumer, messages.into(), bytes));
     }
 
-    /// Takes back a consumer's message credit, and queues the confirmation. Deliveries are taken
-    /// only for a frame that is being sent, so those under that credit precede it.
+    /// Takes back a consumer's message credit, and queues the confirmation. Deliveries are dequeued
+    /// only for a frame that is being sent, so all that used the credit precede the confirmation.
     pub(super) fn withdraw_credit(&self, consumer: u32) {
         self.update_and_wake(|state| {
             let messages = state.scheduler.withdraw_credit(consumer);
@@ -312,7 +313,8 @@ impl OutboxState {
         }
     }
 
-    /// Charges large responses at once, and returns whether that has just failed.
+    /// Charges the memory of large unsent responses at once. Returns true only when they first
+    /// exceed the client's share.
     fn begins_to_overflow(&mut self) -> bool {
         let covered = self.memory.as_ref().map_or(0, Permit::amount);
         if self.text_bytes as u64 <= covered + UNCOVERED_BYTES_MAX || self.overflow.is_some() {
@@ -361,7 +363,8 @@ impl OutboxState {
                 self.ready.settle_refusals.push(refusals);
             }
             if self.ready.settled.is_empty() {
-                // The pending requests mostly share a journal write, and so a frame.
+                // Allocate for the pending requests too. They mostly share a journal write, so
+                // their responses share a frame.
                 self.ready.settled.reserve_exact(1 + self.pending.min(SETTLED_RESERVE_LEN));
             }
             self.ready.settled.push(settled);

@@ -24,9 +24,11 @@ struct PatternSubscription {
     pattern: TopicPattern,
     /// ID of the first topic that has not been compared with the pattern yet.
     next: TopicId,
-    /// The IDs that were reserved at the last comparison.
+    /// The topic IDs that were reserved for a restore when the pattern was last compared with the
+    /// catalog.
     reserved: Range<TopicId>,
-    /// IDs below `next` that may have become topics since they were passed.
+    /// IDs below `next` under which a restore may have added topics since the pattern examined
+    /// them.
     restored: Vec<TopicId>,
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.

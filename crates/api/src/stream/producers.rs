@@ -103,7 +103,7 @@ pub(super) struct Producers {
     deps: Arc<SessionDeps>,
     outbox: Arc<Outbox>,
     open: FastMap<u32, SessionProducer>,
-    /// Pays for the batches that wait for the log.
+    /// The account that is charged for batches until the log has written them.
     memory: Account,
 }
 
@@ -181,7 +181,8 @@ impl Producers {
         let Some(batch) = records.build() else { return };
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
         let Some(producer) = self.open.get(&number) else {
-            // An earlier run of the same batch has found the topic unloaded.
+            // The producer was closed when an earlier part of the same batch found the topic
+            // unloaded.
             let reason = "the topic was unloaded; open the producer again";
             let refused = Refused::new(proto::Refusal::Moved, reason);
             return self.outbox.refuse(number, first_sequence, count, refused);
@@ -276,8 +277,8 @@ fn parent(bytes: &Bytes, checked: &ValidatedMessage) -> Option<SampledTraceConte
 }
 
 impl MessageRun {
-    /// Starts a run at `first_sequence`. `count` and `bytes` are the messages and bytes to allocate
-    /// for.
+    /// Starts a run of consecutive messages at `first_sequence`, with capacity for `count` messages
+    /// of `bytes` in total.
     fn new(
         producer: &SessionProducer,
         first_sequence: u64,

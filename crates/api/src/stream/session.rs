@@ -36,8 +36,8 @@ pub(super) const MEMBERS_MAX: usize = 100_000;
 /// Maximum number of concurrent open and join tasks in a session. At the limit the session stops
 /// reading requests.
 const BACKGROUND_TASKS_MAX: usize = 256;
-/// Below this number of such tasks, a join waits for the end of its topic's move. More would hold
-/// up the session's other topics.
+/// A consumer that joins a moving topic waits for the move only while the session has fewer
+/// background tasks than this. More waits would block the session's other topics.
 const WAITING_JOINS: usize = BACKGROUND_TASKS_MAX / 2;
 /// Pattern matches are joined only while fewer background tasks than this run, which leaves
 /// capacity for joins by name.
@@ -142,7 +142,7 @@ enum BackgroundResult {
 struct OpenConsumer {
     /// The parsed options, or the error from parsing them.
     options: Arc<Result<ConsumerOptions, Fault>>,
-    /// Covers the consumer and its patterns.
+    /// Counts the consumer and its patterns against the limit on session members.
     permit: Permit,
 }
 
@@ -151,13 +151,14 @@ struct SessionReader {
     auth: Arc<StreamAuthorization>,
     outbox: Arc<Outbox>,
     producers: Producers,
-    /// Pays for the session, its consumers and their joins.
+    /// The account that is charged for the session, its consumers and each topic that they join.
     members: Account,
-    /// Pays for the decoded frame.
+    /// The account that is charged for the memory of a decoded frame.
     requests: Account,
     _permit: Permit,
     consumers: HashMap<u32, OpenConsumer>,
-    /// The client, until its first consumer makes it a worker.
+    /// The client's description, kept here until its first consumer adds it to the broker's list of
+    /// workers.
     unlisted: Option<Client>,
     patterns: Patterns,
     /// Changes when a topic is created.
@@ -374,7 +375,8 @@ impl SessionReader {
         let join = Join { consumer, topic, pattern: None, initial_match_of: None, start: None };
         let joining = join_task(&self.deps, &self.auth, &self.members, options, join);
         self.spawn_background(async move {
-            // Each refusal doubles the client's backoff, during which its tasks cannot finish.
+            // Wait for a moving topic instead of refusing the join. Each refusal doubles the
+            // client's backoff, during which its tasks cannot finish.
             if let Some(name) = awaited {
                 topics.wait_while_suspended(&name).await;
             }
@@ -424,7 +426,8 @@ struct Join {
     topic: String,
     /// The pattern that has selected the topic, if one has.
     pattern: Option<TopicPattern>,
-    /// That pattern again, if the topic existed when the consumer began to follow it.
+    /// The pattern that has selected the topic, but only if the topic existed when the consumer
+    /// began to follow that pattern.
     initial_match_of: Option<TopicPattern>,
     start: Option<Position>,
 }

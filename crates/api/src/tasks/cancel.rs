@@ -24,7 +24,7 @@ const REASON_LEN_MAX: usize = 256;
 /// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
 const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
 
-/// Directs a request with a name to its partition.
+/// Points a request that cancels by task name at the partition that holds the name.
 ///
 /// # Errors
 /// `Invalid` for a malformed one, and `Unsupported` if the cluster has no names yet.
@@ -76,7 +76,7 @@ pub(crate) async fn call(
     let mut first_link = None;
     if let Some(task) = &task {
         let first = token::known_first(deps, &caller, task).await?;
-        // Its successors cannot be found.
+        // If the first task of the chain is unknown, the task's successors cannot be found.
         response.is_incomplete = first.is_none();
         let offset = first.unwrap_or(task.offset);
         first_link = (offset != task.offset).then(|| TaskId { offset, ..task.clone() });
@@ -85,7 +85,8 @@ pub(crate) async fn call(
     if let Some(first) = &first_link {
         response.interrupted += cancellation.apply(deps, &topic, first.to_string()).await?;
     }
-    // The task's events and its descendants know it only by the usual spelling of its id.
+    // Also cancel the canonical spelling of the id, which is the only one that the task's events
+    // and descendants use.
     if let Some(id) = task.as_ref().map(ToString::to_string).filter(|id| *id != root) {
         response.interrupted += cancellation.apply(deps, &topic, id).await?;
     }

@@ -17,7 +17,7 @@ pub(super) fn offset_of(id: &str) -> Option<Offset> {
     id.parse().ok().map(|id: TaskId| id.offset)
 }
 
-/// Returns the name in a field `task`, or `None` if it has an id.
+/// Parses a request's `task` field as a task name. Returns `None` if the field holds an id.
 pub(super) fn named(task: &str) -> Result<Option<NamedTask>, Fault> {
     Ok(match task.parse()? {
         TaskRef::Id(_) => None,
@@ -25,7 +25,7 @@ pub(super) fn named(task: &str) -> Result<Option<NamedTask>, Fault> {
     })
 }
 
-/// Returns the id in a field `task`, or that of the task with its name.
+/// Resolves a request's `task` field, which holds an id or a task name, to an id.
 ///
 /// # Errors
 /// `NotFound` if no task has the name.
@@ -77,7 +77,8 @@ pub(super) async fn known_first(
     task: &TaskId,
 ) -> Result<Option<Offset>, Fault> {
     let delivery = deps.catalog.view().topic(&task.topic).map(|topic| topic.delivery);
-    // Until its upgrade is complete, a cluster has no chains, and cancels at another broker.
+    // Until its upgrade is complete, a cluster has no chains of successors, and a cancellation may
+    // run on a broker that does not own the task.
     if delivery != Some(Delivery::Reliable) || deps.catalog.check_workflows().is_err() {
         return Ok(Some(task.offset));
     }

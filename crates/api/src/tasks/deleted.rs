@@ -21,7 +21,8 @@ pub(super) async fn is_expired(deps: &TaskDeps, id: &TaskId) -> bool {
     if !deps.catalog.view().is_of_deleted_queue(id) {
         return false;
     }
-    // A replica that lags may have only an upper bound of the old queue, and lack the new one.
+    // A lagging catalog replica may know only an upper bound of the deleted queue's offsets, and
+    // lack the new queue of the same name.
     deps.catalog.catch_up_if_missing(&id.topic).await;
     deps.catalog.view().is_of_deleted_queue(id)
 }

@@ -44,7 +44,7 @@ pub(super) async fn call(
             }
             continue;
         }
-        // Only its owner knows whether a topic is a queue.
+        // Only a topic's owner knows whether the topic is a task queue.
         let is_counted = pattern.is_some()
             || deps
                 .topics
@@ -106,7 +106,8 @@ fn matching<'a>(
 /// Adds up the brokers' responses. The first one decides how many partitions there are.
 pub(super) fn merge(_: &GetDepthRequest, responses: Vec<GetDepthResponse>) -> GetDepthResponse {
     let partitions = responses.first().map_or(0, |first| first.partitions);
-    // Only its owner counts a damaged partition, but a sum would repeat those of dead brokers.
+    // Take the maximum. Only its owner counts a damaged partition, but a sum would count the
+    // partitions of dead brokers once per response.
     let unavailable = responses.iter().map(|one| one.unavailable_partitions).max().unwrap_or(0);
     let mut depth = Depth::default();
     let mut unknown_partitions = partitions;

@@ -1,7 +1,8 @@
 //! Extends the cancellation of a task to the descendants that its own tombstone does not reach.
 //!
-//! That reaches those in its namespace that name it as their root, parent or ancestor, also later
-//! ones. For the others, their queues and the tasks between get tombstones too.
+//! A task's tombstone reaches the descendants in its namespace that name it as their root, parent
+//! or ancestor, including future ones. To reach the other descendants, their queues and the
+//! intermediate tasks get tombstones too.
 //!
 //! Other namespaces come last and never fail the call, because their tenants decide what is there.
 //!
@@ -32,7 +33,7 @@ const ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Number of tombstones that one cancellation commits at a time.
 const CONCURRENT_COMMITS: usize = 16;
 
-/// A name to cancel on a queue.
+/// A tombstone to commit: the task id to cancel, and the queue on which it applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Target {
     queue: TopicName,
@@ -49,10 +50,10 @@ struct Plan {
 }
 
 impl Plan {
-    /// Returns the targets that `found` adds.
+    /// Records the descendants in `found`, and returns the further tombstones that they need.
     fn add(&mut self, found: Vec<Descendant>) -> Vec<Target> {
         let mut added = Vec::new();
-        // The latest are the most likely to be running.
+        // Begin with the latest descendants, which are the most likely to be running.
         for Descendant { id, ancestor, passes_on } in found.into_iter().rev() {
             let Ok(TaskId { topic: queue, .. }) = id.parse() else { continue };
             added.push(Target { queue: queue.clone(), name: ancestor });

@@ -156,7 +156,7 @@ async fn read_page(
     let only = parse_subscription(&request.subscription)?;
     let queue = deps.topics.get(&name).await?;
     let mut budget = deps.access.shares().read_budget(caller.holder());
-    // The broker that has forwarded a call holds its response.
+    // The response to a forwarded call is buffered at the forwarding broker, not here.
     if !is_forwarded {
         budget = budget.for_large_response();
     }
@@ -167,7 +167,8 @@ async fn read_page(
     let log = deps.topics.log_of(&name, topic)?;
     let reader = PageReader { deps, name: &name, topic, queue, log, only, budget };
     let page = reader.page(start.offset).await?;
-    // A former owner lacks later tasks and entries.
+    // Confirm that this broker still owns the partition, because a former owner lacks later tasks
+    // and steps.
     deps.topics.confirm_ownership(&name).await?;
     Ok(page)
 }
@@ -226,8 +227,9 @@ impl PageReader<'_> {
             .filter(|first| *first < bounds.next)
     }
 
-    /// Reads the messages of the tasks that have logs, and returns them with the next offset. It
-    /// reads the other unfinished ones too: only its message says that a retry inherits a log.
+    /// Reads the messages of the tasks that have step logs, and returns them with the next offset.
+    /// It reads the other unfinished tasks too, because only a retry's message shows that it
+    /// inherits a step log.
     async fn read_messages(
         &self,
         mut next: Offset,
@@ -267,7 +269,7 @@ impl PageReader<'_> {
         Ok((messages, next))
     }
 
-    /// Returns `None` for a task that has ended, or has no steps.
+    /// Exports one task with its step log. Returns `None` if it has ended or has no steps.
     async fn export(
         &self,
         task: InspectedTask,
@@ -303,7 +305,8 @@ impl PageReader<'_> {
             len: head.len,
         };
         let steps = self.deps.topics.read_steps(self.topic.id, head, 0, &self.budget).await?;
-        // `ReadSteps` finds a log that has just been copied, and reports one that is lost.
+        // After a gap, export no entries and leave them to `ReadSteps`, which finds a step log that
+        // has just been copied and reports one that is lost.
         if steps.has_gap {
             return Ok(Some(exported));
         }

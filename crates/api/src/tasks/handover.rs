@@ -1,8 +1,9 @@
-//! Completes the row of a finished task with its handover.
+//! Adds the state of a finished task's *handover* to its row. A handover is the work after a task's
+//! end that publishes its successor, and passes on or reports its unread signals.
 //!
-//! Invariant: a task that continues is `done` only with its successor in its row. The actor reports
-//! a pending handover together with the task's state, and the end of one only once the history has
-//! its record.
+//! Invariant: a task that continues is reported as `done` only together with its successor's id.
+//! The actor reports a pending handover with the task's state, and a completed one only once the
+//! history has its record.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_topics::history_search::Detail;
@@ -13,9 +14,11 @@ use danube_wire::proto::task::{HandoverRecord, Task};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// How long a read waits for pending handovers.
+/// How long a read waits for finished tasks to hand over to their successors or report their unread
+/// signals.
 const WAIT: Duration = Duration::from_secs(1);
-/// A listing may wait once for each partition.
+/// How long a listing waits for pending handovers. It is short, because a listing may wait once for
+/// each partition.
 const LISTING_WAIT: Duration = Duration::from_millis(100);
 
 /// Waits briefly for the pending handovers of `tasks`, and updates their states.
@@ -34,7 +37,8 @@ pub(super) async fn await_pending(
     let deadline = Instant::now() + if detail == Detail::Full { WAIT } else { LISTING_WAIT };
     for offset in &offsets {
         if !matches!(timeout_at(deadline, queue.await_handover(*offset)).await, Ok(Ok(()))) {
-            // A caller that waits for the successor asks again at once.
+            // Wait out the deadline even after an error, because a caller that waits for the
+            // successor would ask again at once.
             sleep_until(deadline).await;
             break;
         }
@@ -65,12 +69,13 @@ pub(super) fn show_pending(task: &mut Task, pending: PendingHandover) {
     task.detail = format!("{}{separator}{note}", task.detail);
 }
 
-/// Adds what the handover of the finished task `id` has done.
+/// Adds the successor and the untaken signals of the finished task `id` to its row.
 pub(super) fn show_ended(task: &mut Task, id: &TaskId, record: HandoverRecord) {
     task.untaken_signals = record.untaken_signals;
     let Some(successor) = record.successor else { return };
     let id_at = |offset| TaskId { offset: Offset(offset), ..id.clone() }.to_string();
-    // Only an ack continues a task, even if the subscription has forgotten it.
+    // Only an acknowledged task gets a successor, so it is done even if the subscription has
+    // forgotten its outcome.
     if task.unknown_outcome().is_some() {
         task.set_state(TaskState::Done);
         task.error = None;

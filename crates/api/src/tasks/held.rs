@@ -1,4 +1,5 @@
-//! Finds held tasks, and accepts the changes that hold them.
+//! Finds *held* tasks, whose workflow code no longer fits their step log, and accepts the code
+//! change so that they go on.
 
 use super::TaskService;
 use super::deps::TaskDeps;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 const METHOD: Method = Method::of("Tasks", "accept_change");
 /// Maximum number of reasons that a listing of held tasks counts.
 const REASONS_MAX: usize = 20;
-/// The number of acceptances that share a write.
+/// The number of held tasks whose code change is accepted in one write.
 const TASKS_AT_ONCE: usize = 128;
 const PARTITIONS_AT_ONCE: usize = 8;
 
@@ -30,7 +31,8 @@ pub(super) struct HeldTask {
     pub(super) reason: Arc<str>,
 }
 
-/// Returns the journaled holds of a partition, in one subscription or in all.
+/// Returns the tasks of a partition that the journal records as held, in one subscription or in
+/// all.
 pub(super) fn find(
     topic: &Topic,
     log: &TopicLog,
@@ -103,7 +105,8 @@ impl TaskService {
         request: AcceptChangeRequest,
     ) -> Result<AcceptChangeResponse, CallError> {
         let handler = |caller, request| accept(&self.deps, caller, request);
-        // During an upgrade the handler refuses the call, which the owner may not know.
+        // During an upgrade, refuse the call locally, because the partition's owner may not know
+        // this RPC.
         if self.deps.catalog.check_workflows().is_err() {
             return Ok(self.dispatcher.local(&METHOD, context, request, handler).await?);
         }
@@ -115,7 +118,7 @@ fn is_denial(fault: &Fault) -> bool {
     matches!(fault.kind, FaultKind::Unauthenticated | FaultKind::Denied)
 }
 
-/// Makes an error say how many tasks were `accepted` all the same.
+/// Adds to an error how many tasks were `accepted` despite it.
 fn after(accepted: u64, fault: Fault) -> Fault {
     if accepted == 0 {
         return fault;
@@ -154,7 +157,8 @@ async fn accept(
         check_exists(deps, task).await?;
     }
     let queue = deps.topics.get(&name).await?;
-    // The caller may have seen a hold that is not journaled yet.
+    // Wait for pending writes, because the caller may have seen a task as held before that was
+    // journaled.
     queue.barrier().await?;
     let view = deps.catalog.view();
     let topic = view.topic(&name).ok_or_else(|| Fault::retry(format!("`{name}` was deleted")))?;
@@ -184,7 +188,7 @@ async fn accept(
                 Err(fault) => _ = failure.get_or_insert(fault),
             }
         }
-        // Only a full log concerns one task alone.
+        // Continue only after a full step log, the one error that concerns a single task.
         if failure.as_ref().is_some_and(|fault| fault.kind != FaultKind::Precondition) {
             break;
         }

@@ -1,7 +1,7 @@
 //! Finds the tasks with a key by reading a queue's log and its history, newest first.
 //!
-//! There is no index, because it would slow every publish. The reads of each log and the duration
-//! of a whole search are bounded, and a note says what was left out.
+//! There is no index by key, because it would slow every publish. The reads of each log and the
+//! duration of a whole search are bounded, and the response says what was left out.
 
 use super::row;
 use crate::tasks::deps::TaskDeps;
@@ -24,8 +24,8 @@ use tokio::time::Instant;
 const MATCHES_MAX: usize = 1_000;
 /// The longest search on one broker. It is well below the time for which another broker waits.
 const SEARCH_MS_MAX: u64 = 1_500;
-/// Number of reads that are made even after that time, so that a busy broker still searches small
-/// queues completely.
+/// Number of reads that are made even after `SEARCH_MS_MAX`, so that a busy broker still searches
+/// small queues completely.
 const GUARANTEED_READS: usize = 32;
 /// A log is read backwards in blocks of about this size, and forwards within each block.
 const BLOCK: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
@@ -33,7 +33,7 @@ const FIRST_BLOCK_LEN: u64 = 64;
 
 /// The search of one call, over all partitions on this broker.
 pub(super) struct KeySearch<'a> {
-    /// Empty if the call has no key.
+    /// The key to search for. Empty if the call has none.
     key: &'a str,
     deadline: Instant,
     reads: usize,
@@ -45,7 +45,7 @@ pub(super) struct KeySearch<'a> {
 #[derive(Default)]
 pub(super) struct Matches {
     pub(super) offsets: BTreeSet<Offset>,
-    /// The rows of those whose message is stored.
+    /// The rows of the matching tasks whose message is still stored.
     pub(super) messages: BTreeMap<Offset, Task>,
     /// Describes the older tasks that were not searched.
     pub(super) gap: Option<String>,
@@ -117,7 +117,7 @@ impl<'a> KeySearch<'a> {
         Ok(found)
     }
 
-    /// Adds the tasks that the queue's history has with the key. It outlives their messages.
+    /// Adds the tasks with the key from the queue's history, which outlives their messages.
     async fn find_in_history(
         &mut self,
         deps: &TaskDeps,
@@ -219,7 +219,7 @@ impl<'a> KeySearch<'a> {
     }
 }
 
-/// Replaces the response of a broker that has ignored the request's key by a note.
+/// Replaces the response of a broker that has ignored the request's key by a warning in `gaps`.
 pub(super) fn checked(response: ListTasksResponse) -> ListTasksResponse {
     if response.is_by_key {
         return response;

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Default number of tasks in a response.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-/// Ends the note about a broker that has not answered.
+/// The end of the warning about a broker that has not responded.
 pub(super) const UNRESPONSIVE: &str = "did not respond, so its topics are omitted";
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
@@ -114,7 +114,8 @@ pub(super) async fn call(
         if response.tasks.is_empty() {
             deps.topics.confirm_ownership(&id.topic).await?;
         } else if response.tasks.iter().any(super::outcome::needs_owner) {
-            // An operator still gets to see what this broker knows.
+            // Report unconfirmed ownership as a warning, so that an operator still sees what this
+            // broker knows.
             let doubt = deps.topics.confirm_ownership(&id.topic).await.err();
             response.gaps.extend(doubt.map(|fault| fault.message));
         }
@@ -122,8 +123,8 @@ pub(super) async fn call(
     Ok(response)
 }
 
-/// Returns the id that the field `task` stands for. Only its partition's owner knows that of a
-/// name, and notes in `response` if it cannot tell.
+/// Resolves the request's `task` field to an id. Only the partition's owner resolves a task name,
+/// and it adds a warning to `response` if the lookup fails.
 async fn requested_task(
     deps: &TaskDeps,
     caller: &Caller,
@@ -206,7 +207,7 @@ struct PartitionTaskQuery<'a> {
     log: TopicLog,
     request: &'a ListTasksRequest,
     query: &'a TaskQuery,
-    /// It is held for the whole call.
+    /// The memory for reads of the log, which is held for the whole call.
     budget: &'a ReadBudget,
 }
 

@@ -16,8 +16,8 @@ pub(super) fn truncate_gaps(gaps: &mut Vec<String>) {
     }
 }
 
-/// Completes the response of a broker of an earlier release. If that has ignored a filter, a note
-/// replaces it.
+/// Fills in the fields that a broker of an earlier release omits. If that broker has ignored a
+/// filter, its response is replaced by a warning.
 fn from_earlier_release(
     request: &ListTasksRequest,
     response: ListTasksResponse,
@@ -31,7 +31,8 @@ fn from_earlier_release(
     let wanted = response.states.iter().filter(|(state, _)| is_wanted(state));
     let examined: u64 = wanted.map(|(_, count)| count).sum();
     ListTasksResponse {
-        // Its notes do not tell a limit from a failure.
+        // An earlier release's `gaps` do not distinguish a limit from a failure, so any gap counts
+        // as truncation.
         is_truncated: !response.gaps.is_empty()
             || examined.max(response.total.unwrap_or(0)) > limit(request) as u64,
         tasks: response.tasks.into_iter().map(row::with_signals).collect(),
@@ -87,7 +88,7 @@ pub(super) fn merge(
         all.gaps.extend(gaps);
     }
     if !request.task.is_empty() && !all.tasks.is_empty() {
-        // The task's owner has answered, and no other broker has a part in it.
+        // The requested task's owner has responded, so unresponsive brokers do not matter.
         all.gaps.retain(|gap| !gap.ends_with(UNRESPONSIVE));
     }
     // Make the order independent of which broker owns which partition.

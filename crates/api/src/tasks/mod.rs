@@ -139,7 +139,7 @@ impl TaskService {
         })
     }
 
-    /// Publishes a task under a name, or signals the one that has it.
+    /// Publishes a task under a task name, or signals the task that already has the name.
     pub fn start_task<'a>(
         &'a self,
         context: &'a CallContext,
@@ -301,7 +301,8 @@ impl TaskService {
         })
     }
 
-    /// Directs a name to its partition, and fails if the cluster has no names yet.
+    /// Rewrites a task name so that its request is routed to its partition. Fails if the cluster
+    /// does not support task names yet.
     async fn route(&self, task: &mut String) -> Result<(), Fault> {
         if names::route(&self.deps, task).await {
             self.deps.catalog.check_workflows()?;
@@ -309,8 +310,8 @@ impl TaskService {
         Ok(())
     }
 
-    /// Routes a call if the cluster has the `level` for it. During an upgrade it is authorized and
-    /// refused here, because the owner may not know the call.
+    /// Routes a call to the topic's owner if the cluster has the format `level` for it. During an
+    /// upgrade the call is authorized and refused here, because the owner may not know it.
     async fn at_owner_if<R, T, F>(
         &self,
         level: Result<(), Fault>,
@@ -367,7 +368,8 @@ async fn find_results(
     Ok(response)
 }
 
-/// Like `GetResults` at the owner, with exact states, except that a blocked task ends no wait.
+/// Waits for tasks to end, like `GetResults` with `exact_states` at the partition's owner. A
+/// blocked task does not end the wait.
 pub(crate) async fn wait_for_ends(
     deps: &TaskDeps,
     caller: Caller,

@@ -1,4 +1,4 @@
-//! Finds the partition of a name, and the task that has it.
+//! Resolves a task name to its partition, and to the task that has the name.
 
 use super::retries;
 use crate::tasks::deps::TaskDeps;
@@ -17,10 +17,11 @@ pub(super) fn changes_too_fast() -> Fault {
     Fault::retry("the task is just ending or being replaced; try again")
 }
 
-/// Returns the partition that has the entry of a name, or its queue if that does not exist.
+/// Returns the partition whose name table covers a task name, or the queue's own name if the queue
+/// does not exist.
 pub(super) fn partition_of(view: &Catalog, named: &NamedTask) -> TopicName {
     let partitions = view.partitions(&named.queue.base());
-    // A topic may be called like a partition of another.
+    // An ordinary topic's name can look like that of another topic's partition.
     if view.topic(&named.queue).is_some() && !partitions.contains(&named.queue) {
         return named.queue.clone();
     }
@@ -28,8 +29,8 @@ pub(super) fn partition_of(view: &Catalog, named: &NamedTask) -> TopicName {
     partitions.get(index).unwrap_or(&named.queue).clone()
 }
 
-/// Puts the partition in the place of the queue, if `task` is a name, so that its request is routed
-/// there. Returns whether it is one.
+/// If `task` is a task name, replaces the queue in it by the name's partition, so that the request
+/// is routed there. Returns whether it is a task name.
 pub(super) async fn route(deps: &TaskDeps, task: &mut String) -> bool {
     let Ok(TaskRef::Name(mut named)) = task.parse() else { return false };
     deps.catalog.catch_up_if_missing(&named.queue).await;
@@ -38,9 +39,9 @@ pub(super) async fn route(deps: &TaskDeps, task: &mut String) -> bool {
     true
 }
 
-/// What the table and the queue say of a name.
+/// The result of looking up a task name in a partition's name table and queue.
 pub(crate) struct NameState {
-    /// The task to which its entry leads, even if that is no longer kept.
+    /// The task that the name table points to, even if that task is no longer kept.
     pub(crate) latest: Option<Offset>,
     pub(crate) holder: Option<NameHolder>,
 }
@@ -54,14 +55,16 @@ pub(crate) async fn look_up(
 ) -> Result<NameState, Fault> {
     let queue = deps.topics.get(partition).await?;
     for _ in 0..LOOKUPS_MAX {
-        // Strictly before the history is read. An end that expires just then would free the name,
-        // and the next lookup would find it taken again, by the later end that the sweep has noted.
+        // Take a time strictly before the history is read. If the task's end record expired just
+        // then, the name would look free, and the next lookup would find it taken again, because
+        // the sweep of the name table has recorded a later end time.
         let as_of = WallMs(Clock::wall().0.saturating_sub(1));
         let Some(entry) = queue.name_entry(name) else {
             return Ok(NameState { latest: None, holder: None });
         };
         let NameEntry { task, request, .. } = entry;
-        // Only this lookup knows that a task is cancelled or expired before it has been read.
+        // Use `GetResults`, which alone detects that a task is cancelled or expired before a
+        // subscription has read it.
         let lookup = GetResultsRequest {
             topic: partition.to_string(),
             offsets: vec![task.0],
@@ -121,7 +124,8 @@ pub(super) async fn holder(
     Ok(found.holder)
 }
 
-/// Waits until what was read from the table is durable. A former owner lacks later entries.
+/// Waits until what was read from the name table is durable. A former owner of the partition lacks
+/// later entries.
 pub(super) async fn confirm(deps: &TaskDeps, partition: &TopicName) -> Result<(), Fault> {
     deps.topics.get(partition).await?.barrier().await?;
     deps.topics.confirm_ownership(partition).await

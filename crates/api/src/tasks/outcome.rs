@@ -21,7 +21,7 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    /// Makes `status` and `history` agree.
+    /// Decides how a task has ended, and reconciles its subscription's `status` with its `history`.
     pub(super) fn decide(status: &mut TaskDeliveryStatus, history: &mut TaskHistory) -> Outcome {
         let end = history.events.first().filter(|last| last.state().has_ended());
         // A task that has run keeps its outcome if a seek brings it back and it is then discarded,
@@ -89,8 +89,8 @@ impl Outcome {
     }
 }
 
-/// Returns whether a row reports an end that a former owner could have wrong. It goes on expiring
-/// tasks and leases by its clock, but cannot make up an ack.
+/// Returns whether a row reports an outcome that a former owner of the partition could have wrong.
+/// Such a broker keeps expiring tasks and leases by its clock, but cannot invent an ack.
 pub(super) fn needs_owner(task: &Task) -> bool {
     match task.state() {
         TaskState::Done => task.is_expired,
@@ -98,7 +98,8 @@ pub(super) fn needs_owner(task: &Task) -> bool {
     }
 }
 
-/// Changes a row for the clients of earlier releases, which raise `ResultExpired` only for `done`.
+/// Reports an unknown outcome as `done`, because clients of earlier releases raise `ResultExpired`
+/// only for that state.
 pub(super) fn unknown_as_done(task: &mut Task) {
     if task.unknown_outcome().is_some() {
         task.set_state(TaskState::Done);

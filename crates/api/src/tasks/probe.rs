@@ -52,7 +52,8 @@ pub(super) async fn call(
     })
 }
 
-/// Returns whether a task goes on in a successor that has not failed, which has its reply address.
+/// Returns whether a task continues in a successor that has not failed. The successor has the
+/// task's reply address.
 async fn has_live_successor(
     deps: &TaskDeps,
     caller: Caller,

@@ -1,7 +1,7 @@
 //! Adapts `GetResults` for the command line, the MCP server and the Rust SDK of release 829d86ec.
 //!
-//! They are recognised by their user agent, and by the lack of `exact_states`, which their later
-//! versions always set.
+//! Those old clients are recognised by their user agent, and by the lack of `exact_states`, which
+//! their later versions always set.
 
 use danube_broker_access::guard::CallContext;
 use danube_broker_access::workers::user_agent;

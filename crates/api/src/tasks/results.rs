@@ -30,7 +30,7 @@ pub(super) const OFFSETS_MAX: usize = 1_000;
 /// The longest wait of one call. It is below the timeout of a forwarded call.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The tasks that end the wait of a call.
+/// The task states that end a call's wait for results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Awaited {
     FinishedOrBlocked,
@@ -89,7 +89,8 @@ pub(super) async fn look_up(
         let topic = view.topic(&name).ok_or_else(deleted)?;
         select(topic, |offset| pinned.get(&offset).or(named.as_ref()), &mut tasks);
         if waits {
-            // Its memory is free again before the wait.
+            // This read budget is dropped before the wait, so that a long poll holds none of its
+            // memory.
             let budget = read_budget();
             keep_outcomes(&view, &name, topic, &log, &mut tasks, awaited, &budget).await?;
         }
@@ -111,8 +112,8 @@ pub(super) async fn look_up(
                 continue;
             }
         }
-        // Only its message says that an unfinished task is delayed, and when it was published, or
-        // through which ancestor a task was cancelled.
+        // Read the messages of unfinished and cancelled tasks. Only the message shows a task's
+        // delay and publish time, or through which ancestor it was cancelled.
         let cancelled = TaskPhase::Finished(Some(EndReason::Cancelled));
         let incomplete =
             tasks.iter().filter(|task| !has_outcome(topic, task) || task.status.phase == cancelled);
@@ -190,7 +191,8 @@ fn select<'a>(
     }
 }
 
-/// Orders the states of each task by how likely their subscription runs it, and then by its age.
+/// Sorts each task's per-subscription states by how likely the subscription is to run the task, and
+/// then by the subscription's age.
 pub(super) fn sort_by_runner(topic: &Topic, tasks: &mut [InspectedTask]) {
     tasks.sort_by_cached_key(|task| {
         let record = task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
@@ -217,7 +219,8 @@ async fn keep_outcomes(
         tasks.retain(|task| has_outcome(topic, task));
         return Ok(());
     }
-    // A task that no subscription has read is cancelled only by what its message says.
+    // If no subscription has read a task, only its message shows whether a cancellation applies to
+    // it.
     let offsets = tasks.iter().map(|task| task.offset).collect();
     let messages: BTreeMap<_, _> = read_messages(log, offsets, budget).await?.into_iter().collect();
     tasks.retain(|task| {

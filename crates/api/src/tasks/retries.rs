@@ -1,7 +1,7 @@
 //! Follows the links from a task to its retries and successors.
 //!
-//! A request for the result of such a task gets that of the last task of its chain. The response
-//! keeps the ids of the request, so a client needs no knowledge of the links.
+//! A request for the result of a retried or continued task gets that of the last task of its chain.
+//! The response keeps the ids of the request, so a client needs no knowledge of the links.
 //!
 //! Invariant: a link leads to a later offset of the same partition, so every chain ends.
 
@@ -111,8 +111,8 @@ impl Chains {
         Chains { ends, subscriptions: BTreeMap::new(), continued: BTreeSet::new() }
     }
 
-    /// Moves the chains that end at one of `tasks` to its retry or its last successor. Returns the
-    /// offsets of those.
+    /// Advances each chain that ends at one of `tasks` to that task's retry or last successor.
+    /// Returns the offsets of the new ends.
     fn advance(&mut self, queue: &TopicHandle, tasks: &[Task]) -> Vec<u64> {
         let mut links = BTreeMap::new();
         let mut continued = BTreeSet::new();

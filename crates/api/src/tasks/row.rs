@@ -12,8 +12,8 @@ use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 
-/// How long the recheck of a held task runs until it shows as running, in milliseconds. By then it
-/// has probably passed its hold, and is in a new step.
+/// How long a held task must have been running again before it shows as running, in milliseconds.
+/// By then its replay has probably passed the point where it was held, and is in a new step.
 const RECHECK_MS: u64 = 10_000;
 
 /// A task as clients receive it, and what only its broker knows about it.
@@ -53,7 +53,8 @@ pub(super) fn from_message(record: &Record) -> proto::Task {
     }
 }
 
-/// Returns the `first_task` of a complete row, or of that of a message.
+/// Returns the offset in a row's `first_task`, which is a full task id, or a bare offset in a row
+/// from `from_message`.
 pub(super) fn first_task(task: &proto::Task) -> Option<Offset> {
     task.first_task.rsplit('@').next()?.parse().ok().map(Offset)
 }
@@ -174,7 +175,7 @@ pub(super) fn with_state(
     })
 }
 
-/// Adds the signals that a task waits for, which its detail names.
+/// Fills in the names of the signals that a task waits for, which are parsed from its `detail`.
 pub(super) fn with_signals(task: proto::Task) -> proto::Task {
     if task.awaits != Awaited::Signal.as_str() {
         return task;
@@ -183,7 +184,8 @@ pub(super) fn with_signals(task: proto::Task) -> proto::Task {
     proto::Task { signals: names, has_unnamed_signals: !is_complete, ..task }
 }
 
-/// Shows a held task as parked, also during its rechecks.
+/// Shows a held task as parked, even while it runs again to check whether the code now fits its
+/// step log.
 fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
     let until = match &phase {
         TaskPhase::Running { lease: Some((since, _)), .. }
@@ -201,7 +203,8 @@ fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
 /// Names the retry in the row of a task, unless a seek has run the task again since.
 pub(super) fn link_to_retry(row: &mut Row, retry: &TaskId) {
     let task = &mut row.task;
-    // The link is younger than the records of the failure, and so outlasts them.
+    // The link to the retry is newer than the records of the failure and outlasts them, so it also
+    // applies to an expired task.
     if task.state() == TaskState::DeadLettered || task.is_expired {
         if row.is_forgotten {
             row.is_forgotten = false;

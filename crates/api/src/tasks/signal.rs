@@ -19,7 +19,7 @@ pub(super) fn parse(caller: &Caller, request: SignalTaskRequest) -> Result<Signa
     Signal::new(entry, allow_large)
 }
 
-/// A signal at the owner of its task.
+/// A signal that is being sent, on the broker that owns its task.
 pub(super) struct Sending<'a> {
     pub(super) deps: &'a TaskDeps,
     pub(super) caller: &'a Caller,
@@ -69,7 +69,8 @@ impl Sending<'_> {
         Ok(false)
     }
 
-    /// Answers for a task that has ended. The sender may be repeating the signal that has ended it.
+    /// Refuses a signal for a task that has ended, unless the task has recently received it. The
+    /// sender may be retrying the signal that ended the task.
     async fn refuse_unless_taken(&self, task: Offset) -> Result<(), Fault> {
         // Without sessions, a task that has ended refuses every signal, as release 0.2.0 documents.
         if self.queue.runner().is_some()
@@ -106,7 +107,8 @@ impl Sending<'_> {
         let mut refused_by = None;
         for _ in 0..LOOKUPS_MAX {
             let row = names::follow(self.deps, self.caller, task, subscription).await?;
-            // Its topic does not know this until a subscription has read the task.
+            // Check for a cancellation here, because the topic learns of it only once a
+            // subscription has read the task.
             if row.as_ref().is_some_and(|row| row.state() == TaskState::Cancelled) {
                 let why = format!("task `{task}` has ended: it was cancelled");
                 return Err(Fault::precondition(why));
@@ -129,7 +131,8 @@ impl Sending<'_> {
         Err(names::changes_too_fast())
     }
 
-    /// A retry continues its task in one subscription. Others may still run the task itself.
+    /// Signals both a task and its retry. The retry replaces the task in one subscription, and
+    /// others may still run the task itself.
     async fn send_with_retry(&self, task: Offset, retry: Offset) -> Result<bool, Fault> {
         let is_refused = |result: &Result<bool, Fault>| match result {
             Ok(is_accepted) => !is_accepted,

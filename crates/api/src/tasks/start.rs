@@ -1,7 +1,7 @@
-//! Publishes a task under a name, or signals the one that has it.
+//! Publishes a task under a task name, or signals the task that already has the name.
 //!
-//! The [decision](Ask::decide) rests on a lookup. Both of its effects fail if the name's task has
-//! changed since, and the request is then decided again.
+//! The [decision](Ask::decide) rests on a lookup of the name. Both the publish and the signal fail
+//! if the name's task has changed since, and the request is then decided again.
 
 use super::names::{self, LOOKUPS_MAX, NameState};
 use super::signal::{self, Sending};
@@ -41,7 +41,8 @@ pub(super) async fn route(deps: &TaskDeps, request: &StartTaskRequest) -> String
     names::partition_of(&deps.catalog.view(), &named).to_string()
 }
 
-/// Checks what needs no topic, so that a malformed request creates none.
+/// Validates the parts of the request that need no topic, so that a malformed request creates no
+/// topic.
 fn check(request: &StartTaskRequest, queue: &TopicName) -> Result<Message, Fault> {
     let message = request.message.clone();
     let mut message = message.ok_or_else(|| Fault::invalid("the request has no `message`"))?;
@@ -183,7 +184,8 @@ impl Starting<'_> {
             if self.signal.as_ref().is_some_and(|signal| signal.is_among(&recent)) {
                 return self.unchanged(previous.task, false).await.map(Some);
             }
-            // A restart can come between a signal and its repeat too.
+            // Carry the recent signals over to the new task, because it can start between a signal
+            // and the sender's retry of that signal.
             if self.signal.is_some() || !recent.is_empty() {
                 log.push(StoredStep::origin(&self.id(previous.task), now, recent));
             }

@@ -25,14 +25,15 @@ pub(super) async fn read(
     }
     let topic = deps.topics.get(&task.topic).await?;
     let mut budget = deps.access.shares().read_budget(caller.holder());
-    // The broker that has forwarded a call holds its response.
+    // The response to a forwarded call is buffered at the forwarding broker, not here.
     if !is_forwarded {
         budget = budget.for_large_response();
     }
     deps.topics.inherit_steps(&topic, task.offset, &budget).await?;
     let query = || LogQuery { task: task.offset, subscription: subscription.clone(), follow: None };
     let logs = deps.topics.task_logs(&topic, query(), &budget).await?;
-    // A former owner lacks later entries, and a worker would run their steps again.
+    // Confirm that this broker still owns the partition. A former owner lacks later entries, and a
+    // worker would run their steps again.
     deps.topics.confirm_ownership(&task.topic).await?;
     let Some(head) = logs.heads.steps else {
         return Ok(ReadStepsResponse { is_expired: logs.is_expired, ..empty });
@@ -46,7 +47,8 @@ pub(super) async fn read(
             deps.topics.confirm_ownership(&task.topic).await?;
             return Ok(ReadStepsResponse { is_expired: true, ..empty });
         }
-        // The log may have been copied, and its old records removed, since its head was read.
+        // The step log may have been copied, and its old records removed, since its last position
+        // was read.
         let again = deps.topics.task_logs(&topic, query(), &budget).await?;
         if again.log.is_some_and(|log| log.heads().steps == Some(head)) {
             return Err(steps_lost(&task));
@@ -62,7 +64,7 @@ fn shown(paged: PagedEntry<StoredStep>, value_bytes_max: u32) -> StepEntry {
     if value_bytes_max > 0 && entry.value.len() > value_bytes_max as usize {
         entry.cut_from = entry.value.len() as u32;
         let is_text = str::from_utf8(&entry.value);
-        // A text stays a text, and is not cut within a character.
+        // Truncate UTF-8 text at a character boundary, so that it stays valid.
         let len = is_text.map_or(value_bytes_max as usize, |text| {
             text.floor_char_boundary(value_bytes_max as usize)
         });

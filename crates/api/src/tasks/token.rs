@@ -79,8 +79,8 @@ pub(super) async fn check(
     Err(deps.access.deny_task(caller.clone(), method.path(), scope))
 }
 
-/// Like [`chain::known_first`] for a [checked](check) task. A token knows it even of an expired
-/// one.
+/// Returns the first task of the chain of a [checked](check) task, like [`chain::known_first`]. A
+/// task token supplies it even if the task has expired.
 pub(super) async fn known_first(
     deps: &TaskDeps,
     caller: &Caller,

@@ -36,7 +36,7 @@ pub(super) async fn inspect(
     log: &TopicLog,
     listed: TaskInspection,
 ) -> Result<TaskInspection, Fault> {
-    // One more shows whether there are older ones.
+    // Take one task more than the limit, to learn whether there are older ones.
     let latest =
         latest_offsets(topic.ids_from..log.end(), &log.gaps(), UNSUBSCRIBED_CHECKED_MAX + 1);
     let mut offsets = BTreeSet::from_iter(latest);

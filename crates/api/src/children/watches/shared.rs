@@ -1,5 +1,5 @@
-//! Sets the children aside whose originals were cancelled, until it is known whether they are
-//! [published again](crate::children::shared).
+//! Sets aside the children that are duplicates of a cancelled task, until it is known whether they
+//! are [published again](crate::children::shared).
 
 use super::{ChildId, Ending, ParentId, Watches};
 use danube_core::task::{TaskId, TaskState};
@@ -16,7 +16,8 @@ pub(in crate::children) struct SharedChild {
 }
 
 impl Watches {
-    /// Returns whether `outcome` is the cancellation of another task than the child's own.
+    /// Sets a child aside if `outcome` is the cancellation of the task that it duplicates. Returns
+    /// whether it did.
     pub(super) fn set_aside_if_shared(
         &mut self,
         parent: ParentId,
@@ -40,7 +41,8 @@ impl Watches {
         self.shared.pop_first()
     }
 
-    /// Watches the `copy` of a child that was set aside. Without one, the child ends as cancelled.
+    /// Watches the republished `copy` of a child whose original was cancelled. Without a copy, the
+    /// child ends as cancelled.
     pub(in crate::children) fn on_shared(
         &mut self,
         parent: ParentId,
@@ -48,7 +50,7 @@ impl Watches {
         copy: Option<Offset>,
     ) {
         let Some(child) = self.child_mut(parent, id) else { return };
-        // The parent may have been read again meanwhile.
+        // Ignore a stale result: the parent's step log may have been read again meanwhile.
         if child.cancelled_original.take_if(|offset| *offset == original.offset).is_none() {
             return;
         }

@@ -24,7 +24,8 @@ const FRAME_BYTES_MAX: u64 = 256 << 10;
 pub struct Frames {
     outbox: Arc<Outbox>,
     reading: AbortHandle,
-    /// Holds back only deliveries: sending the responses is what frees their memory.
+    /// Holds back deliveries while the client's share of memory is used up. Responses still pass,
+    /// because sending them frees their memory.
     gate: DeliveryGate,
     /// Whether the stream has yielded to other tasks since it last sent a frame.
     has_yielded: bool,
@@ -130,13 +131,14 @@ impl OutboxState {
         out
     }
 
-    /// Queues `Demand` for the watched consumers for whose credit a message waits.
+    /// Queues `Demand` for each watched consumer that has a message waiting for credit.
     fn report_demands(&mut self) {
         let queues = &self.queues;
         let needs_credit = |queue: u32| {
             queues.get(&queue).is_some_and(|entry| match &entry.attachment {
                 QueueAttachment::Attached(_, reader) => reader.needs_take(&entry.waker),
-                // Its turn reattaches it.
+                // A dormant queue needs credit, because it is reattached to its topic when the
+                // scheduler picks it.
                 QueueAttachment::Dormant { is_reattaching, .. } => !is_reattaching,
             })
         };

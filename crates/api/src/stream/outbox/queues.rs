@@ -184,8 +184,8 @@ impl RoleSource for Outbox {
     }
 }
 
-/// Registers a callback that reports revoked deliveries to the client as stale, and notes the end
-/// of a worker's stream, unless that has come already. The number of reports is bounded by the
+/// Registers a callback that reports revoked deliveries to the client as stale, and records the end
+/// of a worker's stream unless it has ended already. The number of reports is bounded by the
 /// messages that the client has in flight.
 fn listen(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32, is_worker: bool) {
     reader.on_notice(Box::new(move |notice| {
@@ -286,7 +286,7 @@ impl OutboxState {
 
     /// Makes a queue dormant after its idle topic was unloaded.
     fn make_dormant(&mut self, queue: u32, outbox: &Arc<Outbox>) {
-        // A turn would load the topic again.
+        // Keep the scheduler from picking this queue, which would load the topic again.
         self.scheduler.mark_idle(queue);
         let Some(entry) = self.queues.get_mut(&queue) else { return };
         if let QueueAttachment::Attached(attachment, _) = &entry.attachment {

@@ -52,7 +52,7 @@ impl fmt::Display for EventId {
 /// A reader's position in a chain of successors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The task of the event. `None` stands for the requested one.
+    /// The task in the chain to which the event belongs. `None` stands for the requested task.
     pub(super) link: Option<Offset>,
     pub(super) event: EventId,
 }
@@ -76,7 +76,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// Makes the id of an event name its task.
+/// Prefixes an event's id with `link`, the offset of its task.
 pub(super) fn add_link(event: &mut OutputEvent, link: Offset) {
     event.id = format!("{link}_{}", event.id);
 }
@@ -125,7 +125,7 @@ impl EventId {
         })
     }
 
-    /// Returns the number of records of which the reader needs nothing more.
+    /// Returns the number of output records that the reader has fully received or skipped.
     pub(super) fn records_read(self) -> u32 {
         match self {
             EventId::Start | EventId::End => 0,

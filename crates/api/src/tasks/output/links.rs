@@ -1,4 +1,4 @@
-//! Leads a reader of output from a task through its successors.
+//! Follows the output of a task through its successors. A *link* is one task of such a chain.
 
 use super::events::{self, Cursor, EventId};
 use super::{Progress, Read, end_of};
@@ -15,20 +15,21 @@ use danube_wire::task_log::kind;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of finished links whose output follows a gap.
+/// Maximum number of finished tasks of a chain whose output a reader gets after a `gap` event.
 const LINKS_AFTER_GAP_MAX: usize = 256;
-/// How long after its deadline a call goes on passing links without output.
+/// How long after its deadline a call keeps skipping successors that have no output.
 const OVERTIME: Duration = Duration::from_secs(2);
 
-/// One call in progress. Its `read` moves from link to link.
+/// One call that reads the output of a chain. Its `read` moves from each task to its successor.
 pub(super) struct ChainRead<'a> {
     pub(super) read: Read<'a>,
     pub(super) requested: TaskId,
-    /// Whether the request has a name, which may stand for another task in the next call.
+    /// Whether the request addresses the task by name. The name may stand for another task in the
+    /// next call.
     pub(super) is_by_name: bool,
 }
 
-/// Where a reader goes on after a link.
+/// The task of the chain with which a reader continues after the current one.
 enum NextLink {
     Adjacent(Offset),
     AfterGap(Offset),
@@ -80,13 +81,14 @@ impl ChainRead<'_> {
         ReadOutputResponse { events, ..ReadOutputResponse::default() }
     }
 
-    /// Returns a `gap`, after which the reader begins with the current link.
+    /// Returns a `gap` event, after which the reader gets the current task's output from its start.
     async fn gap(&self) -> Result<ReadOutputResponse, Fault> {
         Box::pin(self.read.deps.topics.confirm_ownership(&self.requested.topic)).await?;
         Ok(self.response(vec![events::lost()]))
     }
 
-    /// Returns whether the link of an event's id has outlasted any failover, and may be read.
+    /// Returns whether the task `link`, taken from the reader's last event id, has survived any
+    /// failover and may be read by the caller.
     async fn can_resume_in(&self, link: Offset) -> Result<bool, Fault> {
         let Read { deps, caller, .. } = &self.read;
         deps.topics.get(&self.requested.topic).await?;
@@ -97,10 +99,11 @@ impl ChainRead<'_> {
         Ok(exists && token::covers(deps, caller, &link).await?)
     }
 
-    /// Decides what follows the current link, which has ended as `row`.
+    /// Decides which task of the chain to read after the current one, whose final state is `row`.
     async fn next_link(&self, row: &Task, logs: &TaskLogs) -> Result<Option<NextLink>, Fault> {
         let Read { deps, caller, task, after, .. } = &self.read;
-        // The stream of a task that has never continued ends with its failure.
+        // Follow a retry only within a chain. The output of a task that has never continued ends
+        // with its failure.
         let retry = offset_of(&row.retried_as).filter(|_| !row.first_task.is_empty());
         let next = offset_of(&row.continued_as).max(retry);
         if next.is_none() && !logs.is_expired {
@@ -131,7 +134,8 @@ impl ChainRead<'_> {
         Ok(Some(NextLink::AfterGap(earliest)))
     }
 
-    /// Goes back from the link `last` to the earliest one after the current whose output is kept.
+    /// Walks the chain back from `last` towards the current task, and returns the earliest task
+    /// whose output is still kept.
     async fn earliest_kept(&self, last: Offset, keep_ms: u64) -> Result<Offset, Fault> {
         let Read { deps, caller, task, subscription, .. } = &self.read;
         let queue = deps.topics.get(&task.topic).await?;

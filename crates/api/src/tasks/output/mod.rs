@@ -1,7 +1,7 @@
 //! Reads the output of a task on the owner of its queue, and waits for more.
 //!
-//! Invariant: `end` follows all output, because the output's head is read after the task was seen
-//! to have ended.
+//! Invariant: the `end` event follows all output, because the output's last position is read after
+//! the task was seen to have ended.
 
 mod events;
 mod links;
@@ -83,7 +83,7 @@ pub(super) async fn read(
     }
 }
 
-/// What the read of one task has led to.
+/// The result of reading one task's output.
 enum Progress {
     Events(Vec<OutputEvent>),
     TimedOut,
@@ -107,7 +107,7 @@ struct Read<'a> {
     changed: Arc<Notify>,
 }
 
-/// What a call holds from its first wait.
+/// The authorization and the reader permit that a call holds once it has begun to wait.
 struct Waiting {
     auth: StreamAuthorization,
     _reader: Option<OutputReader>,
@@ -122,7 +122,8 @@ impl Read<'_> {
             deleted::check_not_expired(self.deps, &self.task).await?;
             let (logs, events) = self.read_available().await?;
             if events.first().is_some_and(events::is_gap) {
-                // The reader may only be ahead of a former owner's log.
+                // Confirm ownership before reporting a gap, because the reader may just be ahead of
+                // a former owner's log.
                 Box::pin(self.deps.topics.confirm_ownership(&self.task.topic)).await?;
             }
             if !events.is_empty() {
@@ -131,7 +132,8 @@ impl Read<'_> {
             if let Some(row) = end {
                 return Ok(Progress::Ended { row, logs: Box::new(logs) });
             }
-            // Only the results tell that a task has ended which no subscription has read.
+            // If no subscription has read the task, only a lookup of its result shows that it has
+            // ended.
             if !matches!(logs.phase, TaskPhase::Running { .. }) {
                 end = Box::pin(self.find_end(&logs)).await?;
             }
@@ -177,7 +179,8 @@ impl Read<'_> {
                 events::of_page(self.after, head, page)
             }
         };
-        // The output may have been copied, and its old records removed, since its head was read.
+        // The output may have been copied, and its old records removed, since its last position was
+        // read.
         if events.first().is_some_and(events::is_gap) && first_kept(&logs).is_some() {
             let again = Box::pin(topics.task_logs(&topic, query(), &budget)).await?;
             if first_kept(&again) != first_kept(&logs) {
@@ -202,7 +205,7 @@ impl Read<'_> {
 
     fn read_budget(&self) -> ReadBudget {
         let budget = self.deps.access.shares().read_budget(self.caller.holder());
-        // The broker that has forwarded a call holds its response.
+        // The response to a forwarded call is buffered at the forwarding broker, not here.
         if self.origin == Origin::Call && !self.context.is_forwarded() {
             budget.for_large_response()
         } else {
@@ -250,7 +253,8 @@ impl Read<'_> {
 
     /// Returns `true` when the task may have changed, and `false` at the deadline.
     async fn wait(&self, auth: &StreamAuthorization, logs: &TaskLogs) -> Result<bool, Fault> {
-        // The end of a handover wakes no reader. The next look at the task's row waits for it.
+        // Publishing a finished task's successor wakes no reader, so check again at once. The
+        // lookup of the task's state waits for the successor.
         let is_continuing = matches!(logs.phase, TaskPhase::Finished(_));
         let recheck = is_continuing.then(Clock::wall).or(logs.next_expiry);
         let expiry = recheck.map(results::instant_of).filter(|at| *at < self.deadline);

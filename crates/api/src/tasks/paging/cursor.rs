@@ -74,7 +74,8 @@ impl Position {
     }
 }
 
-/// Identifies the filters. With others, a cursor would skip tasks without a sign.
+/// Returns a hash of the request's filters. A cursor that is used with other filters would silently
+/// skip tasks.
 fn digest(request: &ListTasksRequest) -> String {
     let ListTasksRequest { topic, root, state, key, signal, needs_input, task_name, .. } = request;
     let filters = format!("{topic}\0{root}\0{state}\0{key}\0{signal}\0{needs_input}\0{task_name}");

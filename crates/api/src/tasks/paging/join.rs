@@ -11,7 +11,7 @@ use danube_core::{Fault, TopicName};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Combines `parts` into one that ends where the first of them does.
+/// Merges the brokers' `parts` of a page. The result continues at the lowest of their cursors.
 pub(in crate::tasks) fn merge(
     request: &ListTasksRequest,
     mut parts: Vec<ListTasksResponse>,

@@ -63,7 +63,8 @@ pub(super) async fn local_part(
         room -= found.as_ref().map_or(0, |found| found.tasks.len());
         let stop = found.as_ref().map_or(Some(start), |found| found.next.clone());
         scanned.push(async move {
-            // A former owner lacks later tasks.
+            // Confirm that this broker still owns the partition, because a former owner lacks later
+            // tasks.
             (name, deps.topics.confirm_ownership(name).await.and(found))
         });
         if stop.is_some() {

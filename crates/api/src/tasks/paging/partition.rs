@@ -26,7 +26,7 @@ use tokio::time::Instant;
 const SCAN_MS_MAX: u64 = 1_000;
 /// The number of tasks whose messages are read together.
 const BATCH_LEN: usize = 256;
-/// The number of batches with few matches that are scanned even after that time.
+/// The number of batches with few matches that are scanned even after `SCAN_MS_MAX`.
 const GUARANTEED_BATCHES: usize = 32;
 
 /// The work that one call may do, over all partitions on this broker.
@@ -51,7 +51,7 @@ impl ScanBudget {
 #[derive(Default)]
 pub(in crate::tasks) struct Found {
     pub(in crate::tasks) tasks: Vec<Task>,
-    /// Describes tasks of which it is not known whether they match.
+    /// A warning about tasks that could not be checked against the filters.
     pub(in crate::tasks) gap: Option<String>,
     /// Where to continue, unless the scan has reached the end.
     pub(super) next: Option<Position>,
@@ -150,8 +150,8 @@ impl PartitionScan<'_> {
         Ok(found)
     }
 
-    /// Returns the ranges of offsets to scan, in order. Finished tasks without a message have one
-    /// of their own, because finding them takes a pass over the history.
+    /// Returns the ranges of offsets to scan, in order. Finished tasks whose messages are gone get
+    /// a separate range, because finding them takes a pass over the history.
     fn windows(&self, from: &Position, log_start: Offset) -> Vec<Range<Offset>> {
         let PartitionScan { deps, name, topic, log, .. } = *self;
         let mut windows = Vec::new();
@@ -166,7 +166,8 @@ impl PartitionScan<'_> {
         windows
     }
 
-    /// Returns the scan of a window, or `None` if the time ran out while the history was indexed.
+    /// Plans the scan of one range of offsets. Returns `None` if the time ran out while the history
+    /// was indexed.
     async fn plan(
         &self,
         offsets: Range<Offset>,
@@ -177,7 +178,8 @@ impl PartitionScan<'_> {
         let filter = self.query.filter.clone();
         let is_of_discarded = filter.state == StateFilter::Only(TaskState::Discarded);
         let recorded = if is_of_discarded && topic.subscriptions.is_empty() {
-            // Without a subscription, a task is discarded by the loss of its message.
+            // In a queue without a subscription, a task counts as discarded once its message is
+            // gone.
             Some(without(topic.unsubscribed_from..offsets.end, &scan::lossy_gaps(log)))
         } else if filter.includes_finished && offsets.end <= log_start {
             deps.topics.tasks_in_history(topic.id, budget.deadline, memory).await?

@@ -11,7 +11,7 @@ use danube_wire::proto::task::{ListTasksRequest, Task};
 pub(in crate::tasks) struct TaskQuery {
     pub(in crate::tasks) filter: TaskFilter,
     pub(in crate::tasks) name: Option<TaskName>,
-    /// Empty if the request has no key.
+    /// The key that tasks must have. Empty if the request has none.
     key: String,
     /// The requested root and its former ids, if there is one.
     roots: Vec<String>,
@@ -105,7 +105,8 @@ impl TaskQuery {
         }
     }
 
-    /// Completes a row: only a tree has spans, and it knows its root by the requested id.
+    /// Prepares a row for the response. Only the listing of a tree keeps the timeline spans, and it
+    /// shows a parent that is the root under the requested id.
     pub(super) fn present(&self, task: &mut Task) {
         match self.roots.first() {
             None => task.spans = Vec::new(),
