@@ -6,7 +6,7 @@
 //! stops the topics, drains connections, syncs the log and closes the catalog.
 //!
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
-//! seconds of that first step.
+//! seconds after MQTT clients and webhook requests have been drained.
 
 use crate::cluster;
 use crate::edge::EdgeServices;
@@ -130,7 +130,8 @@ impl Broker {
         if let Some(edge) = &options.edge {
             create_namespace(&meta, edge.name.as_str()).await?;
         }
-        // The next start no longer has the consent to use another broker's log.
+        // Record the log's new owner now, because the operator's consent to use another broker's
+        // log does not last until the next start.
         if membership.is_some() && accepts_loss {
             log_identity::record(&log_dir, meta.node());
         }
@@ -141,8 +142,9 @@ impl Broker {
         if membership.is_some() {
             log_identity::record(&log_dir, meta.node());
         }
-        // A standalone broker journals steps that an earlier release would take for damage. This
-        // change only raises the level, so that such a release refuses the directory instead.
+        // A standalone broker writes journal entries that an earlier release would take for damage.
+        // This empty catalog change only raises the format level, so that such a release refuses
+        // the directory instead.
         if options.cluster.is_none() && meta.view().level() < OUTCOMES_LEVEL {
             meta.propose(RecordQueueEnds { ends: Vec::new() }, Clock::wall()).await?;
         }

@@ -88,8 +88,9 @@ impl RemoteLog {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
-        // Until the first upload after a replacement, it may have the only copy of what a repair
-        // took.
+        // Ignore a remote log that was given up, unless the local log was repaired. Until the first
+        // upload after a replacement, the remote log may have the only copy of what the repair
+        // removed.
         if danube_tier::is_given_up(&location, dir, end.last_start)
             && !danube_tier::is_marked_repaired(dir)
         {

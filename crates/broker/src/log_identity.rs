@@ -59,7 +59,8 @@ pub(crate) fn check(dir: &Path, meta: &Meta) -> Result<(), StartError> {
     if recorded_start.0 > 0 {
         return if owner == node { Ok(()) } else { Err(foreign(dir, owner, node)) };
     }
-    // A catalog that has never seen that start may be the one that is wrong.
+    // Check the start marker before setting the log aside. If the catalog has never seen the log's
+    // last start, the catalog may be wrong instead of the log.
     started::check(dir, marker, view.incarnation(), recorded_start)?;
     let kept = started::while_locked(&OsDisk, dir, || set_aside(dir))?
         .map_err(|error| StartError::LogDir { path: dir.to_owned(), error })?;
@@ -71,8 +72,8 @@ pub(crate) fn check(dir: &Path, meta: &Meta) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Moves the log's files to a new directory, and returns that. The record goes last, so that an
-/// interrupted move is completed by the next start.
+/// Moves the log's files to a new directory, and returns its path. The file that names the log's
+/// broker goes last, so that the next start completes an interrupted move.
 fn set_aside(dir: &Path) -> io::Result<PathBuf> {
     let kept = SetAside::of_log(dir).create_log_dir()?;
     for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {

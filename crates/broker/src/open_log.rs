@@ -91,8 +91,8 @@ fn is_accepted(dir: &Path) -> bool {
     matches!(StartMarker::read(&OsDisk, dir), Ok(Some(StartMarker { accepted: true, .. })))
 }
 
-/// Makes one attempt. `unreadable` says why the remote log cannot be read, and is set if that
-/// happens later. Returns `None` if the log must wait for its replicas.
+/// Makes one attempt to open the log. `unreadable` says why the remote log cannot be read, and is
+/// set if a read fails during the attempt. Returns `None` if the log must wait for its replicas.
 async fn open_with(
     options: &BrokerOptions,
     meta: &Meta,
@@ -233,8 +233,7 @@ async fn open_with(
             Effect::Finish { overrides_remote } => {
                 let opened: OpenedLog = opened.expect("the log was opened first");
                 if overrides_remote && !accepts_loss {
-                    // The replaced log must stop looking outdated before the remote one is given
-                    // up.
+                    // Clear the local log's outdated marker before the remote log is given up.
                     let marker = StartMarker { incarnation: opened.incarnation, accepted: false };
                     marker.write(&OsDisk, &dir)?;
                 }

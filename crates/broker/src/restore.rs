@@ -64,10 +64,10 @@ pub enum RestoreFailed {
     /// A backup was selected in a location that has none.
     #[error("{0} holds no backups, so --restore-backup does not apply")]
     NoBackups(String),
-    /// A takeover continues the numbers of its location.
+    /// Unique ids were requested for a takeover, which continues the numbering of the remote log.
     #[error("--restore-unique-ids applies only to a backup, or with `--restore-owner stays`")]
     UniqueIdsInTakeover,
-    /// The clock cannot be right.
+    /// The system clock cannot be right, and the ids to skip are derived from it.
     #[error("{0}")]
     Clock(Fault),
     /// The backup cannot be read.
@@ -134,7 +134,8 @@ pub struct RestoreOptions<'a> {
     pub buffer: Option<&'a str>,
     /// Selects a backup other than the newest.
     pub backup_number: Option<u64>,
-    /// Whether schema versions and the offsets of all new topics jump too.
+    /// Whether schema versions and the offsets of all new topics also skip ahead, so that none
+    /// repeats one issued after the restored state.
     pub has_unique_ids: bool,
 }
 
@@ -315,7 +316,7 @@ async fn restore_backup(
     Ok(restored.bytes)
 }
 
-/// Skips the ids that the original and other restores may have given out.
+/// Skips the ids that the original broker and other restores of it may have issued.
 fn skip_used_ids(catalog: &mut Catalog, has_unique_ids: bool) -> Result<(), Fault> {
     let now = Clock::wall();
     catalog.skip_ids_of_other_restores(now)?;

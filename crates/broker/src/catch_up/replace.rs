@@ -22,7 +22,7 @@ use std::path::Path;
 /// The subdirectory of the log with the replaced files, if nothing in them is needed.
 const OUTDATED_DIR: &str = "outdated";
 
-/// The conditions of a replacement.
+/// The options for replacing the local log with the remote one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replacement {
     pub(crate) min_end: u64,
@@ -66,14 +66,14 @@ fn interrupted(error: impl std::fmt::Display) -> ReplaceError {
 struct Rebuilt {
     end: u64,
     last_start: Incarnation,
-    /// Whether it has everything that can be read from the local log.
+    /// Whether the rebuilt log has everything that can be read from the local log.
     is_complete: bool,
 }
 
 impl RemoteLog {
-    /// Replaces the closed log in `dir` with this one, and returns the last start that it
-    /// stands for. Unless the operator accepts a loss, the log looks outdated until the start is
-    /// complete, so that a crash cannot pass for that consent.
+    /// Replaces the closed log in `dir` with this remote log, and returns the last broker start
+    /// that the new log covers. Unless the operator accepts a loss, the log stays marked as
+    /// outdated until startup is complete, so that a crash cannot pass for that consent.
     pub(crate) async fn replace_local(
         &self,
         meta: &Meta,
@@ -83,11 +83,13 @@ impl RemoteLog {
         let view = meta.view();
         let restoring = dir.join(RESTORING_DIR);
         remove_dir(&restoring).map_err(interrupted)?;
-        // A local log that has overridden this one can have other frames under the same numbers.
+        // A local log that has overridden the remote one can have different frames under the same
+        // frame numbers.
         let may_differ = danube_tier::is_given_up(&self.location, dir, self.end.last_start);
         let rebuilt = self.rebuild(&view, dir, replacement).await;
         let rebuilt = rebuilt.inspect_err(|_| drop(remove_dir(&restoring)))?;
-        // Without this record, a later failover's losses would not be recognised as acknowledged.
+        // Carry the confirmed end over to the new log. Without it, writes that a later failover
+        // loses would not be recognised as acknowledged.
         let confirmed_end = danube_tier::read_confirmed_end(dir).min(rebuilt.end);
         danube_tier::write_confirmed_end(&restoring, confirmed_end).map_err(interrupted)?;
         let mut replaced = swap::run(dir).map_err(interrupted)?;

@@ -12,9 +12,9 @@ use std::{fs, io};
 
 /// The subdirectory of the log in which the new log is built.
 pub(super) const RESTORING_DIR: &str = "restoring";
-/// Its name while the old files move out.
+/// The name of the rebuilt log's directory while the old files move out.
 const READY_DIR: &str = "restoring-ready";
-/// Its name while the new files move in.
+/// The name of the rebuilt log's directory while the new files move in.
 const INSTALLING_DIR: &str = "restoring-installing";
 /// The incarnation in the marker of a log that is being replaced.
 const OUTDATED: Incarnation = Incarnation(0);
@@ -32,7 +32,8 @@ pub(super) fn run(dir: &Path) -> io::Result<PathBuf> {
 
 /// Finishes a swap that was interrupted. Call it before anything else reads the log in `dir`.
 pub(crate) fn finish_interrupted_swap(dir: &Path) -> io::Result<()> {
-    // A log that has been opened since then is newer than the rebuilt one.
+    // Finish the swap only if the log is still marked as outdated. One that has been opened since
+    // the interruption is newer than the rebuilt log.
     let marker = StartMarker::read(&OsDisk, dir);
     if matches!(marker, Ok(Some(StartMarker { incarnation: OUTDATED, .. }))) {
         if dir.join(READY_DIR).try_exists()? {

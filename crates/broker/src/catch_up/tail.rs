@@ -20,8 +20,8 @@ use tokio::time::Instant;
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RemoteLog {
-    /// Appends this log's tail to the local one in `dir`, which ends at `end`. Calls `close` to
-    /// close that log first, and only if there is a tail.
+    /// Appends the remote frames after `end` to the local log in `dir`, which ends there. Calls
+    /// `close` to close the local log first, but only if there are such frames.
     pub(crate) async fn fetch_tail(
         &self,
         dir: &Path,
@@ -36,7 +36,8 @@ impl RemoteLog {
             return Ok(Event::NoTail { end });
         };
         close();
-        // In this order, a crash cannot make the tail look like writes of this start.
+        // Forget the recorded end before appending, so that a crash cannot make the fetched frames
+        // look like writes of this start.
         danube_tier::forget_local_end(&self.location, dir)
             .map_err(|error| StartError::Options(error.to_string()))?;
         tail.append_to(dir)?;
@@ -47,8 +48,9 @@ impl RemoteLog {
 
 /// Waits until the replicas of this broker's log can be read, or the log has none any more.
 ///
-/// This broker may lead the catalog meanwhile, so it detects failures. Replicas on lost brokers
-/// could otherwise never be given up, and the topics of those brokers would not fail over.
+/// This broker may be the catalog's leader while it waits, so it runs the failure detector.
+/// Replicas on lost brokers could otherwise never be given up, and the topics of those brokers
+/// would not fail over.
 pub(crate) async fn wait_for_replicas(
     options: &BrokerOptions,
     meta: &Meta,
@@ -62,7 +64,8 @@ pub(crate) async fn wait_for_replicas(
     }
     let begun = Instant::now();
     tasks.spawn(failure_detector::run(catalog.clone(), move || {
-        // Only an open log may cancel the failovers of a broker that is declared dead.
+        // A broker that is declared dead stays so until its log is open, because only then may it
+        // cancel its failovers.
         catalog.view().is_declared_dead(catalog.node()) || begun.elapsed() >= ALIVE_TIMEOUT
     }));
     let dir = options.log_dir();
