@@ -1,23 +1,44 @@
-//! Checks that the docs index links every Markdown page under `docs/`, and that ARCHITECTURE.md
-//! mentions every page that describes a stored format.
+//! Checks that each Markdown page under `docs/` is in the index of its book, that ARCHITECTURE.md
+//! mentions every page that describes a stored format, and that the users' book stays short.
 
 use super::{Finding, Repository};
 
-const INDEX: &str = "docs/README.md";
+const USERS_INDEX: &str = "docs/README.md";
+const CONTRIBUTORS_INDEX: &str = "docs/design/README.md";
+/// The contributors' book, relative to `docs/`. All other pages are for users.
+const FOR_CONTRIBUTORS: [&str; 4] = ["design/", "formats/", "testing.md", "protocol.md"];
+const USERS_WORDS_MAX: usize = 85_000;
 const ARCHITECTURE: &str = "ARCHITECTURE.md";
-const ADD_TO_INDEX: &str = "add a line for it to docs/README.md";
+const ADD_TO_INDEX: &str = "add the link, which also puts the page into the site's navigation";
 const ADD_TO_ARCHITECTURE: &str =
     "mention the page in ARCHITECTURE.md where persisted formats are listed";
+const SHORTEN: &str = "remove repetition, or move mechanisms and reasons to docs/design";
+
+/// Returns the path relative to `docs/`, if the file is a page.
+fn page_name(path: &str) -> Option<&str> {
+    path.strip_prefix("docs/").filter(|name| name.ends_with(".md"))
+}
+
+fn is_for_users(name: &str) -> bool {
+    !FOR_CONTRIBUTORS.iter().any(|prefix| name.starts_with(*prefix))
+}
+
+/// Returns the index that must list a page, and the page's path relative to that index.
+fn index_entry(name: &str) -> (&'static str, String) {
+    match name.strip_prefix("design/") {
+        Some(sibling) => (CONTRIBUTORS_INDEX, sibling.to_owned()),
+        None if is_for_users(name) => (USERS_INDEX, name.to_owned()),
+        None => (CONTRIBUTORS_INDEX, format!("../{name}")),
+    }
+}
 
 pub fn check(repo: &Repository) -> Vec<Finding> {
     let mut found = Vec::new();
     for file in &repo.files {
-        let Some(name) = file.path.strip_prefix("docs/") else { continue };
-        if !name.ends_with(".md") {
-            continue;
-        }
-        if file.path != INDEX && !repo.text(INDEX).contains(name) {
-            let problem = format!("the docs index does not list `{name}`");
+        let Some(name) = page_name(&file.path) else { continue };
+        let (index, link) = index_entry(name);
+        if file.path != index && !repo.text(index).contains(&format!("]({link})")) {
+            let problem = format!("{index} has no link to `{link}`");
             found.push(Finding::new(&file.path, problem, ADD_TO_INDEX));
         }
         if name.starts_with("formats/") && !repo.text(ARCHITECTURE).contains(name) {
@@ -28,6 +49,16 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
     found
 }
 
+pub fn check_length(repo: &Repository) -> Vec<Finding> {
+    let pages = repo.files.iter().filter(|file| page_name(&file.path).is_some_and(is_for_users));
+    let words: usize = pages.map(|file| file.text.split_whitespace().count()).sum();
+    if words <= USERS_WORDS_MAX {
+        return Vec::new();
+    }
+    let problem = format!("the users' pages have {words} words, more than {USERS_WORDS_MAX}");
+    vec![Finding::new("docs", problem, SHORTEN)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -35,8 +66,10 @@ mod tests {
     #[test]
     fn an_unlisted_page_is_reported() {
         let files = [
-            (INDEX, "[a](design/a.md), [j](formats/journal.md)"),
+            (USERS_INDEX, "[s](tasks/steps.md)"),
+            (CONTRIBUTORS_INDEX, "[a](a.md), [j](../formats/journal.md)"),
             (ARCHITECTURE, "docs/formats/journal.md"),
+            ("docs/tasks/steps.md", ""),
             ("docs/design/a.md", ""),
             ("docs/formats/journal.md", ""),
             ("docs/formats/golden/journal.txt", ""),
@@ -45,5 +78,16 @@ mod tests {
         let mut more = files.to_vec();
         more.push(("docs/formats/record.md", ""));
         assert_eq!(check(&Repository::with_files(&more)).len(), 2, "neither file lists the page");
+        more.push(("docs/steps.md", ""));
+        assert_eq!(check(&Repository::with_files(&more)).len(), 3, "only a namesake is listed");
+    }
+
+    #[test]
+    fn only_the_users_pages_count_towards_the_limit() {
+        let full = "word\n".repeat(USERS_WORDS_MAX);
+        for (path, findings) in [("docs/b.md", 1), ("docs/design/b.md", 0), ("docs/b.json", 0)] {
+            let repo = Repository::with_files(&[("docs/a.md", full.as_str()), (path, "word")]);
+            assert_eq!(check_length(&repo).len(), findings, "{path}");
+        }
     }
 }

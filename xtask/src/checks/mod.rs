@@ -56,6 +56,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("no to-do markers, stubs or disabled tests", unfinished::check),
     ("limits that callers share have shares", semaphores::check),
     ("every page is in the docs index", docs::check),
+    ("the users' book is within its word limit", docs::check_length),
     ("ARCHITECTURE.md matches the source tree", architecture::check),
     ("README has the commands and the measured figures", readme::check),
     ("licences and banned crates", licences::check),

@@ -17,6 +17,7 @@ mod package;
 mod platforms;
 mod release;
 mod released;
+mod site;
 mod soak;
 mod test_command;
 mod tools;
@@ -62,6 +63,7 @@ pub const VERIFY: Suite = Suite {
             lakehouse::build,
         )
         .uses(DebugBuild),
+        Step::new(Build, "site", "the manual's links and site", site::run).setup(site::setup),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
         Step::new(Test, "integration", "integration and process tests", build::integration_tests)
