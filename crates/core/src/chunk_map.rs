@@ -18,7 +18,8 @@ const CHUNK_LEN: usize = 128;
 /// The most entries by which the capacity of a chunk grows at once.
 const GROWTH: usize = 16;
 
-/// What the entries of one chunk add up to. It lets a query pass over chunks that have not changed.
+/// An aggregate over the entries of one chunk. It is cached, so a query need not visit the entries
+/// of unchanged chunks.
 pub trait ChunkSummary<K, V> {
     fn of(entries: &[(K, V)]) -> Self;
 }
@@ -32,7 +33,7 @@ pub struct ChunkMap<K, V, S = ()> {
 
 #[derive(Clone)]
 struct Chunk<K, V, S> {
-    /// The first chunk also takes lower keys.
+    /// The lowest key that belongs in this chunk. The map's first chunk also takes lower keys.
     lower_bound: K,
     content: Arc<Content<K, V, S>>,
 }
@@ -40,7 +41,7 @@ struct Chunk<K, V, S> {
 #[derive(Clone)]
 struct Content<K, V, S> {
     entries: Vec<(K, V)>,
-    /// Computed by the first query after a change.
+    /// The cached aggregate of the chunk's entries, computed by the first query after a change.
     summary: OnceLock<S>,
 }
 

@@ -139,7 +139,8 @@ impl SubscriptionId {
     /// A pseudo-subscription with the step logs of the tasks that were sent signals while their
     /// topic had no subscription.
     pub const SIGNALS: SubscriptionId = SubscriptionId(u32::MAX - 8);
-    /// A pseudo-subscription with the name table of a queue, and the first logs of its new tasks.
+    /// A pseudo-subscription that stores a queue's table of task names, and the initial step logs
+    /// of its new tasks.
     pub const NAMES: SubscriptionId = SubscriptionId(u32::MAX - 9);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
@@ -218,8 +219,8 @@ impl ProducerId {
     }
 
     /// Derives the id under which a log deduplicates the requests of `principal` that name
-    /// `producer`. It has 63 bits of hash, because nothing detects a collision. No derived id is as
-    /// large.
+    /// `producer`. It has 63 bits of hash, because nothing detects a collision. It is larger than
+    /// every id that `derive` returns.
     pub fn streamless(principal: &str, producer: &str) -> ProducerId {
         let parts: [&[u8]; 3] = [principal.as_bytes(), &[0xff], producer.as_bytes()];
         ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
@@ -227,7 +228,8 @@ impl ProducerId {
 
     /// Derives the id under which a log deduplicates the children that a broker publishes.
     pub fn of_broker(producer: &str) -> ProducerId {
-        // A client's principal is empty, or has a kind.
+        // `broker` cannot collide with a client's principal, which is either empty or includes its
+        // kind.
         ProducerId::streamless("broker", producer)
     }
 
@@ -237,8 +239,9 @@ impl ProducerId {
         ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_EPOCH_PREFIX)
     }
 
-    /// Returns whether this has the form of an [`edge_epoch`](Self::edge_epoch). So does one
-    /// streamless id in 32,768, which is then only remembered for longer.
+    /// Returns whether this id has the form of an edge broker's ([`edge_epoch`](Self::edge_epoch)).
+    /// So does one in 32,768 of the ids from `streamless`, whose deduplication state is then merely
+    /// kept for longer.
     pub fn is_edge_epoch(self) -> bool {
         self.0 >= EDGE_EPOCH_PREFIX
     }

@@ -97,7 +97,8 @@ pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, Li
     match (state, event) {
         (Absent, LifecycleEvent::Needed) => (Loading, Load),
         (Absent, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
-        // The move may fail, and the topic may then still be deleted.
+        // Keep the topic held for deletion: its move to another broker may fail, and it may then
+        // still be deleted.
         (Held, LifecycleEvent::Assigned(Some(_))) => (Held, Nothing),
 
         (Absent, LifecycleEvent::Hold) => (Held, Nothing),

@@ -17,7 +17,8 @@ pub struct FairScheduler {
     queues: BTreeMap<u32, ScheduledQueue>,
     /// Consumers that have both pending messages and credit, in turn order and without duplicates.
     ready_consumers: VecDeque<u32>,
-    /// Watched consumers that have pending messages and no credit, without duplicates.
+    /// The consumers that have pending messages and no credit, and want to be notified of that.
+    /// There are no duplicates.
     starved_consumers: Vec<u32>,
 }
 
@@ -103,7 +104,7 @@ impl FairScheduler {
         }
     }
 
-    /// Marks a queue as having nothing to send, and ends its turn if it has one.
+    /// Marks a queue as having nothing to send, and removes it from the round robin.
     pub fn mark_idle(&mut self, queue: u32) {
         let Some(entry) = self.queues.get_mut(&queue) else { return };
         let consumer = entry.consumer;
@@ -132,7 +133,8 @@ impl FairScheduler {
         unused
     }
 
-    /// Has [`next_demand`](Self::next_demand) return the consumer once.
+    /// Makes [`next_demand`](Self::next_demand) report the consumer once, when a message waits for
+    /// its credit.
     pub fn watch(&mut self, consumer: u32) {
         if let Some(entry) = self.consumers.get_mut(&consumer)
             && entry.watch == Watch::Off
@@ -142,8 +144,9 @@ impl FairScheduler {
         }
     }
 
-    /// Returns a watched consumer that has no credit and a ready queue that `has_message`, and ends
-    /// its watch. That queue keeps its turn. A queue without a message is no longer ready.
+    /// Returns a consumer that was passed to `watch`, has no credit, and has a ready queue for
+    /// which `has_message` is true. That ends the watch, and the queue keeps its position in the
+    /// round robin. A queue without a message is no longer ready.
     pub fn next_demand(&mut self, mut has_message: impl FnMut(u32) -> bool) -> Option<u32> {
         while let Some(consumer) = self.starved_consumers.pop() {
             let Some(entry) = self.consumers.get_mut(&consumer) else { continue };
@@ -202,7 +205,7 @@ impl FairScheduler {
             let Some(entry) = self.consumers.get_mut(&consumer) else { continue };
             entry.is_scheduled = false;
             if !entry.has_credit() {
-                // Its credit was withdrawn while it waited for its turn.
+                // The consumer's credit was withdrawn after it was scheduled.
                 continue;
             }
             let Some(queue) = entry.ready_queues.pop_front() else { continue };

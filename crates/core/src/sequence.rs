@@ -135,7 +135,8 @@ struct ProducerState {
 }
 
 impl ProducerState {
-    /// Follows the length, because a clone has another capacity.
+    /// Estimates the memory of the producer's sequence ranges. It uses their number and not the
+    /// allocated capacity, which differs in a clone.
     fn run_bytes(&self) -> usize {
         let capacity = if self.runs.is_empty() { 0 } else { self.runs.len().next_power_of_two() };
         capacity * size_of::<SequenceRun>()
@@ -164,7 +165,7 @@ impl ProducerState {
             _ => {
                 // A topic's only producer has only one run.
                 self.runs.reserve_exact(self.runs.is_empty().into());
-                // In this order, so that the capacity never exceeds the limit.
+                // Evict before pushing, so that the allocated capacity never exceeds `RUNS_MAX`.
                 if self.runs.len() >= RUNS_MAX {
                     self.runs.pop_front();
                 }

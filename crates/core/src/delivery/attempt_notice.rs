@@ -62,7 +62,8 @@ impl DeliveryEngine {
             SlotState::InFlight { until, .. } => {
                 u64::from(slot.held_ms).saturating_sub(until.0.saturating_sub(now.0))
             }
-            // The ack has overtaken the `Drained` event of its delivery.
+            // The ack has arrived before the `Drained` event that reports the message as sent, so
+            // the attempt's start has not been reported yet.
             SlotState::Queued { .. } => {
                 self.note_attempt(id, AttemptNotice::Started, out);
                 0

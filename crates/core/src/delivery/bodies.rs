@@ -56,7 +56,8 @@ struct BodyRead {
 }
 
 impl BodyCache {
-    /// Forgets all bodies and reads. Cancelled entries count until their send queue is drained.
+    /// Forgets all cached message bodies and pending reads. `queued_bytes` is kept, because
+    /// cancelled deliveries use memory until their send queue is drained.
     pub fn reset(&mut self) {
         *self = BodyCache {
             queued_bytes: self.queued_bytes,
@@ -152,7 +153,8 @@ impl DeliveryEngine {
             self.dispatcher.capacity_changed(number, stream.has_capacity());
         }
         if is_short {
-            // They would fill the smaller cache, and stop the reads until they are acknowledged.
+            // The bodies of dispatched messages would fill the smaller cache, and block log reads
+            // until those messages are acknowledged.
             self.evict_dispatched(out);
         }
     }

@@ -103,7 +103,8 @@ impl DeliveryEngine {
         };
         let Some(existing) = existing else { return Some(entry) };
         if task.dedups_by_time {
-            // A message that is republished after a failover can be much older than the first.
+            // The window extends in both directions, because a message that is republished after a
+            // failover can be much older than the first message with its key.
             let first = existing.until.0.saturating_sub(window_ms);
             return (published.0.abs_diff(first) >= window_ms).then_some(entry);
         }

@@ -45,7 +45,7 @@ pub(super) struct DeferredMessages {
     pub followers: BTreeMap<Offset, Offset>,
     /// Offsets of deferred messages that have become due and are being reread from the log.
     pub recalled: BTreeSet<Offset>,
-    /// When each task has become ready again, if it had no slot to record that in.
+    /// When each task became ready again, for tasks that had no in-memory slot to hold that time.
     pub ready_since: BTreeMap<Offset, WallMs>,
     /// When to check again for deferred messages that have become due. `None` if no timer is
     /// needed, for example because no consumer is connected.
@@ -120,7 +120,8 @@ impl DeferredMessages {
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
             by_time.pop();
         }
-        // Stale entries alone must not stop the reading of the log.
+        // The heap entries of finished messages must not fill `DEFERRED_MAX` and so stop log reads.
+        // They are therefore removed sooner at that limit.
         let len = by_time.len();
         let live_min = if len < DEFERRED_MAX { len / 2 } else { len - len / 16 };
         if live_min as u64 > progress.backlog(tail) {
@@ -192,7 +193,8 @@ impl DeliveryEngine {
             && (self.new_message_capacity() > 0 || self.next_deferred_has_state())
             && self.deferred.recalled.len() < RECALLED_MAX
         {
-            // What becomes ready without a consumer reaches the first one at once.
+            // Messages that become ready while no consumer is connected reach the first consumer in
+            // one burst, so overdue ones are limited to one second's worth.
             let burst = self.tracked_len() + self.deferred.recalled.len();
             let takes_overdue =
                 self.members.any_open() || burst < self.config.queue.overdue_per_second as usize;
@@ -212,7 +214,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns whether the next message to be recalled has state already, as a parked task has.
+    /// Returns whether the next deferred message to be read again already has journaled state, as a
+    /// parked task does.
     fn next_deferred_has_state(&self) -> bool {
         self.deferred.by_time.peek().is_some_and(|Reverse((at, offset))| {
             (*at <= self.clock.wall() || self.deferred.overdue.is_empty())

@@ -2,7 +2,8 @@
 //!
 //! Every interface reports this one count. It is taken on request, so that a queue which is not
 //! watched does no work for it. It takes time linear in the number of tasks that have failed, have
-//! saved state or are in the [`Survey`], and does not visit the other ready ones.
+//! saved state or are in the [`Survey`] (the cache of delayed, expiring and cancellable tasks). It
+//! does not visit the other ready tasks.
 //!
 //! Invariant: a message is in at most one state, and in none if it will end without a delivery as
 //! soon as the subscription reads it.
@@ -22,7 +23,7 @@ use waiting::WaitingTasks;
 /// The unfinished messages of one or more subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Depth {
-    /// Messages that are due, and wait for a consumer or for their turn.
+    /// Messages that are due, and wait for a consumer or behind other messages.
     pub ready: u64,
     /// Messages that a consumer holds.
     pub running: u64,
@@ -35,9 +36,11 @@ pub struct Depth {
     pub paused: u64,
     /// The part of `delayed` that waits for a retry.
     pub retrying: u64,
-    /// The part of `parked` that waits only for a time, for children or for other code.
+    /// The parked tasks that need no answer or signal: they wait for a time, for their children, or
+    /// for workflow code that fits their step log.
     pub self_resuming: u64,
-    /// Tasks whose replay has left its recorded path. They are `parked` between their rechecks.
+    /// Tasks whose workflow code no longer fits their step log. They count as `parked` between the
+    /// periodic deliveries that check the code again.
     pub held: u64,
     /// The part of `ready` whose subscription has no consumer and no running message.
     pub unattended: u64,
@@ -107,7 +110,8 @@ pub struct DepthCount {
 
 /// What an unfinished message waits for.
 enum State {
-    /// Since when, unless it has been ready since it was stored.
+    /// The message can be delivered. Holds the time at which it became ready, or `None` if it has
+    /// been ready since it was stored.
     Ready(Option<WallMs>),
     Running,
     NotDue,
@@ -118,21 +122,24 @@ enum State {
     Ended,
 }
 
-/// A count in progress. The ready messages are those that remain of the backlog.
+/// A count of the backlog by state, in progress. Messages that are not otherwise accounted for
+/// count as ready.
 struct Tally<'a> {
     engine: &'a DeliveryEngine,
     now: Tick,
     wall: WallMs,
-    /// The messages that have journaled state, in order, without those that the count has passed.
+    /// The sorted offsets of the messages that have journaled state, from the count's current
+    /// position on.
     touched: &'a [Offset],
     count: DepthCount,
-    /// The messages that are in no state.
+    /// The number of unfinished messages that are left out of the count.
     omitted: u64,
 }
 
 impl DeliveryEngine {
-    /// Counts the backlog by state. `survey` should cover it below `end`. A later message was
-    /// published during the count, and is left out unless it has been read.
+    /// Counts the backlog by state. `survey`, the cache of task attributes, should cover the
+    /// backlog below `end`. A later message was published during the count, and is left out unless
+    /// the engine has read it.
     pub fn depth(&self, now: Tick, survey: &mut Survey, end: Offset) -> DepthCount {
         let waiting = WaitingTasks::count(&self.progress, survey, self.clock.wall_at(now));
         let others = self.touched_besides(&waiting);
@@ -171,7 +178,8 @@ impl DeliveryEngine {
         count
     }
 
-    /// Records when a message without a slot has become ready again, for its age.
+    /// Records when a message that is not in memory became ready again, so that its waiting time
+    /// can be reported.
     pub(super) fn note_ready(&mut self, offset: Offset, since: WallMs) {
         self.deferred.ready_since.insert(offset, since);
     }
@@ -297,7 +305,8 @@ impl Tally<'_> {
         }
     }
 
-    /// Calls must come in offset order.
+    /// Returns whether the message at `offset` has journaled state. Calls must come in offset
+    /// order.
     fn is_touched(&mut self, offset: Offset) -> bool {
         while let [first, later @ ..] = self.touched
             && *first < offset
@@ -307,7 +316,8 @@ impl Tally<'_> {
         self.touched.first() == Some(&offset)
     }
 
-    /// Adds the untouched messages below `end`. Returns how many of `tasks` are unfinished.
+    /// Counts the messages below `end` that have no journaled state. Returns how many of `tasks`
+    /// are unfinished.
     fn add_untouched(&mut self, mut tasks: &[SurveyedTask], end: Offset) -> usize {
         let engine = self.engine;
         let mut unfinished = 0;
@@ -347,7 +357,8 @@ impl Tally<'_> {
         }
     }
 
-    /// Looks for [`DepthCount::first_ready`] among messages that are not in the survey.
+    /// Looks for the first ready message ([`DepthCount::first_ready`]) in `range`, whose messages
+    /// have no entry in the cache of task attributes (`Survey`).
     fn find_first_ready(&mut self, range: Range<Offset>) {
         let mut offset = range.start;
         while offset < range.end && self.count.first_ready.is_none() {
@@ -358,7 +369,8 @@ impl Tally<'_> {
         }
     }
 
-    /// Leaves out the messages in `range` that may be delayed, because they have no slot.
+    /// Leaves out of the count the messages in `range` that are neither in memory nor have
+    /// journaled state, because they may be delayed.
     fn omit_unread(&mut self, range: Range<Offset>) {
         let engine = self.engine;
         let ranges = engine.unfinished_ranges(range);

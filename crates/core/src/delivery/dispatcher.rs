@@ -74,7 +74,7 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether it reloads the evicted bodies only of messages that were requeued.
+    /// Returns whether this dispatcher reloads evicted bodies only for messages that were requeued.
     pub fn reloads_only_requeued(&self) -> bool {
         matches!(self, Dispatcher::InOrder(dispatcher) if !dispatcher.has_sqs_order)
     }
@@ -303,8 +303,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether another delivery has a message between two of the same key, so that a batch
-    /// must end at the earlier one.
+    /// Returns whether a message of the same key between `earlier` and `later` belongs to another
+    /// delivery. A batch must then end at `earlier`.
     pub fn has_out_between(&self, slots: &Slots, earlier: SlotId, later: SlotId) -> bool {
         match self {
             Dispatcher::InOrder(_) | Dispatcher::Fair(_) => false,
@@ -363,7 +363,8 @@ pub(super) enum FetchDemand {
 #[derive(Debug, Clone)]
 pub(super) struct InOrderDispatcher {
     kind: SubscriptionType,
-    /// Whether `fresh` has all ready messages, in the order in which they became ready.
+    /// Whether messages are redelivered in SQS order. The list `fresh` then has all ready messages,
+    /// including requeued ones, in the order in which they became ready.
     has_sqs_order: bool,
     /// Messages that have been read from the log and wait for their first dispatch.
     fresh: SlotList,

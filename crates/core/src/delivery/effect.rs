@@ -32,8 +32,8 @@ pub enum EngineEffect {
         /// cancelled.
         ticket: u64,
     },
-    /// The preceding delivery has the [offered lease](super::LeaseOffer) that was journaled with
-    /// its message, so the broker may send it without waiting for a write.
+    /// The lease of the preceding `Deliver` effect was [journaled in advance](super::LeaseOffer)
+    /// with its message, so the broker may send the delivery without waiting for a write.
     LeaseIsDurable { consumer: ConsumerId, offset: Offset },
     /// The broker must not send a message that is still in a consumer's send queue, because it was
     /// acked, nacked or invalidated by a seek. The entry counts against the queue's capacity until

@@ -43,7 +43,8 @@ fn count_done(progress: &Progress, start: Offset, gaps: &[Range<Offset>]) -> u64
     holes.sort_by_key(|hole| hole.start);
     let mut holes = holes.into_iter().peekable();
     let mut count = 0;
-    // The offsets below this one have been counted, or are in a hole.
+    // The offsets below `next` have been counted, or were skipped because they ended without an ack
+    // or lie in a gap of the log.
     let mut next = start;
     let finished = [(start, progress.cursor())].into_iter().chain(progress.finished_above_cursor());
     for (first, end) in finished {

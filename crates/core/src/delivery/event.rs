@@ -89,7 +89,8 @@ pub enum EngineEvent {
         /// Maximum number of messages that the worker may hold at once.
         concurrency: u32,
     },
-    /// The worker runs suspects alone, and gets them on standby. The broker must send this in the
+    /// The worker runs each task that is suspected of crashing workers alone in its process. Until
+    /// such a task starts, losing the worker costs it no attempt. The broker must send this in the
     /// same batch of events as `WorkerOpened`.
     IsolatesSuspects { consumer: ConsumerId },
     /// A worker is too busy to read the messages in its send queue (see
@@ -97,8 +98,9 @@ pub enum EngineEvent {
     /// workers. The broker has already cancelled those queue entries. The worker receives nothing
     /// new until it reads from its queue again.
     WorkerBusy { consumer: ConsumerId },
-    /// The tasks in a worker's send queue wait for its credit. Their leases are on standby until
-    /// they are drained, so that they use no attempt if both the broker and the worker die.
+    /// The tasks in a worker's send queue wait for its flow-control credit. Their leases are on
+    /// standby until they are sent, which means that they use no attempt if both the broker and the
+    /// worker die.
     AwaitsCredit { consumer: ConsumerId },
     /// A reconnected worker has finished renewing the leases of the tasks that it is running. Any
     /// lease that it did not renew is for a delivery that never reached it, so that message is
@@ -125,7 +127,8 @@ pub enum EngineEvent {
     /// A client with this token has just taken or extended the lease at `offset`. The broker must
     /// not send this while a broker of an earlier release may have to read the journal.
     Held { offset: Offset, token: LeaseToken },
-    /// The consumer has opened its stream with this token. The restriction of `Held` applies.
+    /// The consumer has opened its stream with this authentication token. The broker must not send
+    /// this while a broker of an earlier release may have to read the journal.
     Authenticated { consumer: ConsumerId, token: LeaseToken },
     /// A client acknowledged a message.
     Acked {
@@ -135,11 +138,13 @@ pub enum EngineEvent {
     },
     /// Like `Acked`, but also valid for a pulled delivery that has failed, until the next delivery.
     AckedLatest { offset: Offset, attempt: AttemptId },
-    /// Like `AckedLatest`, but also valid after later deliveries. It ends the current one.
+    /// A client acknowledged a message with the receipt of any pull, even if the message has been
+    /// delivered again since. The ack ends the current delivery.
     AckedAny { offset: Offset, attempt: AttemptId },
-    /// Like `Reported`, but also valid for a pulled delivery that has failed, until the next
-    /// delivery. That delivery then has its lease again. In a standard SQS queue, an earlier pull
-    /// may act for the latest.
+    /// A client extended a lease. Unlike `Reported`, this is also valid for a pulled delivery that
+    /// has failed, until the message is delivered again; the failed delivery then gets its lease
+    /// back. In a standard SQS queue, the receipt of an earlier pull may extend the latest pull's
+    /// lease.
     ExtendedLatest { offset: Offset, attempt: AttemptId, by_ms: u64 },
     /// A client acknowledged a message with a result, which belongs in the queue's history.
     Completed { offset: Offset, attempt: AttemptId },
@@ -155,11 +160,11 @@ pub enum EngineEvent {
         /// The failure reason given by the client.
         reason: Option<String>,
     },
-    /// Like `Nacked`, with a delay that replaces the failure policy's and keeps its end through a
-    /// restart.
+    /// A client nacked a message with an exact redelivery delay. The delay replaces the failure
+    /// policy's, and a restart does not prolong it.
     Postponed { offset: Offset, attempt: AttemptId, delay_ms: u64, reason: Option<String> },
-    /// A worker put its lease on standby, where its death costs no attempt, or ended that to run
-    /// the task. The lease is extended as by `Reported`.
+    /// A worker put a task's lease on standby, in which losing the worker costs no attempt, or
+    /// ended the standby to run the task. The lease is extended as by a heartbeat.
     StandbyChanged { offset: Offset, attempt: AttemptId, is_standby: bool },
     /// A client asked for more time to process a message, by extending its lease (ack deadline).
     Extended {
@@ -195,20 +200,22 @@ pub enum EngineEvent {
         /// later deliveries.
         answer: Arc<[u8]>,
     },
-    /// A task has new [notes](super::notes). The broker must send this in the same turn as the
-    /// event that they describe.
+    /// A task has new [notes](super::notes), which record who parked, answered or unblocked it. The
+    /// broker must send this in the same iteration of the topic's actor as the event that they
+    /// describe.
     Noted {
         offset: Offset,
-        /// All its notes, oldest first.
+        /// All of the task's notes (parks, answers and unblocks), oldest first.
         notes: Vec<TaskNote>,
-        /// The size of the notes of the topic's other subscriptions.
+        /// The size in bytes of the task notes that the topic's other subscriptions keep.
         bytes_elsewhere: usize,
     },
-    /// The records of a draft have been written, so that its entries can join their task's logs.
-    /// The outcome is `Stale` if the lease or the task has ended since the draft began, and
+    /// New entries for a task's step log or output have been written, and can be committed. The
+    /// outcome is `Stale` if the lease or the task has ended since the `LogDraft` was created, and
     /// `Unchanged` if the logs have changed.
     Logged(Box<LogDraft>),
-    /// Like `Logged`, for records that replace a task's step log.
+    /// The records that replace a task's step log have been written, and can be committed. The
+    /// outcomes are those of `Logged`.
     LogRewritten(Box<LogRewrite>),
     /// A copy of a workflow's output is written. The outcome is `Stale` if the task has ended, and
     /// `Unchanged` if it has emitted more.
@@ -217,16 +224,22 @@ pub enum EngineEvent {
     LogInherited { offset: Offset, log: Box<TaskLog> },
     /// A task was published with a step log. A repeat changes nothing while the task is unfinished.
     FirstLog { offset: Offset, log: Box<FirstLog> },
-    /// The handover of the log that ends at `head` is over.
+    /// A finished task's successor and unconsumed signals have been dealt with, so its step log,
+    /// which ends at `head`, is no longer needed for that handover.
     HandedOver { offset: Offset, head: LogHead },
-    /// The children of a spawn are published, and its task has no log that could say so.
+    /// The child tasks of a spawn have been published, and their parent no longer has the step log
+    /// in which to confirm that.
     SpawnEnded(SpawnId),
-    /// The entry of a pending spawn has been copied from the record `from` to `to`. The outcome is
-    /// `Unchanged` unless the spawn is still there, and in the log of no unfinished task.
+    /// The step log entry of a spawn with unpublished children has been copied from the record
+    /// `from` to `to`. The outcome is `Unchanged` unless the spawn still points to `from`, and
+    /// belongs to no unfinished task's log.
     SpawnCopied { id: SpawnId, from: Offset, to: Offset },
-    /// Like `SpawnCopied`, for a deferral that is detached.
+    /// An entry that defers tasks, and is no longer in its parent's step log, has been copied from
+    /// the record `from` to `to`. The outcome is `Unchanged` unless the deferral still points to
+    /// `from`.
     DeferralCopied { id: DeferralId, from: Offset, to: Offset },
-    /// A deferral that is due has its sequence numbers, and becomes a pending spawn.
+    /// The deferred tasks of a parent that has ended were given their producer sequence numbers,
+    /// and become a pending spawn that the broker publishes.
     DeferralNumbered { id: DeferralId, spawn: SpawnId },
     /// The cancellation of a task has reached the queues of its children.
     CancellationPassedOn { offset: Offset },
@@ -270,11 +283,14 @@ pub enum EngineEvent {
     /// The broker has cancelled every entry of the send queues, so those messages are ready again.
     /// It must first report all that it has sent with `Drained`, in the same batch of events.
     Withdrawn,
-    /// A message has been stored with an [offered lease](super::LeaseOffer), and both are durable.
+    /// A message has been stored together with a [predicted lease](super::LeaseOffer) for its first
+    /// delivery, and both are durable.
     OfferWritten(Box<TakenOffer>),
-    /// The journal may have an offered lease on this offset, which must not be granted.
+    /// A publish may have journaled a predicted lease (`LeaseOffer`) for this offset. The engine
+    /// must end that lease instead of granting it.
     OfferEnded { offset: Offset },
-    /// A delivery has not reached its consumer. It is no attempt, and the task has not started.
+    /// A delivery has not reached its consumer. It does not count as an attempt, and the task has
+    /// not started.
     Returned { offset: Offset, attempt: AttemptId },
     /// The topic has had a task with an expiry time. From now on the log is read even without a
     /// consumer, so that such tasks are discarded on time.
@@ -293,7 +309,8 @@ pub enum EngineEvent {
         /// The first offset that remains after the purge.
         to: Offset,
     },
-    /// Like `Purged`, for messages that have reached the age of the setting `expire_after`.
+    /// The messages below `to` have reached the age of the setting `expire_after`, and are
+    /// discarded as by a purge.
     Outlived { to: Offset },
     /// The offsets `first..end` are in a gap of the log, and were not finished.
     Lost { first: Offset, end: Offset },
@@ -350,9 +367,11 @@ pub struct ParkOptions {
     pub default: Arc<[u8]>,
     /// Whether the [answer](crate::task::answer) must be yes or no.
     pub is_yes_or_no: bool,
-    /// Set if the task waits for its step log, and gets no answer. Only its worker can set it.
+    /// Set if the task waits for a time, a signal or its children instead of an answer. Only the
+    /// task's worker can set it.
     pub wait: Option<StepWait>,
-    /// Whether the task is held. It needs a `wait`, and the engine chooses its timeout.
+    /// Whether the task is held because its workflow code no longer fits its step log. That
+    /// requires `wait`, and the engine chooses the timeout.
     pub is_hold: bool,
 }
 

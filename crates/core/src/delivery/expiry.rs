@@ -24,7 +24,7 @@ const EXPIRIES_PER_STEP: usize = 1_024;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Expiries {
     times: BTreeMap<Offset, WallMs>,
-    /// The entries of `times` that have not been handled.
+    /// The expiry times that have not been handled yet, earliest first.
     pending: BTreeSet<(WallMs, Offset)>,
     pub timer: Option<Tick>,
     /// Whether tasks that are due to be discarded are left for the next step.
@@ -42,7 +42,7 @@ impl Expiries {
         }
     }
 
-    /// Checks the time of a task again, after its delivery has been taken back.
+    /// Schedules a task's expiry check again, after its delivery has been taken back.
     pub fn rearm(&mut self, offset: Offset) {
         self.pending.extend(self.times.get(&offset).map(|at| (*at, offset)));
     }
@@ -87,7 +87,8 @@ impl DeliveryEngine {
                 expiries.times.remove(&offset);
                 self.finish_unacked(offset, NOT_STARTED, out);
             } else if matches!(state, Some(SlotState::Queued { .. })) && !self.has_run(offset) {
-                // Only the broker knows whether the connection has taken it.
+                // The expired task is in a send queue, and only the broker knows whether the
+                // connection has already sent it.
                 expiries.needs_withdrawal = true;
             }
         }
@@ -108,8 +109,8 @@ impl DeliveryEngine {
         self.expiries.as_ref().is_some_and(|expiries| expiries.needs_withdrawal)
     }
 
-    /// Returns the time if the task has not started, and only its unread message can tell whether
-    /// it has expired.
+    /// Returns the current time if the task has neither started nor been read from the log. The
+    /// engine then does not know its expiry time, which is in its message.
     pub(super) fn unread_at(&self, offset: Offset) -> Option<WallMs> {
         let is_unread = self.reader.next() <= offset && !self.progress.is_finished(offset);
         (is_unread && self.is_unstarted(offset)).then_some(self.clock.wall())

@@ -40,7 +40,7 @@ pub(super) struct FairDispatcher {
     unused: Vec<KeyId>,
     /// The estimated memory of the keys in use.
     key_bytes: usize,
-    /// Indexed by slot id.
+    /// The priority, cost and insertion order of each message, indexed by slot id.
     ranks: Vec<Rank>,
     /// The number of messages that were inserted. It wraps around.
     inserted: u32,
@@ -58,13 +58,14 @@ pub(super) struct FairDispatcher {
     has_sqs_order: bool,
 }
 
-/// What decides a message's turn among those of its key.
+/// The properties that decide a message's dispatch order within its fairness key.
 #[derive(Debug, Clone, Copy)]
 struct Rank {
     priority: Priority,
     cost: u32,
     is_continuation: bool,
-    /// Orders the continuations and the other messages.
+    /// The insertion number, which orders messages across a key's two lists: tasks that resume
+    /// after a wait, and all others.
     sequence: u32,
 }
 
@@ -84,9 +85,10 @@ struct FairKeyQueue {
     /// key's latest messages.
     requested_limits: KeyLimits,
     ready: [SlotList; LEVELS],
-    /// The ready continuations, which are not in `ready`.
+    /// The key's ready tasks that resume an attempt after a wait, by priority. They are not in
+    /// `ready`.
     continuations: [SlotList; LEVELS],
-    /// Whether the key has reached a limit.
+    /// Whether the key has reached its concurrency limit or its rate limit.
     is_limited: bool,
     /// The fairness key's position in the schedule of each priority level. The second element is 0
     /// while the key is not in that schedule.

@@ -139,7 +139,8 @@ impl DeliveryEngine {
         let is_stalled = !self.config.is_paused
             && self.is_too_small_to_fetch(capacity, unread)
             && matches!(dispatcher.fetch_demand(0), FetchDemand::Starving);
-        // Otherwise the backlog of connected consumers is the cause, and reading resumes by itself.
+        // Unless messages without a connected consumer fill over half of the look-ahead, the
+        // backlog of connected consumers has caused the stall, and reading resumes by itself.
         let half = self.config.lookahead_max as usize / 2;
         if !is_stalled || dispatcher.count_unowned(&self.slots, |_| true) <= half {
             return false;
@@ -296,7 +297,8 @@ impl DeliveryEngine {
             self.update_schedule_key(id, item);
             return false;
         }
-        // Among the overdue tasks, a blocked one would not hold back the others.
+        // A blocked task bypasses the rate limit for overdue tasks. While it waited for that limit,
+        // it would not block the tasks behind it.
         let is_unpaced = is_recalled
             || task
                 .and_then(|_| self.progress.attempts(offset))

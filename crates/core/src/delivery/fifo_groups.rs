@@ -6,18 +6,20 @@ use crate::ids::Offset;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Orders the keys that have a message to dispatch. The lowest is next. A key that was given no
-/// turn uses the offset of that message.
+/// A key's *turn*: its position in the dispatch order of the keys that have a message to dispatch.
+/// The lowest is next. A key that was given no turn uses the offset of that message.
 pub(super) type KeyTurn = u64;
 
-/// It is above every offset, so the keys that waited before turns were given stay ahead.
+/// The first dispatch position to assign. It is above every offset, so keys that were already
+/// waiting, and are ordered by offset, stay ahead.
 const FIRST_TURN: KeyTurn = 1 << 63;
 
 #[derive(Debug, Clone)]
 pub(super) struct FifoGroups {
     turns: BTreeMap<KeyId, KeyTurn>,
     next_turn: KeyTurn,
-    /// As the latest pull has [asked](super::PullDemand::allows_overlap).
+    /// Whether a key's oldest message may be redelivered while later ones are leased, as the latest
+    /// pull has [requested](super::PullDemand::allows_overlap).
     pub allows_overlap: bool,
     /// The messages that are dispatched, waiting for redelivery or poison.
     out: BTreeSet<(KeyId, Offset)>,
@@ -34,7 +36,8 @@ impl FifoGroups {
         self.turns.get(&key).copied()
     }
 
-    /// Puts a key behind all waiting keys, or forgets its turn if it has nothing to dispatch.
+    /// Puts a key behind all waiting keys, or removes it from the dispatch order if it has nothing
+    /// to dispatch.
     pub fn set_waiting(&mut self, key: KeyId, is_waiting: bool) {
         if is_waiting {
             self.turns.insert(key, self.next_turn);
@@ -52,13 +55,15 @@ impl FifoGroups {
         }
     }
 
-    /// Returns whether a message of `key` within `offsets` is out.
+    /// Returns whether a message of `key` within `offsets` is dispatched, waiting for redelivery or
+    /// poison.
     pub fn has_out(&self, key: KeyId, offsets: Range<Offset>) -> bool {
         let first = self.out.range((key, offsets.start)..).next();
         first.is_some_and(|first| *first < (key, offsets.end))
     }
 
-    /// Returns whether a ready message may be delivered again although its key has others out.
+    /// Returns whether a ready message may be delivered again although later messages of its key
+    /// are still outstanding.
     pub fn may_redeliver(&self, slot: &Slot) -> bool {
         self.allows_overlap && slot.attempts > 0 && !self.has_out(slot.key, Offset(0)..slot.offset)
     }

@@ -20,7 +20,8 @@ pub struct HistoryEntry {
     pub lease: Option<Lease>,
     /// The worker's last status report, and its time.
     pub status: Option<(Arc<str>, WallMs)>,
-    /// The task's notes, unless it is retried and so keeps them.
+    /// The records of who parked, answered or unblocked the task. Empty if the task is retried,
+    /// because it then keeps them.
     pub notes: Vec<TaskNote>,
     /// The root and the ancestors of a cancelled task, if the engine tracks them.
     pub lineage: Vec<String>,

@@ -1,10 +1,12 @@
-//! Held tasks, whose replay has left its recorded path. See `docs/design/steps.md`.
+//! Held tasks, which are suspended because their workflow code no longer fits their step log. See
+//! `docs/design/steps.md`.
 //!
 //! A held task is parked, and is *rechecked* at growing intervals: it is delivered again, in case
 //! its code has changed back. The hold lasts through the rechecks, until the task records an entry,
 //! parks in another way, fails or ends, or until its change is accepted.
 //!
-//! Invariant: while other tasks can be delivered, rechecks get at most a quarter of the deliveries.
+//! Invariant: while other tasks can be delivered, held tasks get at most a quarter of the
+//! deliveries.
 
 use super::records::{Hold, TaskRecords};
 use super::{DeliveryEngine, EngineEffect};
@@ -18,16 +20,17 @@ const RECHECK_MS_MAX: u64 = 120_000;
 /// How long a recheck may be overdue until its task counts as ready, in milliseconds. An autoscaler
 /// that has stopped all workers then starts one.
 pub(super) const RECHECK_OVERDUE_MS: u64 = 60_000;
-/// The number of rechecks that are made ready together.
+/// The number of held tasks that are made ready together to recheck their code.
 const BATCH_LEN: usize = 16;
-/// The number of deliveries after which a busy subscription takes the next batch.
+/// The number of deliveries after which a busy subscription rechecks the next batch of held tasks.
 const DELIVERIES_PER_BATCH: u32 = 64;
-/// How long a batch that waits for the limits of its keys delays the next one once half of the
-/// look-ahead is used, in milliseconds.
+/// How long a batch of held tasks that waits for per-key limits may delay the next batch of
+/// rechecks, in milliseconds. It applies only once half of the look-ahead is used.
 const BATCH_TIMEOUT_MS: u64 = 10_000;
 
 impl Hold {
-    /// Returns the time until the next recheck. It is the hold's age, and so doubles each time.
+    /// Returns the time until a held task is delivered again to recheck its code. That is the time
+    /// for which it has been held, so it doubles with each recheck.
     pub(super) fn interval_ms(&self, now: WallMs) -> u64 {
         now.0.saturating_sub(self.since.0).clamp(RECHECK_MS_MIN, RECHECK_MS_MAX)
     }
@@ -44,14 +47,15 @@ impl TaskRecords {
     }
 }
 
-/// The rechecks that are due, and wait for their turn. None of this is journaled.
+/// The queue of held tasks that are due to be delivered again to recheck their code. None of this
+/// is journaled.
 #[derive(Debug, Clone)]
 pub(super) struct Rechecks {
-    /// By the time since which they are due.
+    /// The held tasks, ordered by the time at which their recheck became due.
     pub due: BTreeSet<(WallMs, Offset)>,
     last_batch: Vec<Offset>,
     last_batch_at: Tick,
-    /// The number of deliveries since the last batch.
+    /// The number of deliveries since the last batch of held tasks was made ready.
     deliveries: u32,
 }
 
@@ -75,7 +79,8 @@ impl DeliveryEngine {
         self.progress.tasks().hold(task)
     }
 
-    /// Returns the hold that a task has once its worker holds it for `reason`.
+    /// Returns the `Hold` to store when a worker suspends a task for `reason`. A task that is
+    /// already held keeps its start time.
     pub(super) fn next_hold(&self, now: Tick, task: Offset, reason: &Arc<str>) -> Arc<Hold> {
         let since = self.hold(task).map_or(self.clock.wall_at(now), |hold| hold.since);
         Arc::new(Hold { since, reason: Arc::clone(reason) })
@@ -99,7 +104,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Lets a held task wait for its turn, if its recheck is due. Returns whether it does.
+    /// Queues a held task for a batch of rechecks, if its recheck is due. Returns whether the task
+    /// was queued.
     pub(super) fn queue_recheck(&mut self, task: Offset) -> bool {
         let until = self.hold(task).and_then(|_| self.progress.tasks().parked(task)?.until);
         let Some(until) = until.filter(|until| *until <= self.clock.wall()) else { return false };
@@ -107,7 +113,8 @@ impl DeliveryEngine {
         true
     }
 
-    /// Begins to read the next batch of due rechecks, if other tasks have had their share.
+    /// Begins to read the next batch of held tasks whose recheck is due, if other tasks have had
+    /// their share of the deliveries.
     pub(super) fn recall_rechecks(&mut self, now: Tick) {
         let rechecks = &self.deferred.rechecks;
         if rechecks.due.is_empty() || !self.members.any_open() {
@@ -121,8 +128,9 @@ impl DeliveryEngine {
             let is_ready = |task: &Offset| {
                 self.slots.find(*task).is_some_and(|id| self.slots.get(id).is_ready())
             };
-            // Nothing can be delivered, so a ready recheck waits for the limit of its key. Those of
-            // other keys pass it, but must leave room for new tasks.
+            // Nothing can be delivered, so any held task that is ready waits for a limit of its
+            // key. Held tasks of other keys may overtake it, but must leave look-ahead capacity for
+            // new tasks.
             let is_crowded = self.lookahead_capacity() <= self.config.lookahead_max / 2;
             if is_crowded && now < timeout && rechecks.last_batch.iter().any(is_ready) {
                 self.deferred.timer = Tick::earlier(self.deferred.timer, Some(timeout));

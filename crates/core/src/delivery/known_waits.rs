@@ -1,9 +1,9 @@
 //! Lets a restarted subscription pass over its waiting tasks without reading their messages.
 //!
-//! The journal has the park of a task that waits for its step log. Once many tasks wait, the
-//! delivery times of further ones are journaled too. Such a task becomes
-//! [deferred](super::deferred) directly, and is read when its wait ends. Its lineage is left to the
-//! [driver](super::unattended).
+//! The journal shows which tasks are parked to wait for a time, a signal or children. Once many
+//! tasks wait, the delivery times of further ones are journaled too. After a restart, such a task
+//! becomes [deferred](super::deferred) directly, and is read when its wait ends. The
+//! [driver](super::unattended) is responsible for reading its root and ancestors.
 //!
 //! Invariant: a task is passed over only if it has been read before, so that it is deduplicated,
 //! and if it cannot expire.
@@ -14,7 +14,8 @@ use super::{DeliveryEngine, EngineEffect, Progress};
 use crate::ids::{Offset, WallMs};
 use crate::task::TaskOptions;
 
-/// The broker's value of [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
+/// The number of waiting tasks from which a restart skips their messages: the broker's value of
+/// [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
 pub const MANY_WAITS: u32 = 4_096;
 /// A delivery time that is nearer than this is not worth a journal record, in milliseconds.
 const JOURNALED_DELAY_MS_MIN: u64 = 10_000;
@@ -30,7 +31,8 @@ impl Progress {
         self.tasks().due_times.get(&task).copied().filter(|_| self.attempts(task).is_none())
     }
 
-    /// Returns the unfinished tasks from `first` on, for as long as each is known to wait at `now`.
+    /// Yields the unfinished tasks from `first` on, and stops at the first that the journal does
+    /// not show to be waiting at `now`.
     fn known_waits(&self, first: Offset, now: WallMs) -> impl Iterator<Item = KnownWait> {
         let tasks = self.tasks();
         let mut next = self.first_unfinished(first);
@@ -53,7 +55,8 @@ impl Progress {
 }
 
 impl DeliveryEngine {
-    /// Changes [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
+    /// Sets the number of waiting tasks from which a restart skips their messages. See
+    /// [`EngineConfig::many_waits`](super::EngineConfig::many_waits).
     pub fn set_many_waits(&mut self, many_waits: Option<u32>) {
         self.config.many_waits = many_waits;
     }

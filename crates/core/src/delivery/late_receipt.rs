@@ -21,12 +21,14 @@ use crate::lazy_box::LazyBox;
 use crate::policy::SubscriptionType;
 use std::sync::Arc;
 
-/// What the engine must remember of pulls to judge their late receipts.
+/// The state that decides whether to accept an ack or an extension for a pulled delivery that has
+/// already ended.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LateReceipts {
     /// The highest limit on leases that a pull has asked for. It also applies to late extensions.
     leases_max: u32,
-    /// As the latest SQS receive has [asked](super::PullDemand::allows_overlap).
+    /// Whether the receipt of an earlier pull may extend the latest lease, as the latest SQS
+    /// receive has [requested](super::PullDemand::allows_overlap).
     pub allows_overlap: bool,
     /// For each pending message whose pulled delivery has ended, the delivery that may still ack
     /// it.
@@ -136,7 +138,7 @@ impl DeliveryEngine {
         }
         match self.late_receipts.ended_pulls.get(&offset) {
             Some(ended) => *ended,
-            // It ended before a restart.
+            // The latest pull ended before a restart, so only its attempt number is known.
             None => Some(AttemptId { number: self.progress.attempts(offset)?.count, ..attempt }),
         }
     }
@@ -189,8 +191,9 @@ impl DeliveryEngine {
             Some(id) => self.slots.get(id).attempts,
             None => self.progress.attempts(offset).map_or(0, |attempts| attempts.count),
         };
-        // Only a message that is older than this engine can have a receipt of an earlier one. A
-        // later offset may have been used before, by a log that was put back to a snapshot.
+        // Only a message that was stored before this engine started can have a receipt from an
+        // earlier engine. For a later offset, such a receipt may refer to another message, if the
+        // log was restored from a snapshot.
         let may_predate_start = offset < self.first_tail;
         attempt.consumer == ConsumerId::PULL
             && (1..=latest).contains(&attempt.number)

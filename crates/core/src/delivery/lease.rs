@@ -135,7 +135,8 @@ impl DeliveryEngine {
     }
 
     /// Returns the workers that have unread messages in their send queue while another worker is
-    /// idle or a pull waits, each with its oldest queue ticket.
+    /// idle or a pull waits. Each comes with the ticket (entry number) of its oldest queued
+    /// message.
     ///
     /// This happens when a worker consumes several topics: each topic's engine sees free capacity,
     /// even if a long task from another topic occupies the worker.
@@ -161,7 +162,8 @@ impl DeliveryEngine {
         workers.any(|stream| stream.unsent().next().is_some())
     }
 
-    /// Like [`held_by`](Self::held_by), without the tasks that wait for a worker's credit.
+    /// Returns the number of messages that a consumer holds. Unlike [`held_by`](Self::held_by), it
+    /// leaves out the tasks that wait for a worker's credit.
     pub fn running_at(&self, consumer: ConsumerId) -> u64 {
         self.streams.of(consumer).map_or(0, |stream| match stream.concurrency {
             Some(_) => stream.in_flight.into(),

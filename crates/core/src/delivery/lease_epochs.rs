@@ -5,7 +5,7 @@ use crate::ids::WallMs;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LeaseEpochs {
     current: u32,
-    /// The value of `current` just after the engine's start or the last seek.
+    /// The lease epoch just after the engine's start or the last seek.
     after_seek: u32,
 }
 

@@ -1,4 +1,5 @@
-//! Offers of the next task's lease, which let a publish journal that lease with its message.
+//! Lease offers. An *offer* is the lease that the engine predicts for the next task, so that a
+//! publish can journal that lease with its message.
 //!
 //! An offer predicts a delivery, and reserves nothing. The message is read and dispatched like any
 //! other. If that leads to the offered lease, the delivery needs no write of its own. Otherwise the
@@ -10,7 +11,8 @@
 //! - follow a journaled offer with [`OfferWritten`] or [`OfferEnded`], and send the latter if
 //!   [`written_offer`](DeliveryEngine::written_offer) remains after the read and the waiting pulls.
 //!
-//! Invariant: apart from one offered lease, the journal has exactly the engine's progress.
+//! Invariant: the journal has exactly the engine's progress, apart from at most one predicted lease
+//! that has not been granted yet.
 //!
 //! [`OfferWritten`]: super::EngineEvent::OfferWritten
 //! [`OfferEnded`]: super::EngineEvent::OfferEnded
@@ -31,11 +33,13 @@ pub struct LeaseOffer {
     pub offset: Offset,
     pub consumer: ConsumerId,
     pub token: Option<LeaseToken>,
-    /// A seek changes it, and so outdates the offer.
+    /// The lease epoch at the time of the prediction. A seek changes the epoch, and so invalidates
+    /// the predicted lease.
     epoch: u32,
     /// The length of a pulled lease. The lease of a stream is journaled without an end.
     pulled_ms: Option<u64>,
-    /// A send queue is released in order, so no other delivery may come in between.
+    /// The engine's counter of send queue entries at the time of the prediction. A send queue is
+    /// released in order, so any other delivery in between invalidates the predicted lease.
     last_ticket: u64,
     is_fair: bool,
 }
@@ -47,7 +51,7 @@ pub struct WaitingPull {
     pub token: Option<LeaseToken>,
 }
 
-/// An offer that a publish has taken.
+/// A predicted lease that a publish has claimed, to journal it with its message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TakenOffer {
     pub offer: LeaseOffer,
@@ -56,8 +60,9 @@ pub struct TakenOffer {
 }
 
 impl LeaseOffer {
-    /// Returns whether a message may take the offer. A restart would restore its lease without
-    /// reading it, so nothing in it may delay, limit, cancel or drop the task.
+    /// Returns whether the predicted lease may be journaled with this message. A restart would
+    /// restore the lease without reading the message, so nothing in the message may delay, limit,
+    /// cancel or drop the task.
     pub fn accepts(&self, task: Option<&TaskOptions>, fairness_key: &str) -> bool {
         let is_plain = |task: &TaskOptions| {
             !task.reorders && !task.is_retry && task.lineage().next().is_none()
@@ -67,7 +72,8 @@ impl LeaseOffer {
 }
 
 impl TakenOffer {
-    /// Returns the steps to journal atomically with the message.
+    /// Returns the progress steps that record the predicted lease. They must be journaled
+    /// atomically with the message.
     pub fn steps(&self) -> impl Iterator<Item = ProgressStep> + use<> {
         let LeaseOffer { offset, consumer, token, epoch, pulled_ms, .. } = self.offer;
         let since = self.since;
@@ -98,7 +104,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the offer whose lease is journaled, and has been neither granted nor ended.
+    /// Returns the predicted lease that a publish has journaled, if it has been neither granted nor
+    /// ended.
     pub fn written_offer(&self) -> Option<&LeaseOffer> {
         self.written_offer.as_ref().map(|taken| &taken.offer)
     }
@@ -153,14 +160,16 @@ impl DeliveryEngine {
     }
 
     fn end_offered_lease(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
-        // The record of a lease or an attempt has replaced it already.
+        // If the message has a lease or an attempt, that record has already replaced the predicted
+        // lease in the journal.
         if self.lease(offset).is_none() && self.progress.attempts(offset).is_none() {
             self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
         }
     }
 
-    /// Grants the offered lease of a message that is about to go to `consumer`, and returns its age
-    /// in milliseconds. Ends that lease instead if it is not the one that the delivery needs.
+    /// Grants the lease that was journaled in advance for a message that is about to go to
+    /// `consumer`, and returns the lease's age in milliseconds. Ends that lease instead if it is
+    /// not the one that the delivery needs.
     pub(super) fn grant_offered_lease(
         &mut self,
         now: Tick,
@@ -173,7 +182,8 @@ impl DeliveryEngine {
             self.written_offer.take_if(|taken| taken.offer.offset == slots.get(id).offset)?;
         let LeaseOffer { offset, token, pulled_ms, .. } = taken.offer;
         let needed = match consumer {
-            // The driver compares the token of a pull.
+            // Assume that the pull has the predicted authentication token. The engine's driver
+            // compares the tokens.
             ConsumerId::PULL => {
                 Some(self.offer_to_pull(offset, WaitingPull { demand: self.pull, token }))
             }

@@ -1,4 +1,5 @@
-//! The journaled token of a lease, by which a revocation finds the lease after a restart or a move.
+//! Journals which authentication token holds each lease, so that revoking the token finds the lease
+//! after a restart or a topic move.
 //!
 //! Invariant: a token is recorded only beside a lease, and ends with it.
 
@@ -23,13 +24,14 @@ impl LeaseToken {
 }
 
 impl DeliveryEngine {
-    /// Returns whether the journal lacks that `token` has taken or extended the lease at `offset`.
+    /// Returns whether the message at `offset` has a lease that the journal does not yet attribute
+    /// to `token`.
     pub fn must_record_token(&self, offset: Offset, token: LeaseToken) -> bool {
         self.lease(offset).is_some()
             && self.progress.tasks().lease_tokens.get(&offset) != Some(&token)
     }
 
-    /// Gives the consumer's present and future leases to `token`.
+    /// Attributes the consumer's present and future leases to the authentication token `token`.
     pub(super) fn on_authenticated(
         &mut self,
         consumer: ConsumerId,

@@ -183,8 +183,9 @@ pub struct EngineConfig {
     pub is_paused: bool,
     /// How the namespace's share of memory restricts the reading of new messages.
     pub state_limit: StateLimit,
-    /// The number of waiting tasks from which on a restart does not read their messages first.
-    /// `None` while a broker of an earlier release may get the state, which grows for this.
+    /// The number of waiting tasks from which a restart skips their messages until their waits end.
+    /// That needs more journaled state, so it is `None` while a broker of an earlier release may
+    /// get the state.
     pub many_waits: Option<u32>,
     /// Whether this is the subscription of an SQS queue. It redelivers in the order of SQS once a
     /// pull has [asked for batches](PullDemand::batches_keys), as every SQS receive does.
@@ -285,7 +286,8 @@ pub struct DeliveryEngine {
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
-    /// Until when a lost worker or an expired lease makes last retries run alone. Not persisted.
+    /// Until this time, a recently lost worker or expired lease makes each task on its last retry
+    /// run alone in its worker process. Not persisted.
     death_is_recent_until: Tick,
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
@@ -634,7 +636,8 @@ impl DeliveryEngine {
                     self.record_discarded(offset, offset.next(), DiscardReason::Unmatched, out);
                     self.finish(id, out);
                 }
-                // The fetch that reaches this message tracks it again, in order.
+                // An earlier message may still be unread, so drop this one from memory. The fetch
+                // that reaches it adds it again, in offset order.
                 DispatchDecision::Read(id) if self.may_overtake_unread(id) => {
                     self.untrack_ready(id, out)
                 }
@@ -780,7 +783,8 @@ impl DeliveryEngine {
     /// Marks the offsets `first..end` as settled, so that they are never delivered again. Adjacent
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
-        // Any end but an ack has dealt with them already.
+        // End the tasks' step logs as acknowledged. For a task that ended in any other way,
+        // `end_logs` has been called already.
         if self.progress.tasks().logs.is_allocated() {
             self.end_logs(first, end, task_log::ParentEnd::Done, out);
         }

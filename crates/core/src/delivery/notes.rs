@@ -1,8 +1,9 @@
 //! The notes of an unfinished task: who has parked, answered or unblocked it. Clients see them as
 //! the task's events.
 //!
-//! They are journaled with the subscription's progress, so they are as durable as the change that
-//! they describe, and last as long as the task. Its last history event takes them over.
+//! Notes are journaled with the subscription's progress, so they are as durable as the change that
+//! they describe, and last as long as the task. When the task ends, they move into its last history
+//! event.
 //!
 //! A park's timeout is noted in advance, and the next note removes it if it has not happened. No
 //! write is therefore needed when the time comes.
@@ -22,10 +23,11 @@ const NOTES_MAX: usize = 32;
 /// Maximum size of the notes of a topic's unfinished tasks, in bytes. They must fit into the
 /// journal frame that moves the topic.
 const NOTE_BYTES_MAX: usize = 8 << 20;
-/// The part of [`NOTE_BYTES_MAX`] that parks leave for answers.
+/// The part of [`NOTE_BYTES_MAX`] that is reserved for recording answers, and that the notes of
+/// parks may not use.
 const ANSWER_RESERVE_BYTES: usize = 2 << 20;
 
-/// What a note is about. The order gives the stored codes.
+/// The kind of task event that a note records. The order of the variants defines the stored codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NoteKind {
     #[default]
@@ -55,13 +57,13 @@ impl NoteKind {
 pub struct TaskNote {
     pub kind: NoteKind,
     pub at: WallMs,
-    /// Who did it. Empty for a timeout, and if it is not known.
+    /// The principal that caused the event. Empty for a timeout, and if it is not known.
     pub principal: Arc<str>,
     /// The question, the answer, or the failure that had blocked the task.
     pub detail: Arc<str>,
-    /// The worker whose run a park has ended.
+    /// The worker that was running the task when it was parked.
     pub worker: Arc<str>,
-    /// When that run began, or 0 if the task was not running.
+    /// When the run that the park interrupted began, or 0 if the task was not running.
     pub started: WallMs,
 }
 
@@ -78,7 +80,8 @@ pub fn bytes_of(notes: &[TaskNote]) -> usize {
     if notes.is_empty() { 0 } else { 17 + notes.iter().map(of).sum::<usize>() }
 }
 
-/// Appends a note to those of a task, and removes the timeout that it forestalls.
+/// Appends an event to a task's notes. Removes a park timeout that was recorded in advance, if the
+/// new event is an answer or precedes it.
 pub fn append(notes: &mut Vec<TaskNote>, note: TaskNote) {
     notes.pop_if(|last| {
         last.kind == NoteKind::TimedOut && (note.kind == NoteKind::Answered || note.at < last.at)
@@ -114,7 +117,7 @@ impl TaskNotes {
         TaskNotes { by_task: ChunkMap::new(), bytes: 0 }
     }
 
-    /// Returns their size in the journal.
+    /// Returns the journal size of all tasks' notes, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -13,8 +13,9 @@ use crate::ids::{Offset, Tick};
 pub const PAUSE_MS_MIN: u64 = 2_000;
 
 impl DeliveryEngine {
-    /// Gives workers time to renew the leases that ran out during a pause: as long as the oldest is
-    /// overdue, up to the time for a reconnect. A pulled lease keeps the end that its client knows.
+    /// Gives workers time to renew the leases that ran out while the broker's process was stalled.
+    /// They get as long as the oldest lease is overdue, up to the grace period for a reconnect. A
+    /// pulled lease keeps the end that its client knows.
     pub(super) fn on_broker_paused(&mut self, now: Tick) {
         let mut renew_by = None;
         for offset in self.timers.due(&self.slots, now.after_ms(RECONNECT_GRACE_MS_MAX)) {

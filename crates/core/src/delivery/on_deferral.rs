@@ -1,8 +1,8 @@
-//! Follows the [deferred tasks](super::task_log::Deferral) of a parent to its end, and makes them
-//! pending spawns.
+//! Tracks a parent's [deferred tasks](super::task_log::Deferral) until the parent ends, and then
+//! queues them for publishing as pending spawns.
 //!
-//! A parent that starts again keeps them armed, because its steps have had their effects, and may
-//! not get as far a second time.
+//! A parent that starts again keeps its deferred tasks, because its steps have had their effects,
+//! and it may not get as far a second time.
 
 use super::event::EventOutcome;
 use super::records::{EndReason, TaskStep};
@@ -26,7 +26,8 @@ impl DeliveryEngine {
         self.record(TaskStep::deferring(id, deferral).into(), out);
     }
 
-    /// Makes the armed deferrals of the tasks in `first..end` due, or drops them.
+    /// Makes the deferred tasks of the parents in `first..end` due for publishing if the ending
+    /// `how` triggers them, and otherwise drops them.
     #[inline]
     pub(super) fn end_deferrals(
         &mut self,
@@ -43,7 +44,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Drops the detached deferrals that a committed draft has recorded again.
+    /// Drops the deferred tasks whose step log entry a seek or a retry has removed, if the
+    /// committed `draft` defers the same tasks again.
     pub(super) fn drop_replaced_deferrals(
         &mut self,
         draft: &LogDraft,
@@ -61,8 +63,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Suspends the deferrals in the `steps` of a rewrite that the failure of a retried task has
-    /// published. Until the retry is delivered, it has nothing for them to undo.
+    /// Suspends the deferred tasks in `steps` that a retry inherits, and that the original task's
+    /// failure has already published. Until the retry is delivered, it has done nothing for them to
+    /// undo.
     pub(super) fn suspend_deferrals(&self, rewrite: &LogRewrite, steps: &mut [TaskStep]) {
         let is_new_retry = rewrite.is_inherited() && self.lease(rewrite.task()).is_none();
         for step in steps {
@@ -76,7 +79,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Resumes the suspended deferrals of a task that is being delivered.
+    /// Lets the end of a retried task trigger its suspended deferred tasks again, now that it is
+    /// being delivered.
     #[inline]
     pub(super) fn resume_deferrals(&mut self, slot: SlotId, out: &mut Vec<EngineEffect>) {
         if self.deferrals().is_empty() {
@@ -91,7 +95,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Detaches the deferrals whose entries a committed rewrite has left out.
+    /// Marks deferred tasks as detached from their parent's step log if the committed `rewrite` of
+    /// that log has left out their entries.
     pub(super) fn detach_cut_deferrals(
         &mut self,
         rewrite: &LogRewrite,
@@ -105,7 +110,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the steps that restore the deferrals after a seek, which ends all logs.
+    /// Returns the journal steps that restore the deferred tasks after a seek, which discards all
+    /// step logs.
     pub(super) fn deferral_steps_after_seek(&self) -> impl Iterator<Item = TaskStep> {
         let all = self.deferrals().iter();
         all.map(|(id, deferral)| TaskStep::deferring(id, Some(deferral.detached())))

@@ -17,14 +17,16 @@ use std::collections::VecDeque;
 pub enum OutcomeRecords {
     /// Nothing, because a broker of an earlier release may have to read the journal.
     None,
-    /// What costs a stream nothing while its consumers keep up.
+    /// Only rare bulk endings, such as seeks and purges. They cost an event stream nothing while
+    /// its consumers keep up.
     Rare,
-    /// Also the messages that key filters skip, and the offsets that were lost.
+    /// Every bulk ending, including the messages that key filters skip and the offsets that were
+    /// lost.
     All,
 }
 
 impl DeliveryEngine {
-    /// Changes what is journaled from now on.
+    /// Sets how much the subscription journals from now on about how its messages ended.
     pub fn set_outcome_records(&mut self, records: OutcomeRecords) {
         self.config.outcome_records = records;
     }
@@ -46,8 +48,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals why one message ended. Before the oldest such reasons are evicted, lets them become
-    /// ranges.
+    /// Journals why one message ended without an ack. Well before the oldest reasons are evicted,
+    /// it also journals an `OutcomeScope`, so that they are then kept as ranges.
     pub(super) fn record_end(
         &mut self,
         offset: Offset,
@@ -110,8 +112,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals that the messages in `first..end` are no longer in the log. How those ended that a
-    /// seek has gone back over is not known.
+    /// Journals that the messages in `first..end` are no longer in the log. If a seek has rewound
+    /// over some of them, their outcome is recorded as unknown.
     pub(super) fn record_deleted(
         &mut self,
         first: Offset,
@@ -153,7 +155,8 @@ impl DeliveryEngine {
             scope.known_from = scope.known_from.min(to);
             scope.lowest_seek = Some(scope.lowest_seek.map_or(to, |lowest| lowest.min(to)));
         });
-        // The tasks that start afresh lose their logs too.
+        // The tasks from `to` on start afresh and lose their step logs too, so their unconsumed
+        // signals must be reported.
         let skipped = ParentEnd::Unacked(DiscardReason::Skipped.into());
         self.begin_handovers(to, Offset(u64::MAX), skipped, out);
         let mut kept = self.progress.tasks().outcome_steps_below(to);

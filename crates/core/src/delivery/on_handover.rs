@@ -1,7 +1,8 @@
-//! Begins and ends the [handovers](super::task_log::Handover) of finished tasks, and gives new
-//! tasks their first logs.
+//! Begins and ends [handovers](super::task_log::Handover), which deal with a finished task's
+//! successor and unconsumed signals. Also gives new tasks their initial step logs.
 //!
-//! Invariant: no log with signals ends without a handover in the same journal frame.
+//! Invariant: the journal frame that ends a step log with signals also records the handover that
+//! will pass them on or report them.
 
 use super::event::EventOutcome;
 use super::records::TaskStep;
@@ -11,7 +12,8 @@ use crate::ids::Offset;
 use crate::task::DiscardReason;
 
 impl DeliveryEngine {
-    /// Journals what the tasks in `first..end` leave behind. Only the first call for a task counts.
+    /// Journals the work that the ending tasks in `first..end` leave behind: handovers of signals
+    /// and successors, and deferred tasks. Only the first call for a task counts.
     pub(super) fn end_logs(
         &mut self,
         first: Offset,
@@ -23,7 +25,8 @@ impl DeliveryEngine {
         self.end_deferrals(first, end, how, out);
     }
 
-    /// Returns the steps that a purge up to `to` would journal for single tasks, with their tasks.
+    /// Returns the journal steps for handovers and deferred tasks that a purge up to `to` would
+    /// cause, each with its task's offset.
     pub fn left_by_purge(&self, to: Offset) -> impl Iterator<Item = (Offset, TaskStep)> {
         let first = self.progress.cursor();
         let how = ParentEnd::Unacked(DiscardReason::Purged.into());
@@ -47,7 +50,8 @@ impl DeliveryEngine {
         for (task, handover) in self.progress.tasks().logs.missing_handovers(first, end, how) {
             self.record(TaskStep::HandingOver(task, Some(handover)).into(), out);
             if handover.kind == HandoverKind::Continued {
-                // The successor's first log arms them again.
+                // Drop the task's deferred tasks. They pass to its successor with that task's
+                // initial step log.
                 for (id, _) in Vec::from_iter(self.deferrals().armed_in(task, task.next())) {
                     self.record(TaskStep::deferring(id, None).into(), out);
                 }
@@ -80,8 +84,9 @@ impl DeliveryEngine {
                 let published = Handover { next: Some(task), ..pending };
                 self.record(TaskStep::HandingOver(predecessor.task, Some(published)).into(), out);
             } else if self.progress.is_finished(task) {
-                // An unfinished task may lack its log although the handover is over, if only the
-                // write of its adoption has failed.
+                // Ignore the repeated event only for a finished task. An unfinished one may lack
+                // its initial step log although its predecessor's handover is over, if just the
+                // write that gave it the log has failed.
                 return;
             }
         }
@@ -98,7 +103,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Gives a task a log that was written without this subscription.
+    /// Gives a task a step log that was written outside this subscription, for example before the
+    /// subscription existed.
     pub(super) fn on_log_inherited(
         &mut self,
         task: Offset,

@@ -1,7 +1,8 @@
 //! Commits entries to the [logs](super::task_log) of tasks, and begins and ends the waits for them.
 //!
-//! Invariant: only a task's current lease commits a step or output. A wait ends with the first
-//! commit that satisfies it, or at once if one that the worker has not seen already does.
+//! Invariant: only the holder of a task's current lease commits a step or output. A task's wait
+//! ends with the first commit that satisfies it, or at once if an entry that the worker has not
+//! seen already satisfies it.
 
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome};
@@ -22,11 +23,12 @@ pub enum NoDraft {
     /// The task has not been published.
     Unknown,
     Finished,
-    /// The task is being copied to its dead-letter topic, with the head of its log.
+    /// The task is being copied to its dead-letter topic, and the copy records where its step log
+    /// ends.
     DeadLettering,
-    /// The author's delivery has ended.
+    /// The delivery that wants to append has ended.
     Stale,
-    /// The author is a plain consumer.
+    /// The client that wants to append is a plain consumer, which holds no lease.
     NoLease,
 }
 
@@ -37,7 +39,8 @@ impl DeliveryEngine {
         self.progress.tasks().logs.get(task)
     }
 
-    /// Begins to add entries to a task's logs, as the delivery `author` or from outside.
+    /// Begins an append to a task's step log and output. `author` is the delivery that appends, or
+    /// `None` for a client or the broker.
     ///
     /// # Errors
     /// The reason why that is not possible now.
@@ -46,9 +49,11 @@ impl DeliveryEngine {
         Ok(LogDraft::new(task, self.task_log(task).as_ref(), author))
     }
 
-    /// Begins the draft that confirms a pending spawn, unless the log with its entry has ended.
+    /// Begins the append that confirms to a parent that a spawn's children are published. Returns
+    /// `None` if the step log that recorded the spawn has ended.
     ///
-    /// A task that is to be dead-lettered takes it too, and waits for it.
+    /// A task that is about to be dead-lettered also accepts this confirmation, and its dead letter
+    /// waits for it.
     pub fn draft_confirmation(&self, spawn: &PendingSpawn) -> Option<LogDraft> {
         let has_ended = spawn.is_detached || self.progress.is_finished(spawn.task);
         (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task).as_ref(), None))
@@ -109,12 +114,14 @@ impl DeliveryEngine {
         let task = rewrite.task();
         match self.check_author(task, None) {
             Ok(()) => {}
-            // Its dead letter, which will have the log's head, is not being written yet.
+            // An exact copy of the log is still allowed. The task's dead letter will record where
+            // the log ends, but is not written until its spawns are confirmed.
             Err(NoDraft::DeadLettering)
                 if self.has_unconfirmed_spawns(task) && !rewrite.changes_entries() => {}
             Err(_) => return EventOutcome::Stale,
         }
-        // A worker relies on the entries that it has read.
+        // Entries must not be removed while the task is leased, because its worker relies on those
+        // that it has read.
         let is_in_use = rewrite.is_cut() && self.lease(task).is_some();
         let Some(mut steps) = rewrite.commit(self.task_log(task).as_ref()).filter(|_| !is_in_use)
         else {
@@ -169,14 +176,15 @@ impl DeliveryEngine {
         self.record(TaskStep::Logged(task, Box::new(log)).into(), out);
     }
 
-    /// Returns whether the task is parked, and waits for its step log.
+    /// Returns whether the task is parked to wait for a time or for new entries in its step log,
+    /// such as a signal.
     pub fn is_waiting(&self, task: Offset) -> bool {
         self.task_log(task).is_some_and(|log| log.wait.is_some())
             && self.progress.tasks().parked(task).is_some()
     }
 
-    /// Journals what a task that is being parked waits for. Returns whether that has happened
-    /// already.
+    /// Journals what a task that is being parked waits for. Returns whether the step log already
+    /// satisfies that wait.
     pub(super) fn set_wait(
         &mut self,
         task: Offset,
@@ -207,7 +215,8 @@ impl DeliveryEngine {
         if !self.is_waiting(task) || self.parked(task).is_none() {
             return;
         }
-        // For a held task, this only brings its recheck forward.
+        // A held task stays held, and is only delivered sooner to recheck its code. No event is
+        // recorded for that.
         if self.hold(task).is_none() {
             self.note_end_of_wait(task, principal, detail, out);
         }
@@ -231,7 +240,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Tells the dispatcher whether a task continues an attempt that has paid its rate limit.
+    /// Tells the dispatcher whether a task resumes an attempt after a wait. Such a task has already
+    /// been charged to its rate limit.
     #[inline]
     pub(super) fn mark_continuation(&mut self, id: SlotId) {
         if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher
@@ -241,7 +251,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Forgets the wait and the hold of an attempt that has failed.
+    /// Clears a task's wait condition and its held state after its attempt has failed.
     pub(super) fn forget_wait(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let task = self.slots.get(id).offset;
         if self.task_log(task).is_some() {
@@ -261,7 +271,8 @@ impl DeliveryEngine {
         attempts.saturating_sub(self.task_log(task).map_or(0, |log| log.retry_base))
     }
 
-    /// Lets all attempts count again, because their numbers start anew.
+    /// Makes all of a task's attempts count against its failure policy again, because its attempt
+    /// numbers start anew.
     pub(super) fn reset_retry_base(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
         if let Some(log) = self.task_log(task).filter(|log| log.retry_base > 0) {
             self.record_log(task, TaskLog { retry_base: 0, ..log }, out);

@@ -57,7 +57,8 @@ impl DeliveryEngine {
         };
         let reason = truncate_reason(reason.unwrap_or_default(), self.reason_len_max());
         self.fail(now, id, reason, delay_ms, out);
-        // An exact delay can be too long to start again after each restart.
+        // Journal when an exact delay ends, because it can be too long to start over after each
+        // broker restart.
         if matches!(delay, RetryDelay::Exactly(_))
             && self.config.outcome_records != OutcomeRecords::None
             && self.progress.attempts(offset).is_some_and(|attempts| attempts.delay_ms > 0)

@@ -273,7 +273,8 @@ impl DeliveryEngine {
         self.requeue_uncounted(id, out);
     }
 
-    /// Like [`release_delivery`](Self::release_delivery), for a message that no consumer has seen.
+    /// Requeues a message that no consumer has seen, without counting an attempt. Unlike
+    /// [`release_delivery`](Self::release_delivery), it does not record the task as started.
     pub(super) fn requeue_uncounted(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         self.remember_ended_pull(id, false);
         let slot = self.slots.get_mut(id);

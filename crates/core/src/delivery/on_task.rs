@@ -106,7 +106,8 @@ impl DeliveryEngine {
         let parked = ParkState { since: self.clock.wall_at(now), until, reason };
         self.update_saved_state(offset, out, |saved| {
             saved.parked = (!is_over).then_some(parked);
-            // The signal that a holding worker has not seen may be the acceptance of its change.
+            // Do not hold the task if a signal has arrived that its worker has not seen. That
+            // signal may accept the code change for which the worker wants it held.
             if !(is_hold && is_over) {
                 saved.hold = hold;
             }

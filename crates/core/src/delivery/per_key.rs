@@ -8,8 +8,9 @@
 //! Invariant: a key's messages are dispatched in offset order, and those in flight belong to one
 //! delivery. That is one message, or the batch of one [pull](super::PullDemand::batches_keys).
 //!
-//! An SQS FIFO queue differs in two ways. Heads are dispatched in the order in which they became
-//! heads. On request, a failed message is a head while later messages of its batch are in flight.
+//! An SQS FIFO queue differs in two ways. Heads (each key's next message) are dispatched in the
+//! order in which they became heads. On request, a failed message can be redelivered while later
+//! messages of its batch are in flight.
 
 use super::bodies::READ_LEN_MAX;
 use super::dispatcher::{DispatchDecision, FetchDemand, interned_bytes};
@@ -42,14 +43,14 @@ pub(super) struct PerKeyDispatcher {
     owners: Vec<KeyOwner>,
     /// Number of keys whose next message is assigned to a consumer stream.
     owned_len: usize,
-    /// For each consumer stream that can accept a message, the turn of the first message
-    /// assigned to it. The first entry is dispatched next.
+    /// For each consumer stream that can accept a message, the position in the dispatch order of
+    /// the first message assigned to it. The first entry is dispatched next.
     front: BTreeMap<KeyTurn, StreamId>,
     /// Number of consumer streams that have capacity.
     owners_with_capacity: usize,
     /// Number of keys whose next message waits for its evicted body to be read.
     reading_len: u32,
-    /// Set in an SQS FIFO queue.
+    /// The state of the message groups, if the subscription is an SQS FIFO queue.
     fifo_groups: Option<Box<FifoGroups>>,
 }
 
@@ -62,7 +63,8 @@ struct KeyOwner {
 }
 
 impl KeyOwner {
-    /// Returns the turn of the stream's first assigned message, if the stream has capacity.
+    /// Returns the position in the dispatch order of the stream's first assigned message, if the
+    /// stream has capacity.
     fn front(&self) -> Option<KeyTurn> {
         let (turn, _) = self.heads.first_key_value()?;
         self.has_capacity.then_some(*turn)
@@ -352,8 +354,10 @@ impl PerKeyDispatcher {
         queue.sent_end = queue.sent_end.max(slot.offset.next());
     }
 
-    /// Every delivery begins with the key's oldest message, so all messages before `sent_end` were
-    /// part of the latest one. Another message may return only if it is next anyway.
+    /// Returns whether a late lease extension may return a waiting message to its last client
+    /// without breaking its key's order. Every delivery begins with the key's oldest message, so
+    /// all messages before `sent_end` were part of the latest one. Another message may return only
+    /// if it is next anyway.
     pub fn may_revive(&self, slots: &Slots, id: SlotId) -> bool {
         let slot = slots.get(id);
         let queue = &self.queues[slot.key as usize];

@@ -109,11 +109,13 @@ impl DeliveryEngine {
     /// Asks the broker to copy a message to the dead-letter topic. If the message's body was
     /// evicted from memory, reloads it first.
     ///
-    /// A task waits until its spawns are confirmed. Its retry gets the log that the copy names, and
-    /// could not learn the ids of those children any more.
+    /// A task is not dead-lettered until its step log confirms that its spawned children are
+    /// published. A retry gets the log as the dead letter records it, and could not learn the ids
+    /// of those children later.
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         if self.has_unconfirmed_spawns(self.slots.get(id).offset) {
-            // The last confirmation ends the wait. Until then, a new policy may apply.
+            // Dead-lettering continues when the last spawn is confirmed. Until then, a new failure
+            // policy may apply.
             let retry = Some(self.clock.read_at().after_ms(DEAD_LETTER_RETRY_MS_MAX));
             return self.transition(id, SlotState::DeadLettering { retry });
         }

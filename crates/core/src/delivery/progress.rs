@@ -191,7 +191,7 @@ impl Progress {
         self.finished.len()
     }
 
-    /// Like [`finished_above_cursor`](Self::finished_above_cursor), for the ranges that start at
+    /// Returns the finished ranges [above the cursor](Self::finished_above_cursor) that start at
     /// `offset` or later.
     pub(super) fn finished_from(&self, offset: Offset) -> impl Iterator<Item = (Offset, Offset)> {
         self.finished.range(offset..).map(|(first, end)| (*first, *end))

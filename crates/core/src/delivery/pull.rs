@@ -40,7 +40,8 @@ pub struct PullDemand {
     /// Whether an SQS queue from now on redelivers a key's oldest message while later ones are
     /// leased, and lets the receipt of an earlier pull extend the latest lease.
     pub allows_overlap: bool,
-    /// Whether the client runs suspects alone, and gets them on standby.
+    /// Whether the client runs each task that is suspected of crashing workers alone. Until such a
+    /// task starts, losing the client costs it no attempt.
     pub isolates_suspects: bool,
 }
 
@@ -112,7 +113,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Leases a message to the pull of this step, with the rest of its batch.
+    /// Leases a message, and the rest of its batch, to the pull request that is being handled.
     pub(super) fn deliver_pulled(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let batch_len = self.pull.messages;
         self.lease_to_pull(now, id, out);

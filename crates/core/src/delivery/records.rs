@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub(super) const END_REASONS_MAX: usize = 16_384;
 /// The approximate journal size of a record with an offset and one other number.
 pub(super) const SHORT_RECORD_BYTES: usize = 22;
-/// The same for a deduplication key, and for a lease without its texts.
+/// The approximate journal size of a deduplication key, and of a lease without its key and root id.
 const LONG_RECORD_BYTES: usize = 44;
 
 /// A journaled change to the task state of a subscription.
@@ -54,11 +54,11 @@ pub enum TaskStep {
     Duplicated { offset: Offset, original: Offset },
     /// Replaces the subscription's [`OutcomeScope`].
     Scoped(OutcomeScope),
-    /// Replaces the notes of the task at this offset.
+    /// Replaces the notes (who parked, answered or unblocked it) of the task at this offset.
     Noted(Offset, Arc<[TaskNote]>),
     /// The task at this offset has started, so its expiry time no longer applies.
     Started(Offset),
-    /// Replaces the suspicion against the task at this offset.
+    /// Replaces the counts of lost workers, and the isolation state, of the task at this offset.
     Suspected(Offset, Suspicion),
     /// The redelivery delay of the task at this offset ends at this time, also after a restart.
     /// For a task without attempts, it is the delivery time that its message has.
@@ -72,7 +72,8 @@ pub enum TaskStep {
     Cancelling(Offset, Option<CancelledLog>),
     /// Records tasks that are deferred to the end of their parent, or forgets them if `None`.
     Deferring(DeferralId, Option<Box<Deferral>>),
-    /// Records the pending handover of the task at this offset, or forgets it if `None`.
+    /// Records that the successor or the signals of the finished task at this offset are still to
+    /// be dealt with, or forgets that if `None`.
     HandingOver(Offset, Option<Handover>),
     /// Records the log with which the task at this offset is published, or forgets it if `None`.
     Beginning(Offset, Option<Box<FirstLog>>),
@@ -81,23 +82,28 @@ pub enum TaskStep {
 /// How often a task's workers have died, and what a further death would mean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Suspicion {
-    /// The number of attempts that ended without a verdict. Counting stops at two.
+    /// The number of attempts that ended because the worker was lost or the lease expired. Counting
+    /// stops at two.
     pub deaths: u8,
-    /// The number of leases that ended so on standby, and were no attempts.
+    /// The number of leases that expired or lost their worker while on standby, and so did not
+    /// count as attempts.
     pub standby_deaths: u8,
     pub isolation: Isolation,
-    /// Whether the current lease is on standby.
+    /// Whether the current lease is on standby, in which losing the worker costs the task no
+    /// attempt.
     pub is_standby: bool,
 }
 
 impl Suspicion {
-    /// Returns what remains when the current lease ends.
+    /// Returns this state after the current lease has ended. Only the counts of lost workers
+    /// remain.
     pub(super) fn without_lease(self) -> Suspicion {
         Suspicion { isolation: Isolation::None, is_standby: false, ..self }
     }
 }
 
-/// Whether the holder of a task's lease must run it alone. The order gives the stored codes.
+/// Whether the worker that leases a task must run it alone in its process. The order of the
+/// variants defines the stored codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
     #[default]
@@ -149,11 +155,12 @@ pub struct SavedTaskState {
     pub parked: Option<ParkState>,
     /// Whether the task's last park asked a yes-or-no question.
     pub is_yes_or_no: bool,
-    /// Set while the task is held. Its park then has no reason of its own.
+    /// Set while the task is held because its workflow code no longer fits its step log. The reason
+    /// in `parked` is then empty.
     pub hold: Option<Arc<Hold>>,
 }
 
-/// Since when and why a task's replay has left its recorded path.
+/// Since when and why a task is held because its workflow code no longer fits its step log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
     pub since: WallMs,
@@ -266,7 +273,8 @@ pub struct TaskRecords {
     pub notes: TaskNotes,
     /// The unfinished tasks that are recorded as [started](TaskStep::Started).
     pub started: ChunkMap<Offset, ()>,
-    /// The unfinished tasks that have lost a worker, or are on standby.
+    /// The unfinished tasks that have lost a worker, or whose lease is on standby (losing the
+    /// worker would cost no attempt).
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
     /// The ends of the redelivery delays that a restart must not prolong, and the delivery
     /// times of a long delayed backlog.
@@ -328,7 +336,8 @@ impl TaskRecords {
                 self.logs.deferrals.set(id, deferral.map(|deferral| *deferral));
             }
             TaskStep::Ended(offset, reason) => {
-                // The frame of a dead letter ends its task before the engine knows of it.
+                // The journal frame that stores a dead letter ends its task before the engine knows
+                // of it, so that end must be applied to the task's deferred tasks here.
                 if let Some(logs) = self.logs.allocated_mut() {
                     logs.deferrals.end(offset, offset.next(), ParentEnd::Unacked(reason));
                 }

@@ -1,11 +1,12 @@
 //! Keeps a subscription's state small while its namespace exceeds its share of memory.
 //!
 //! Leases, failures and acknowledged ranges arise only for messages that have been read, so the
-//! limit applies to reading. What has been read is delivered and settled as usual, and a message
-//! that already has state is read again in its turn, because finishing it frees that state.
+//! limit applies to reading. What has been read is delivered and settled as usual. A message that
+//! already has state is still read when it is next, because finishing it frees that state.
 //!
-//! Some records outlive their message's turn, so slow reading only slows their growth. Far past the
-//! share, a subscription that has many of them reads no further.
+//! *Lasting records* (deduplication keys, end reasons, deferred messages and finished ranges)
+//! remain after their message has left memory, so slow reading only slows their growth. Far past
+//! the namespace's share, a subscription that has many of them reads no further.
 
 use super::DeliveryEngine;
 use super::on_nack::REASON_LEN_MAX;
@@ -15,7 +16,8 @@ use crate::ids::Offset;
 pub(super) const LIMITED_MESSAGES_MAX: usize = 16;
 /// Maximum length of a failure reason that a limited subscription records, in bytes.
 const LIMITED_REASON_LEN_MAX: usize = 128;
-/// The number of lasting records at which a subscription stops reading under [`StateLimit::Stop`].
+/// The number of deduplication keys, end reasons, deferred messages and finished ranges at which a
+/// subscription stops reading under [`StateLimit::Stop`].
 pub(super) const LASTING_RECORDS_MAX: usize = 256;
 
 /// How a namespace's use of memory restricts its subscriptions.
@@ -24,7 +26,8 @@ pub enum StateLimit {
     None,
     /// The namespace exceeds its share. A subscription reads few messages at a time.
     Slow,
-    /// It exceeds its share by more than a third. Lasting records must not grow either.
+    /// The namespace exceeds its share of memory by more than a third. Long-lived records, such as
+    /// deduplication keys, must not grow either.
     Stop,
 }
 
@@ -55,7 +58,8 @@ impl DeliveryEngine {
         self.config.state_limit == StateLimit::Stop && lasting_records() >= LASTING_RECORDS_MAX
     }
 
-    /// Returns the number of unfinished messages that are in memory, or are being recalled.
+    /// Returns the number of unfinished messages that are in memory, or are being read again after
+    /// a wait.
     pub fn tracked_len(&self) -> usize {
         self.slots.len() + self.deferred.recalled.len()
     }

@@ -1,5 +1,5 @@
-//! What a count of the [depth](super::depth) must know about tasks that only their messages say:
-//! their delivery time, their expiry and their task tree.
+//! The *survey*: a cache of the task attributes that a count of the [depth](super::depth) needs and
+//! that only the messages contain. These are the delivery time, the expiry time and the task tree.
 //!
 //! The engine reads the log only while it has a consumer, and only a part of a long backlog. A
 //! survey is therefore a separate cache, which exists only while a client asks for the depth. Each
@@ -11,7 +11,8 @@ use crate::task::TaskOptions;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of tasks in the survey of one subscription. Later ones count as ready.
+/// Maximum number of tasks whose attributes one subscription caches for counting its depth. Later
+/// tasks count as ready.
 const SURVEYED_MAX: usize = 4_000_000;
 /// The [`SurveyedTask::expires_at`] of a cancelled task.
 const CANCELLED: WallMs = WallMs(0);
@@ -20,11 +21,12 @@ const CANCELLED: WallMs = WallMs(0);
 #[derive(Debug, Clone)]
 pub(super) struct SurveyedTask {
     pub offset: Offset,
-    /// Its delivery time or the time when it was stored, whichever is later.
+    /// The task's delivery time or the time when it was stored, whichever is later.
     pub ready_at: WallMs,
-    /// When it ends unless it has started.
+    /// When the task expires, unless it has started by then.
     pub expires_at: WallMs,
-    /// The hashes of its [lineage](TaskOptions::lineage), which consecutive siblings share.
+    /// The hashes of the task's [root and ancestors](TaskOptions::lineage). Consecutive siblings
+    /// share the allocation.
     lineage: Arc<[u64]>,
 }
 
@@ -37,7 +39,7 @@ impl SurveyedTask {
 /// The delayed, expiring and cancellable tasks in the backlog of one subscription.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
-    /// In offset order. Some may have finished.
+    /// The cached tasks, in offset order. Some may have finished.
     tasks: Vec<SurveyedTask>,
     /// The unfinished messages below this offset have been read.
     end: Offset,
@@ -60,7 +62,8 @@ impl Survey {
         Some(self.end).filter(|next| *next < end)
     }
 
-    /// Returns whether a read from `offset` would leave nothing out. It would after a new start.
+    /// Returns whether the cache covers the backlog below `offset`, so that a read from there
+    /// leaves nothing out. That can become false when the cache starts over after a seek.
     pub fn has_reached(&self, offset: Offset) -> bool {
         offset <= self.end
     }
@@ -150,7 +153,8 @@ impl Survey {
     }
 }
 
-/// Includes the two counters of its [`Arc`].
+/// Returns the memory of a task's root and ancestor hashes, including the two counters of their
+/// [`Arc`].
 fn lineage_bytes(lineage: &[u64]) -> usize {
     size_of_val(lineage) + 2 * size_of::<usize>()
 }

@@ -7,7 +7,8 @@
 //! process. Until it reports the start, the lease is on *standby*, because another task may still
 //! kill that process.
 //!
-//! Invariant: a death on standby is no attempt, up to [`STANDBY_DEATHS_MAX`] times for one task.
+//! Invariant: losing the worker while a lease is on standby costs the task no attempt, up to
+//! [`STANDBY_DEATHS_MAX`] times for one task.
 
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
 use super::on_extend::saturating_ms;
@@ -16,13 +17,16 @@ use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect, OutcomeRecords};
 use crate::ids::{ConsumerId, Offset, Tick};
 
-/// Maximum number of deaths on standby that cost a task no attempt. Without a limit, a task that
-/// kills its workers while it is on standby would never end.
+/// Maximum number of times that a task may lose its worker on standby (leased, but waiting) without
+/// using an attempt. Without a limit, a task that kills its workers while it is on standby would
+/// never end.
 pub const STANDBY_DEATHS_MAX: u8 = 20;
-/// The number of deaths after which a task is a suspect, however many attempts it has left.
+/// The number of lost workers or expired leases after which a task must run alone, however many
+/// attempts it has left.
 const SUSPECT_DEATHS: u8 = 2;
-/// How long after a death every last retry runs alone, in milliseconds. If that always applied,
-/// each task that merely fails would idle a process.
+/// How long after a lost worker or an expired lease every task on its last retry runs alone in its
+/// process, in milliseconds. If that always applied, each task that merely fails would idle a
+/// process.
 pub const RECENT_DEATH_MS: u64 = 300_000;
 
 /// What a worker must know about a delivery, besides its attempt number.
@@ -30,11 +34,12 @@ pub const RECENT_DEATH_MS: u64 = 300_000;
 pub struct AttemptTerms {
     /// Whether the poison policy applies if this attempt fails.
     pub is_last_attempt: bool,
-    /// Whether the task is a suspect, and its lease begins on standby.
+    /// Whether the task is suspected of crashing workers, and must run alone. Until the worker
+    /// reports its start, losing the worker costs no attempt.
     pub runs_alone: bool,
 }
 
-/// How an attempt ended without a verdict from its consumer.
+/// How an attempt ended that its consumer never settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Death {
     ConsumerGone,
@@ -57,7 +62,8 @@ impl Death {
 }
 
 impl DeliveryEngine {
-    /// Returns the terms of the delivery that a `Deliver` effect of the last step has made.
+    /// Returns whether a delivery is the task's last attempt, and whether it must run alone. The
+    /// delivery must be a `Deliver` effect of the last engine step.
     #[inline]
     pub fn attempt_terms(&self, offset: Offset, attempt: u32) -> AttemptTerms {
         AttemptTerms {
@@ -75,8 +81,8 @@ impl DeliveryEngine {
         self.progress.tasks().suspicions.get(&offset).copied().unwrap_or_default()
     }
 
-    /// Journals a task's suspicion if it has changed, unless a broker of an earlier release may
-    /// have to read the journal.
+    /// Journals a task's counts of lost workers and its isolation state if they have changed,
+    /// unless a broker of an earlier release may have to read the journal.
     pub(super) fn set_suspicion(
         &mut self,
         offset: Offset,
@@ -96,7 +102,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Puts a lease that was just granted on standby, if its task is a suspect.
+    /// If a newly leased task is suspected of crashing workers, puts its lease on standby, so that
+    /// a crash before its start costs it no attempt.
     pub(super) fn isolate_if_suspect(
         &mut self,
         now: Tick,
@@ -137,8 +144,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns whether a task is on standby because no credit has come for its lease. No worker has
-    /// it, so it is reported as ready.
+    /// Returns whether a task is leased but unsent, and on standby, because its worker has granted
+    /// no credit for it. No worker has the task, so it is reported as ready.
     pub(super) fn awaits_credit(&self, offset: Offset) -> bool {
         let suspicion = self.suspicion(offset);
         let is_unsent = |id| matches!(self.slots.get(id).state(), SlotState::Queued { .. });
@@ -147,7 +154,8 @@ impl DeliveryEngine {
             && self.slots.find(offset).is_some_and(is_unsent)
     }
 
-    /// Ends the standby of a task that has waited for credit, unless it is a suspect.
+    /// Ends the standby of a task that was sent after waiting for credit, so that losing its worker
+    /// now costs an attempt. A task that must run alone stays on standby.
     pub(super) fn end_standby_of_sent(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let offset = self.slots.get(id).offset;
         let before = self.suspicion(offset);
@@ -156,7 +164,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Puts a lease on standby or starts it, and renews it like a heartbeat.
+    /// Puts a lease on standby, in which losing the worker costs no attempt, or ends the standby.
+    /// Also renews the lease like a heartbeat.
     pub(super) fn on_standby_changed(
         &mut self,
         now: Tick,
@@ -170,7 +179,8 @@ impl DeliveryEngine {
         let mut suspicion = Suspicion { is_standby, ..self.suspicion(offset) };
         if !is_standby && suspicion.isolation == Isolation::Unstarted {
             suspicion.isolation = Isolation::Started;
-            // The wait for an empty process is neither run time nor part of the total lease time.
+            // The time that the task has waited to be alone in its worker process counts neither as
+            // run time nor towards the total lease time.
             let slot = self.slots.get_mut(id);
             if let Some(until) = slot.state().timer().filter(|until| now < *until) {
                 slot.held_ms = saturating_ms(until.0 - now.0);
@@ -188,7 +198,8 @@ impl DeliveryEngine {
         outcome
     }
 
-    /// Ends an attempt that its consumer has not settled. It fails, unless it was on standby.
+    /// Ends an attempt whose consumer was lost or timed out. It counts as a failure, unless the
+    /// lease was on standby (leased, but waiting).
     pub(super) fn end_by_death(
         &mut self,
         now: Tick,

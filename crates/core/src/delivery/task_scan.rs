@@ -41,7 +41,8 @@ pub struct TaskScan {
     pub offsets: Range<Offset>,
     /// The offsets that may have a message or a history, as ascending and disjoint ranges.
     pub recorded: Arc<[Range<Offset>]>,
-    /// Whether an unread task may be in the requested state by a tombstone or its expiry time.
+    /// Whether a task that the engine has not read may be in the requested state, because its tree
+    /// was cancelled or its expiry time has passed.
     pub includes_unread: bool,
     pub len_max: usize,
 }
@@ -100,7 +101,7 @@ impl TaskScan {
                 wanted.selects(reason.state()) && is_listed(reason, reason.state())
             }
             _ if self.includes_unread => true,
-            // A held task shows as parked during its rechecks.
+            // A held task is listed as parked even while it is delivered to recheck its code.
             _ if is_held && wanted.selects(TaskState::Parked) => true,
             TaskPhase::Parked(_) => wanted.selects(TaskState::Parked),
             TaskPhase::Running { lease: Some(_), .. } => wanted.selects(TaskState::Running),
@@ -138,12 +139,14 @@ impl TaskScan {
         scanned
     }
 
-    /// The candidates of a backward scan are collected first, and most of them match.
+    /// Returns how many tasks one scan may examine. A backward scan's limit follows the page size,
+    /// because its candidates are collected in advance and most of them match.
     fn examined_max(&self) -> usize {
         if self.filter.includes_finished { 2 * self.len_max } else { EXAMINED_PER_SCAN }
     }
 
-    /// Returns the recorded offsets in `range` that are still to be scanned.
+    /// Returns the offsets in `range` that may have a message or a history, and are still to be
+    /// scanned.
     fn recorded_in(&self, range: Range<Offset>) -> impl DoubleEndedIterator<Item = Offset> {
         let range = overlap(&range, &self.offsets);
         let later = &self.recorded[self.recorded.partition_point(|run| run.end <= range.start)..];
@@ -208,7 +211,8 @@ impl DeliveryEngine {
         in_memory.into_iter().chain(in_log)
     }
 
-    /// Returns, from each place that knows of such tasks, one more than the scan can examine.
+    /// Returns the latest tasks that may match, for a backward scan. Each source of candidates
+    /// contributes up to one more than the scan can examine.
     fn latest_candidates(&self, start: Offset, scan: &TaskScan) -> BTreeSet<Offset> {
         let len = scan.examined_max() + 1;
         let latest = |range| scan.recorded_in(range).rev().take(len);
@@ -223,7 +227,8 @@ impl DeliveryEngine {
             return ranges.flat_map(|(first, end)| latest(first..end)).take(len).collect();
         }
         let tasks = progress.tasks();
-        // Only the history knows how these have ended.
+        // Below `known_from`, the subscription has forgotten how tasks ended, and only the history
+        // topic knows.
         let mut found = BTreeSet::from_iter(latest(start..tasks.outcome_scope().known_from));
         if scan.includes_unread {
             found.extend(latest(progress.cursor()..scan.offsets.end));

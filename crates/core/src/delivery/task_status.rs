@@ -24,7 +24,8 @@ pub struct TaskDeliveryStatus {
     pub failure: Option<String>,
     /// The task's checkpoint, status text and park state.
     pub saved: SavedTaskState,
-    /// The notes of an unfinished task. The last may be a timeout that is still to come.
+    /// Who has parked, answered or unblocked an unfinished task. The last entry may be a park's
+    /// timeout that is still to come.
     pub notes: Vec<TaskNote>,
     /// The state of an unfinished task's step log and output.
     pub log: Option<Box<TaskLog>>,
@@ -32,7 +33,8 @@ pub struct TaskDeliveryStatus {
     pub is_acked: bool,
     /// The task that runs instead of this duplicate.
     pub duplicate_of: Option<Offset>,
-    /// Set only by [`DeliveryEngine::true_status`].
+    /// How likely this subscription is to be the one that runs the task. Set only by
+    /// [`DeliveryEngine::true_status`].
     pub rank: RunnerRank,
     /// The time of this status, if the task has neither started nor been read from the log by then.
     /// If its expiry time is not later, it will be discarded when it is read.
@@ -62,8 +64,8 @@ pub enum TaskPhase {
     Parked(ParkState),
     /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
-    /// The task has exhausted its redeliveries, and a restart or a move came before its poison
-    /// policy. That is applied once the task is read again.
+    /// The task has exhausted its redeliveries, but the broker restarted or the topic moved before
+    /// the poison policy was applied. The policy is applied once the task is read again.
     Exhausted,
     /// The task has ended, for the given reason. `None` means that it was acknowledged, or that the
     /// reason is no longer on record.

@@ -38,7 +38,8 @@ impl MissingOffsets {
         self.gaps.iter().any(|gap| gap.contains(&offset))
     }
 
-    /// Returns why not even the next subscription would get the message at `offset`.
+    /// Returns why the message at `offset` is unavailable even to a subscription that is created
+    /// next, if it is.
     fn reason(&self, offset: Offset) -> Option<DiscardReason> {
         if offset < self.unsubscribed_from {
             Some(DiscardReason::NotSubscribed)
@@ -88,18 +89,21 @@ impl DeliveryEngine {
                 return unreceived(reason.unwrap_or(DiscardReason::NotSubscribed));
             }
             TaskPhase::Finished(None) => {
-                // An earlier release recorded neither purges nor losses.
+                // Earlier releases journaled neither purges nor losses, so a finished task in such
+                // a range may not have been acknowledged.
                 let may_be_purged = (scope.purged_to..missing.purged_to).contains(&offset);
                 let may_be_lost =
                     missing.is_in_gap(offset) && !self.knows_losses_at(offset, missing);
                 status.is_acked &= !may_be_purged && !may_be_lost;
             }
             TaskPhase::Finished(Some(_)) => {}
-            // The log skips these offsets only with its next message.
+            // The offset is in a gap at the end of the log. The log skips the gap only when its
+            // next message is stored.
             _ if self.tail <= offset && missing.is_in_gap(offset) => {
                 status.phase = TaskPhase::Finished(Some(DiscardReason::Lost.into()));
             }
-            // The engine finds out only when a consumer makes it read the log.
+            // Retention has deleted the message. The engine notices that only when a consumer makes
+            // it read the log.
             _ if offset < missing.log_start && self.slots.find(offset).is_none() => {
                 status.phase = TaskPhase::Finished(Some(DiscardReason::Deleted.into()));
             }
@@ -119,8 +123,8 @@ impl DeliveryEngine {
         status
     }
 
-    /// Returns whether the gap around `offset` has been divided into lost offsets and the finished
-    /// messages that a move has left behind.
+    /// Returns whether the subscription has recorded which offsets of the log gap around `offset`
+    /// were lost. The others are finished messages that a topic move did not copy.
     fn knows_losses_at(&self, offset: Offset, missing: &MissingOffsets) -> bool {
         let gap = missing.gaps.iter().find(|gap| gap.contains(&offset));
         gap.is_some_and(|gap| {

@@ -11,7 +11,8 @@ use crate::task::TaskOptions;
 
 /// The number of tracked messages at which a subscription without consumers stops reading.
 const UNATTENDED_MESSAGES_MAX: usize = 4_096;
-/// The bytes after which it stops, counted from when it last had a consumer.
+/// The number of bytes after which a subscription without consumers stops reading, counted from
+/// when it last had a consumer.
 const UNATTENDED_BYTES_MAX: u32 = 16 << 20;
 
 /// How much a subscription may still read while it has no consumer.
@@ -38,7 +39,8 @@ impl UnattendedReads {
 }
 
 impl DeliveryEngine {
-    /// Takes effect with the next step.
+    /// Allows the subscription to read the log while it has no consumer, from the next engine step
+    /// on.
     pub fn allow_unattended_reads(&mut self) {
         self.unattended.is_allowed = true;
     }

@@ -66,10 +66,10 @@ pub enum WaitReason {
         /// The offset of one of the parked tasks.
         offset: Offset,
     },
-    /// Like `Parked`, for a task that waits for a time, a signal or its children.
+    /// The task is parked until a time, a signal or the outcomes of its children.
     WaitingInStep {
         offset: Offset,
-        /// What its worker has said that it waits for.
+        /// The worker's description of what the task waits for.
         reason: Arc<str>,
     },
     /// A poison message blocks its key in a `KeyShared` subscription.

@@ -1,4 +1,5 @@
-//! Decides what a request does with a name, and when a name is free again.
+//! Decides whether a request for a task name starts a new task or gets the existing one, and when a
+//! name is free again.
 //!
 //! Invariant: a name passes to a new task only from one that has finished.
 
@@ -7,16 +8,17 @@ use crate::delivery::records::{DedupEntry, TaskStep};
 use crate::ids::{Offset, SubscriptionId, WallMs};
 use crate::task::KeyHash;
 
-/// Maximum number of names and chains of one partition.
+/// Maximum number of task names and chains of successor tasks that one partition tracks.
 pub const NAMES_MAX: usize = 2_000_000;
 
-/// An entry of a partition's name table: the latest task of a name, or the last one of a chain.
+/// An entry of a partition's table of task names: the latest task with a name, or the last task of
+/// a chain of successors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameEntry {
     pub task: Offset,
     /// A hash of the id of the request that has started the task or its chain.
     pub request: Option<u64>,
-    /// When a sweep first found the task finished.
+    /// When the periodic clean-up of names first found the task finished.
     pub ended_at: Option<WallMs>,
 }
 
@@ -48,16 +50,18 @@ impl NameEntry {
     }
 }
 
-/// The task that has a name. If it is finished, its handover is over too.
+/// The task that currently has a name. It counts as finished only once its successor and unconsumed
+/// signals have been dealt with too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NameHolder {
     pub task: Offset,
     pub is_finished: bool,
-    /// As in [`NameEntry`].
+    /// A hash of the id of the request that started the task or its chain of successors, as in
+    /// [`NameEntry`].
     pub request: Option<u64>,
 }
 
-/// What a request wants of a name.
+/// The kind of request that wants to start a task under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
     Submit { restart: bool },
@@ -65,7 +69,7 @@ pub enum Ask {
     Retry { failed: Offset },
 }
 
-/// What a request gets.
+/// The result of a request to start a task under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// A new task takes the name.
@@ -77,7 +81,8 @@ pub enum Decision {
 }
 
 impl Ask {
-    /// Decides a request, whose id has the hash `request`.
+    /// Decides whether a request starts a new task under a name. `request` is the hash of its id,
+    /// and `holder` the task that has the name now.
     pub fn decide(self, request: Option<u64>, holder: Option<NameHolder>) -> Decision {
         let Some(holder) = holder else { return Decision::Start };
         let may_replace = match self {

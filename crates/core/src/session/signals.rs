@@ -1,11 +1,14 @@
-//! Finds the signals that a finished task has not taken, and decides where they go.
+//! Finds the signals that a finished task has not *taken* (consumed by one of its waits), and
+//! decides where they go.
 //!
-//! Invariant: each signal is taken, passed on or reported, unless it repeats an earlier one.
+//! Invariant: each signal is consumed by its task, passed on to the next task or reported as
+//! untaken, unless it repeats an earlier signal.
 
 use crate::delivery::task_log::HandoverKind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of taken signals whose ids a task passes on to the next.
+/// Maximum number of consumed signals whose ids a task passes on to the session's next task, for
+/// deduplication.
 pub const RECENT_SIGNALS_MAX: usize = 1_000;
 
 /// A signal in a step log.
@@ -13,16 +16,18 @@ pub const RECENT_SIGNALS_MAX: usize = 1_000;
 pub struct SentSignal {
     pub position: u32,
     pub name: String,
-    /// A hash of its name and its id, if it has an id.
+    /// A hash of the signal's name and id, if it has an id.
     pub id: Option<u64>,
-    /// Whether it came with the message of a task, and has not started one yet.
+    /// Whether the signal came with a message from which to start a new task (signal with start),
+    /// and has not started one yet.
     pub can_start: bool,
 }
 
 /// Where the signals go that a finished task has not taken. Both lists are in the order of the log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SignalFates<'a> {
-    /// Those for the next task. After a success, the first of them starts it.
+    /// The signals for the session's next task. If the finished task has succeeded, the first of
+    /// them starts that next task.
     pub passed_on: Vec<&'a SentSignal>,
     pub untaken: Vec<&'a SentSignal>,
 }
@@ -31,7 +36,7 @@ pub struct SignalFates<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct SignalLedger {
     signals: Vec<SentSignal>,
-    /// The indexes in `signals` of those with each name.
+    /// For each signal name, the indexes in `signals` of the signals with that name.
     by_name: BTreeMap<String, Vec<usize>>,
     ids: BTreeSet<u64>,
     /// The index of the signal that each wait has taken, in the order of the log.
@@ -45,7 +50,8 @@ impl SignalLedger {
         self.inherited_ids = ids;
     }
 
-    /// Adds the log's next signal. One that repeats an id gets no number.
+    /// Adds the step log's next signal. A signal that repeats an earlier id is ignored, and does
+    /// not count among those of its name.
     pub fn add(&mut self, signal: SentSignal) {
         if signal.id.is_none_or(|id| self.ids.insert(id)) {
             self.by_name.entry(signal.name.clone()).or_default().push(self.signals.len());
@@ -59,7 +65,8 @@ impl SignalLedger {
         self.waits.extend(found.map(|index| (wait.to_owned(), *index)));
     }
 
-    /// Notes that the signal of `wait` has not reached its handler.
+    /// Marks the signal that `wait` has consumed as unconsumed again, because it has not reached
+    /// the task's handler.
     pub fn give_back(&mut self, wait: &str) {
         self.waits.retain(|(name, _)| name != wait);
     }

@@ -186,7 +186,8 @@ pub struct TaskOptions {
     /// Whether the window alone decides if the message is a duplicate, whatever has become of the
     /// first one. It overrides `keep`. Amazon SQS deduplicates in this way.
     pub dedups_by_time: bool,
-    /// Whether the message is the retry of a failed task, whose publish time it has.
+    /// Whether the message is the retry of a failed task. A retry carries the publish time of that
+    /// task.
     pub is_retry: bool,
     /// Whether the message has a scheduling attribute, which may cause it to be delivered out of
     /// log order.

@@ -14,7 +14,8 @@ pub const TASK_NAME_LEN_MAX: usize = 256;
 pub struct TaskName(String);
 
 impl TaskName {
-    /// What precedes a name where it stands in the place of an offset.
+    /// The prefix that marks a task name in place of an offset, as in
+    /// `/default/orders@name:order-42`.
     pub const PREFIX: &str = "name:";
 
     /// # Errors
@@ -66,7 +67,8 @@ pub enum TaskRef {
 }
 
 impl TaskRef {
-    /// Returns the partition of an id, or the queue of a name.
+    /// Returns the task's partition if it is addressed by id, or its queue if it is addressed by
+    /// name.
     pub fn topic(&self) -> &TopicName {
         match self {
             TaskRef::Id(id) => &id.topic,

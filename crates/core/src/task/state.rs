@@ -6,8 +6,8 @@ use std::fmt;
 /// The state of a task as users see it. States sort in display order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskState {
-    /// A name that this release does not know, as from a later broker. It counts as unfinished.
-    /// Code that passes a task on keeps the name that it has received.
+    /// A state that this release does not know, for example from a newer broker. It counts as
+    /// unfinished. Code that forwards a task keeps the state's name as it was received.
     Unrecognized,
     Running,
     Parked,

@@ -9,9 +9,9 @@ use crate::ids::{Offset, WallMs};
 #[derive(Default)]
 pub(super) struct WaitingTasks {
     pub depth: Depth,
-    /// The tasks in `depth`, in order.
+    /// The sorted offsets of the waiting tasks that `depth` counts.
     pub counted: Vec<Offset>,
-    /// The other tasks with saved state.
+    /// The tasks with saved state that `depth` does not count.
     pub uncounted: Vec<Offset>,
 }
 

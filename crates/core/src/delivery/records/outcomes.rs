@@ -21,7 +21,8 @@ pub struct EndedRange {
     pub reason: EndReason,
 }
 
-/// The facts that decide what the absence of an end reason means.
+/// The facts that decide whether a finished message without a recorded end reason was acknowledged,
+/// or has an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutcomeScope {
     /// Below this offset, end reasons have been forgotten.
@@ -36,7 +37,8 @@ pub struct OutcomeScope {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outcomes {
-    /// `None` until it is first needed, and in the progress of an earlier release.
+    /// The journaled `OutcomeScope`. `None` until it is first needed, and in the progress of an
+    /// earlier release.
     pub scope: Option<OutcomeScope>,
     /// Disjoint ranges by their first offset. Adjacent ones have different reasons.
     ranges: BTreeMap<Offset, EndedRange>,
@@ -114,7 +116,7 @@ impl TaskRecords {
         self.end_reasons.get(&offset).copied().or_else(in_range)
     }
 
-    /// Returns the journaled scope, or else the one that the end reasons imply.
+    /// Returns the journaled `OutcomeScope`, or derives one from the recorded end reasons.
     pub fn outcome_scope(&self) -> OutcomeScope {
         self.outcomes.scope.unwrap_or_else(|| {
             let is_full = self.end_reasons.len() >= END_REASONS_MAX;
@@ -130,7 +132,8 @@ impl TaskRecords {
 
     pub(super) fn add_end_reason(&mut self, offset: Offset, reason: EndReason) {
         self.end_reasons.insert(offset, reason);
-        // Without a scope, a broker that cannot read ranges may get this progress.
+        // Keep an evicted reason as a range only if an `OutcomeScope` is journaled. Otherwise a
+        // broker of an earlier release, which cannot read ranges, may get this progress.
         if self.end_reasons.len() > END_REASONS_MAX
             && let Some((first, reason)) = self.end_reasons.pop_first()
             && self.outcomes.scope.is_some()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Entry {
-    /// All other fields have their defaults.
+    /// The compact form of a `SavedTaskState` in which all fields but `parked` have their defaults.
     OnlyPark(Option<ParkState>),
     Full(Arc<SavedTaskState>),
 }
@@ -47,7 +47,8 @@ impl Entry {
 
     fn step_wait(&self) -> Option<&ParkState> {
         match self {
-            // Every other park stores a default answer.
+            // A park that waits for an answer always stores a default answer, which distinguishes
+            // it from a wait for the step log.
             Entry::Full(state) if state.answer.is_some() || state.hold.is_some() => None,
             _ => self.parked(),
         }
@@ -114,12 +115,13 @@ impl SavedTasks {
         self.entries.is_empty()
     }
 
-    /// Returns their approximate size in the journal.
+    /// Returns the approximate journal size of all tasks' saved state, in bytes.
     pub fn bytes(&self) -> usize {
         self.sizes.all
     }
 
-    /// Like [`bytes`](Self::bytes), for the tasks that have a checkpoint or an answer.
+    /// Returns the approximate journal size of the saved state of the tasks that have a checkpoint
+    /// or an answer.
     pub fn value_bytes(&self) -> usize {
         self.sizes.with_values
     }

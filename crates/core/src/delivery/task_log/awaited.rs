@@ -3,8 +3,8 @@
 use super::{LogWait, TaskLog};
 use crate::delivery::records::ParkState;
 
-/// How the worker libraries begin the reason of a wait for signals. Their names follow as JSON
-/// strings, separated by ` or `.
+/// The prefix that the worker libraries give the park reason of a task that waits for signals. The
+/// signals' names follow as JSON strings, separated by ` or `.
 pub const SIGNAL_REASON: &str = "waiting for signal ";
 
 /// What is expected to end a wait.
@@ -13,7 +13,7 @@ pub enum Awaited {
     Signal,
     Children,
     Time,
-    /// The task is held, and waits for code that follows its recorded path.
+    /// The task is held, and waits for workflow code that fits its step log.
     Code,
 }
 
@@ -42,7 +42,8 @@ impl TaskLog {
 
 impl LogWait {
     pub(in crate::delivery) fn awaited(self, park: &ParkState) -> Awaited {
-        // Any signal ends any wait, so only the reason tells a sleep from a wait with a timeout.
+        // Any signal wakes any waiting task, so only the park's reason text distinguishes a sleep
+        // from a wait for a signal with a timeout.
         if park.reason.starts_with(SIGNAL_REASON) {
             Awaited::Signal
         } else if self.outcomes > 0 {

@@ -11,7 +11,8 @@ use std::str::FromStr;
 /// Every record whose number is a multiple of one of these is the target of skip links.
 const SKIP_INTERVALS: [u32; 2] = [64, 4_096];
 
-/// All that a reader needs to read a log.
+/// The *head* of a task's log: its newest record and its length, from which a reader can find every
+/// entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogHead {
     /// The offset of the newest record.
@@ -37,25 +38,25 @@ impl FromStr for LogHead {
     }
 }
 
-/// The place of a record in its topic and in its log.
+/// A pointer to a record of a task's log: its offset in the topic, and its position in that log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     pub record: Offset,
-    /// The position of its first entry, from 1.
+    /// The position of the record's first entry in the task's log, counted from 1.
     pub first: u32,
     /// The size of all earlier entries.
     pub bytes_before: u32,
 }
 
-/// What a record says about its place in its log.
+/// A record's position in its task's log, and its links to earlier records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordLinks {
-    /// The position of its first entry, from 1.
+    /// The position of this record's first entry in the task's log, counted from 1.
     pub first: u32,
     /// The size of all earlier entries.
     pub bytes_before: u32,
     pub previous: Option<Link>,
-    /// The nearer one comes first.
+    /// The skip links to the last earlier 64th and 4,096th record, in that order.
     pub skips: [Option<Link>; 2],
 }
 
@@ -75,8 +76,9 @@ impl RecordLinks {
         Link { record, first: self.first, bytes_before: self.bytes_before }
     }
 
-    /// Returns the record to read next in a search for the last one that is not late. `is_late`
-    /// must hold from some record on. Records below `floor` have expired.
+    /// Returns the record to read next in a backward search for the last record for which `is_late`
+    /// is false. `is_late` must be true for all records from some point on. Records below `floor`
+    /// have expired.
     pub fn toward(&self, floor: Offset, is_late: impl Fn(&Link) -> bool) -> Option<Link> {
         let is_kept = |link: &Link| floor <= link.record;
         let skip =

@@ -1,10 +1,11 @@
 //! The tasks that a parent has deferred to its end. See `docs/design/steps.md`.
 //!
-//! A deferral is *armed* while its parent is unfinished, and *due* from the parent's end until it
-//! becomes a [`PendingSpawn`].
+//! A *deferral* is a step log entry that defers tasks. It is *armed* while its parent is
+//! unfinished, and *due* from the parent's end until it becomes a [`PendingSpawn`]. It is
+//! *detached* once it is no longer part of its parent's log.
 //!
-//! Invariant: a finished task has no armed deferral, and one is dropped only by an end that it does
-//! not name, or in favour of its equal.
+//! Invariant: no deferral still waits for a parent that has finished. A deferral is dropped only if
+//! its parent ends in a way that does not trigger it, or if an identical one replaces it.
 
 use super::{PendingSpawn, SpawnId};
 use crate::chunk_map::ChunkMap;
@@ -35,7 +36,7 @@ impl ParentEnd {
     }
 }
 
-/// The ends at which a deferred task is published, with the bits that the journal stores.
+/// The outcomes of a parent that trigger a deferred task, as the bit set that the journal stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EndSet(pub u8);
 
@@ -47,7 +48,8 @@ const PURGED: u8 = 16;
 const SUSPENDED: u8 = 32;
 
 impl EndSet {
-    /// Parses the `on` of a deferred task.
+    /// Parses a deferred task's option `on`, which lists the outcomes of the parent that trigger
+    /// it.
     ///
     /// # Errors
     /// `Invalid` for an unknown name.
@@ -71,7 +73,8 @@ impl EndSet {
         Ok(EndSet(bits))
     }
 
-    /// Returns whether the set contains no end until its task is delivered.
+    /// Returns whether the deferred task is suspended: no outcome triggers it until its parent, a
+    /// retry, has been delivered.
     pub(in crate::delivery) fn is_suspended(self) -> bool {
         self.0 & SUSPENDED != 0
     }
@@ -80,7 +83,8 @@ impl EndSet {
         self.0 = if is_suspended { self.0 | SUSPENDED } else { self.0 & !SUSPENDED };
     }
 
-    /// Every end is exactly one of `done`, `failed` and `cancelled`.
+    /// Returns whether the parent's outcome `end` triggers the deferred task. Every outcome counts
+    /// as exactly one of `done`, `failed` and `cancelled`.
     pub fn contains(self, end: ParentEnd) -> bool {
         if self.is_suspended() {
             return false;
@@ -105,16 +109,17 @@ impl EndSet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeferralId {
     pub task: Offset,
-    /// Identifies the entry in all copies of its log. Nothing is published under it.
+    /// Identifies the deferring entry in all copies of its step log. The deferred tasks are not
+    /// published under this id.
     pub entry: SpawnId,
 }
 
-/// What an entry defers.
+/// Describes the tasks that one step log entry defers: their trigger, number and content hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeferralTerms {
     pub on: EndSet,
     pub count: u32,
-    /// A hash of its name, its topic and its payloads.
+    /// A hash of the deferring entry's name, topic and payloads.
     pub digest: KeyHash,
 }
 
@@ -122,7 +127,8 @@ pub struct DeferralTerms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deferral {
     pub terms: DeferralTerms,
-    /// What it will become. It has a `parent_end` once it is due.
+    /// The spawn that will publish the deferred tasks. Its `parent_end` is set once the parent has
+    /// ended.
     pub spawn: PendingSpawn,
 }
 
@@ -131,13 +137,14 @@ impl Deferral {
         self.spawn.parent_end.is_none()
     }
 
-    /// Returns the deferral once its entry has left its parent's log.
+    /// Returns this deferral, marked as no longer part of its parent's step log.
     pub(in crate::delivery) fn detached(mut self) -> Deferral {
         self.spawn.is_detached = true;
         self
     }
 
-    /// Returns what remains of an armed deferral when its parent ends.
+    /// Returns the deferral as due for publishing if the parent's outcome `end` triggers it, and
+    /// otherwise `None`.
     pub(in crate::delivery) fn after(mut self, end: ParentEnd) -> Option<Deferral> {
         self.spawn.parent_end = Some(end);
         self.terms.on.contains(end).then_some(self.detached())
@@ -171,7 +178,7 @@ impl Deferrals {
         self.due.iter().filter_map(|id| Some((*id, self.get(*id)?)))
     }
 
-    /// Returns the armed deferrals of the tasks in `first..end`.
+    /// Returns the deferrals that still wait for the end of a parent in `first..end`.
     pub fn armed_in(
         &self,
         first: Offset,
@@ -185,7 +192,8 @@ impl Deferrals {
             .map(|(id, deferral)| (*id, *deferral))
     }
 
-    /// Returns the number of tasks that this end of `task` would publish.
+    /// Returns the number of deferred tasks that would be published if `task` ended with the
+    /// outcome `end`.
     pub fn count_at(&self, task: Offset, end: ParentEnd) -> u32 {
         let terms = self.armed_in(task, task.next()).map(|(_, deferral)| deferral.terms);
         terms.filter(|terms| terms.on.contains(end)).map(|terms| terms.count).sum()
@@ -207,7 +215,8 @@ impl Deferrals {
         };
     }
 
-    /// Applies the end of the tasks in `first..end`, where the engine has not journaled its effect.
+    /// Triggers or drops the deferred tasks of the parents in `first..end`. This is for endings
+    /// whose effect the engine has not journaled.
     pub(in crate::delivery) fn end(&mut self, first: Offset, end: Offset, how: ParentEnd) {
         for (id, deferral) in Vec::from_iter(self.armed_in(first, end)) {
             self.set(id, deferral.after(how));

@@ -1,7 +1,8 @@
 //! Decides which entries a task's logs accept, before their records have offsets.
 //!
-//! A draft adds at most one record to each log. The broker writes those records, tells the draft
-//! their offsets, and commits it. A draft that is never committed changes nothing.
+//! A *draft* is an uncommitted append, which adds at most one record each to a task's step log and
+//! output. The broker writes those records, gives the draft their offsets, and commits it. A draft
+//! that is never committed changes nothing.
 
 use super::deferral::{DEFERRAL_BYTES, Deferral, DeferralId, DeferralTerms};
 use super::{
@@ -28,7 +29,7 @@ pub enum RefusalKind {
 }
 
 impl RefusalKind {
-    /// Returns the type that clients see.
+    /// Returns the error type that clients see.
     pub fn as_str(self) -> &'static str {
         match self {
             RefusalKind::StepTooLarge => "StepTooLarge",
@@ -78,9 +79,9 @@ pub struct LogDraft {
     author: Option<AttemptId>,
     base: Option<TaskLog>,
     counts: StepCounts,
-    /// The number of records that the author has emitted.
+    /// The number of output records that the appending delivery has emitted.
     emitted: u32,
-    /// By [`LogKind`].
+    /// The new record of the step log and of the output, indexed by [`LogKind`].
     added: [Addition; 2],
     spawns: Vec<NewSpawn>,
     deferrals: Vec<(NewSpawn, DeferralTerms)>,
@@ -89,13 +90,15 @@ pub struct LogDraft {
     keeps_output: bool,
     tracks_signals: bool,
     has_successor: bool,
-    /// Who has sent the signal, and which, for the task's events.
+    /// The sender of an appended signal, and in `detail` its description. Both are shown in the
+    /// task's events.
     pub(in crate::delivery) principal: Arc<str>,
     pub(in crate::delivery) detail: Arc<str>,
 }
 
 impl LogDraft {
-    /// Begins a draft on the task's current state. It does not check `author`.
+    /// Begins an append to a task's logs, whose current state is `base`. It does not check that
+    /// `author` holds the lease.
     pub fn new(task: Offset, base: Option<&TaskLog>, author: Option<AttemptId>) -> LogDraft {
         let log = base.copied().unwrap_or_default();
         let is_same_delivery = author.is_some_and(|author| {
@@ -151,7 +154,8 @@ impl LogDraft {
         self.counts.signals > self.base.map_or(0, |log| log.counts.signals)
     }
 
-    /// Returns whether the draft has an entry from a worker, or accepts a change.
+    /// Returns whether this append releases a held task: it has an entry from a worker, or accepts
+    /// the change of the workflow's code.
     pub(in crate::delivery) fn ends_hold(&self) -> bool {
         self.is_acceptance || self.counts.recorded > self.base.map_or(0, |log| log.counts.recorded)
     }
@@ -229,7 +233,7 @@ impl LogDraft {
             return Ok(false);
         }
         if let EntryRole::Spawn { id, children } = role {
-            // The spawn, its `spawned` and the outcomes.
+            // Reserve entries for the spawn, its `spawned` confirmation and each child's outcome.
             self.check_step_room(children.saturating_add(2), bytes)?;
             self.spawns.push(NewSpawn { id, index, position: self.len(LogKind::Steps) + 1 });
         } else {
@@ -265,7 +269,7 @@ impl LogDraft {
         Ok(true)
     }
 
-    /// Makes the output last while the task is unfinished, from this draft's record on.
+    /// Keeps the task's output from expiring while the task is unfinished, from this append on.
     pub fn keep_output(&mut self) {
         self.keeps_output = true;
     }
@@ -274,13 +278,14 @@ impl LogDraft {
         self.keeps_output
     }
 
-    /// Makes the task's end begin a handover. Brokers before level 21 cannot read one.
+    /// Makes the task's end begin a handover, which passes on or reports its unconsumed signals.
+    /// Brokers before format level 21 cannot read a handover.
     pub fn track_signals(&mut self) {
         self.tracks_signals = true;
     }
 
-    /// Adds the worker's entry that names the task's successor. A full log takes it too, since that
-    /// is the way out.
+    /// Adds the worker's entry that names the task's successor. Even a full step log accepts it,
+    /// because continuing in a successor is how a task gets an empty log.
     ///
     /// # Errors
     /// `IndexGap`, also for an index that another entry has: the ack alone would end the chain.
@@ -319,8 +324,8 @@ impl LogDraft {
         Ok(())
     }
 
-    /// Adds the signal with which the principal `by` accepts the change that holds the task. The
-    /// signals of clients cannot use up its room.
+    /// Adds the signal with which the principal `by` accepts the code change for which the task is
+    /// held. The limit on clients' signals does not apply to it.
     ///
     /// # Errors
     /// `StepLogFull`.
@@ -333,15 +338,15 @@ impl LogDraft {
         Ok(())
     }
 
-    /// Adds the entry that confirms a pending spawn, which has reserved its place. A draft confirms
-    /// at most one.
+    /// Adds the entry that confirms that a spawn's children are published. The spawn has reserved
+    /// log capacity for it. One append confirms at most one spawn.
     pub fn add_spawned(&mut self, id: SpawnId, index: u32, bytes: u32) {
         self.push(EntryRole::Spawned { index }, bytes);
         self.confirmed = Some(id);
     }
 
-    /// Adds the outcome of a child, in the place that its spawn has reserved. The caller keeps it
-    /// small unless the log [has room](Self::has_room).
+    /// Adds the outcome of a child task, for which its spawn has reserved an entry. The caller
+    /// keeps the outcome small unless the log [has capacity](Self::has_room) for its bytes.
     ///
     /// # Errors
     /// `Invalid` if every child has its outcome.
@@ -358,13 +363,13 @@ impl LogDraft {
         self.added[kind as usize].record = Some(record);
     }
 
-    /// Returns the offset of the draft's record for a log, once it is placed.
+    /// Returns the offset of the new record of the step log or the output, once `place` has set it.
     pub fn record(&self, kind: LogKind) -> Option<Offset> {
         self.added[kind as usize].record
     }
 
-    /// Returns the journal steps that make the entries part of the logs. Returns `None` if the logs
-    /// have changed since the draft began, or if a record has not been placed.
+    /// Returns the journal steps that make the new entries part of the task's logs. Returns `None`
+    /// if the logs have changed since this append began, or if a record's offset has not been set.
     pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
         let mut log = current.copied().unwrap_or_default();
         if log.heads() != self.base.unwrap_or_default().heads() {

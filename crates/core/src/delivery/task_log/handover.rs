@@ -1,5 +1,6 @@
-//! The state between the end of a task and the beginning of the next in its session. See
-//! `docs/design/sessions.md`.
+//! The state between the end of a task and the beginning of the next in its session. A *handover*
+//! publishes that next task, and passes on or reports the signals that the finished task has not
+//! consumed. See `docs/design/sessions.md`.
 
 use super::deferral::DEFERRAL_BYTES;
 use super::{
@@ -13,7 +14,8 @@ pub(super) const HANDOVER_BYTES: usize = 44;
 /// An upper bound of the journal size of a [`FirstLog`] without its log and its deferrals.
 const FIRST_LOG_BYTES: usize = 20;
 
-/// How a task with a handover has ended. The order gives the stored codes.
+/// How a task that leaves signals or a successor has ended. The order of the variants defines the
+/// stored codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandoverKind {
     Unacked,
@@ -34,11 +36,11 @@ pub struct Handover {
     pub oldest: Offset,
     pub head: LogHead,
     pub kind: HandoverKind,
-    /// The task that the handover has published.
+    /// The session's next task, once the handover has published it.
     pub next: Option<Offset>,
 }
 
-/// The task whose handover publishes another.
+/// The finished task whose end has caused the next task of its session to be published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Predecessor {
     pub subscription: SubscriptionId,
@@ -50,17 +52,18 @@ pub struct Predecessor {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstLog {
     pub log: TaskLog,
-    /// By the ids of their entries. They do not know the offset of their task yet.
+    /// The deferred tasks in the log, by the ids of their entries. The offset of their parent is
+    /// not filled in yet.
     pub deferrals: Vec<(SpawnId, Deferral)>,
-    /// If set, only its subscription gets the log.
+    /// The previous task of the session. If set, only that task's subscription gets the log.
     pub predecessor: Option<Predecessor>,
 }
 
 impl FirstLog {
-    /// The [size](Self::bytes) of one without deferrals.
+    /// The [journal size](Self::bytes) of an initial step log without deferred tasks.
     pub const SMALLEST_BYTES: usize = FIRST_LOG_BYTES + LOG_STATE_BYTES + CHAIN_BYTES;
 
-    /// Returns an upper bound of its size in the journal.
+    /// Returns an upper bound of the journal size of this initial step log.
     pub fn bytes(&self) -> usize {
         FIRST_LOG_BYTES + self.log.bytes() + DEFERRAL_BYTES * self.deferrals.len()
     }
@@ -71,7 +74,8 @@ impl FirstLog {
 }
 
 impl TaskLog {
-    /// Returns the handover that this end of the task needs, if any.
+    /// Returns the handover to journal if the task ends with `end`, or `None` if it leaves neither
+    /// a successor nor tracked signals.
     pub fn handover(&self, end: ParentEnd) -> Option<Handover> {
         let kind = match end {
             ParentEnd::Done if self.has_successor => HandoverKind::Continued,
@@ -98,12 +102,13 @@ impl LogTable {
         !self.handovers.is_empty()
     }
 
-    /// Returns the first logs of the tasks from `first` on.
+    /// Returns the initial step logs with which the tasks from offset `first` on were published.
     pub fn first_logs(&self, first: Offset) -> impl Iterator<Item = (Offset, &FirstLog)> {
         self.first_logs.range(first..).map(|(task, log)| (*task, log))
     }
 
-    /// Returns the handovers that the end of the tasks in `first..end` needs, and does not have.
+    /// Returns the handovers of signals and successors that are still to be journaled if the tasks
+    /// in `first..end` end with `how`.
     #[inline]
     pub(in crate::delivery) fn missing_handovers(
         &self,

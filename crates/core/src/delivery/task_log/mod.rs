@@ -5,7 +5,8 @@
 //! counts, the spawns whose children are not yet published, and the cancellations that have yet to
 //! reach children.
 //!
-//! Invariant: a record belongs to a log only once a journaled [`TaskLog`] leads to it.
+//! Invariant: a written record belongs to a task's log only once it is reachable by links from a
+//! journaled [`TaskLog`].
 
 mod awaited;
 mod chain;
@@ -40,8 +41,8 @@ use summary::LogSummary;
 /// Maximum size of the messages of a spawn, and by default of the value of a step or a signal, in
 /// bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// Maximum length of the name of a step, a signal or a part, of a signal's id, and of a content
-/// type, in bytes.
+/// Maximum length of the name of a step, a signal or an output part, of a signal's id, and of a
+/// content type, in bytes.
 pub const ENTRY_NAME_LEN_MAX: usize = 256;
 /// Maximum length of the tag of a step, in bytes.
 pub const ENTRY_TAG_LEN_MAX: usize = 32;
@@ -58,7 +59,7 @@ pub const TASK_LOG_BYTES_MAX: u32 = 64 << 20;
 /// Maximum number of records in a task's output.
 pub const OUTPUT_LEN_MAX: u32 = 100_000;
 
-/// An upper bound of the journal size of a [`TaskLog`] without its chains.
+/// An upper bound of the journal size of a [`TaskLog`] without its fields `steps` and `output`.
 pub const LOG_STATE_BYTES: usize = 72;
 /// An upper bound of the journal size of a [`Chain`].
 const CHAIN_BYTES: usize = 70;
@@ -75,11 +76,11 @@ pub enum LogKind {
 }
 
 impl LogKind {
-    /// In the order of the discriminants.
+    /// Both kinds of log, in the order of their discriminants.
     pub const ALL: [LogKind; 2] = [LogKind::Steps, LogKind::Output];
 }
 
-/// The heads of those logs of a task that are not empty.
+/// Where a task's step log and its output end. An empty log has `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogHeads {
     pub steps: Option<LogHead>,
@@ -109,14 +110,14 @@ pub enum EntryRole {
         children: u32,
     },
     Signal,
-    /// Confirms the spawn that has this index.
+    /// Confirms that the children of the spawn entry with this index have been published.
     Spawned {
         index: u32,
     },
     Outcome,
 }
 
-/// What the entries of a step log add up to.
+/// The numbers of a step log's entries, by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StepCounts {
     /// The number of entries from workers, which is the index of their next one.
@@ -125,7 +126,7 @@ pub struct StepCounts {
     pub signal_bytes: u32,
     /// The position of the last signal, or 0.
     pub last_signal: u32,
-    /// The number of spawns without a `spawned` entry.
+    /// The number of spawns whose children no `spawned` entry has confirmed as published.
     pub unconfirmed: u32,
     pub children: u32,
     pub outcomes: u32,
@@ -156,7 +157,7 @@ impl StepCounts {
     }
 }
 
-/// How much output the last delivery that emitted any has emitted.
+/// Identifies the last delivery that emitted output, and counts its output records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Emitted {
     pub attempt: u32,
@@ -170,16 +171,19 @@ pub struct Emitted {
 pub struct StepWait {
     /// The number of entries that the worker has seen. Any later signal ends the wait.
     pub seen: u32,
-    /// So does this number of later outcomes, unless it is 0.
+    /// The number of child outcomes after the seen entries that ends the wait, or 0 if outcomes do
+    /// not end it.
     pub outcomes: u32,
-    /// The number of outcomes among the seen entries. The broker counts them if `outcomes` is set.
+    /// The number of child outcomes among the entries that the worker has seen. The broker counts
+    /// them if `outcomes` is set.
     pub outcomes_seen: u32,
 }
 
 /// What ends the wait of a parked task, besides its timeout and any new signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogWait {
-    /// The log's number of outcomes at which the wait ends, or 0 if outcomes do not end it.
+    /// The total number of child outcomes in the step log at which the wait ends, or 0 if outcomes
+    /// do not end it.
     pub outcomes: u32,
 }
 
@@ -189,7 +193,7 @@ impl LogWait {
     }
 }
 
-/// Changes whenever a step log gains an outcome, is rewritten, or begins anew.
+/// A value that changes whenever a step log gains a child's outcome, is rewritten, or begins anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogVersion {
     oldest: Option<Offset>,
@@ -206,20 +210,24 @@ pub struct TaskLog {
     /// The number of attempts before the last one that recorded a step. The failure policy does not
     /// count them.
     pub retry_base: u32,
-    /// Set if the task's last park was a wait, until an attempt fails.
+    /// Set if the task last parked to wait for its step log, and not for an answer. A failed
+    /// attempt clears it.
     pub wait: Option<LogWait>,
-    /// Whether the step log has been [rewritten](LogRewrite), if only to nothing.
+    /// Whether the step log has been [rewritten](LogRewrite), even if the result was empty.
     pub is_rewritten: bool,
     /// Whether the output is a workflow's, which does not expire while the task is unfinished.
     pub keeps_output: bool,
-    /// Whether the log has signals for which the task's end begins a [`Handover`].
+    /// Whether the step log has signals that a [`Handover`] must pass on or report if the task ends
+    /// without consuming them.
     pub tracks_signals: bool,
-    /// Whether the last entries of a worker name a task that an ack publishes.
+    /// Whether the worker's last entries name a successor task, which is published when this task
+    /// is acknowledged.
     pub has_successor: bool,
 }
 
 impl TaskLog {
-    /// Returns a log if it must last for as long as the task is unfinished.
+    /// Returns the step log or the output, if it must be retained while the task is unfinished. Of
+    /// outputs, that applies only to a workflow's.
     pub fn kept(&self, kind: LogKind) -> Option<Chain> {
         self.chain(kind).copied().filter(|_| kind == LogKind::Steps || self.keeps_output)
     }
@@ -247,7 +255,7 @@ impl TaskLog {
         }
     }
 
-    /// Returns an upper bound of its size in the journal.
+    /// Returns an upper bound of the journal size of this state, in bytes.
     pub fn bytes(&self) -> usize {
         LOG_STATE_BYTES + CHAIN_BYTES * self.steps.iter().chain(&self.output).count()
     }
@@ -257,9 +265,11 @@ impl TaskLog {
 /// often that is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpawnId {
-    /// Unique within the parent's partition.
+    /// The number of the producer that publishes the children. It is unique within the parent's
+    /// partition.
     pub producer: u64,
-    /// Grows, with gaps, in the order in which a producer's spawns are committed.
+    /// The base of the children's sequence numbers. It grows, with gaps, in the order in which a
+    /// producer's spawns are committed.
     pub first_sequence: u64,
 }
 
@@ -269,8 +279,9 @@ impl SpawnId {
         format!("{queue}/{producer}")
     }
 
-    /// Returns the sequence number of the first child in each partition. Doubling leaves a gap
-    /// before the next spawn's, which must not join a repeated batch.
+    /// Returns the sequence number of the spawn's first child in each partition. Doubling leaves a
+    /// gap before the next spawn's numbers, so that its children are not merged into a resent batch
+    /// of this one.
     pub fn first_published(self) -> u64 {
         self.first_sequence.saturating_mul(2)
     }
@@ -280,13 +291,15 @@ impl SpawnId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingSpawn {
     pub task: Offset,
-    /// The index and the position of its entry, and the record that has it.
+    /// The spawn entry's index among the worker's entries. `position` is its position in the whole
+    /// step log, and `record` the offset of the record that contains it.
     pub index: u32,
     pub position: u32,
     pub record: Offset,
-    /// Whether a seek or a retry has ended the log that has the entry. The task may have another.
+    /// Whether a seek or a retry has ended the step log that contains the spawn's entry. The task
+    /// may have a new log by now.
     pub is_detached: bool,
-    /// Set if the children are deferred tasks.
+    /// How the parent has ended, if the children are deferred tasks.
     pub parent_end: Option<ParentEnd>,
 }
 
@@ -296,17 +309,17 @@ impl PendingSpawn {
         PendingSpawn { task, index, position, record, is_detached: false, parent_end: None }
     }
 
-    /// Returns the head of a log that ends with the spawn's entry.
+    /// Returns a `LogHead` for reading the step log up to and including the spawn's entry.
     pub fn head(&self) -> LogHead {
         LogHead { last: self.record, len: self.position }
     }
 }
 
-/// The step log of a task that was cancelled while it had open children. It names their queues, and
-/// is kept until the cancellation has been passed on to those.
+/// The step log of a task that was cancelled while some of its children had no outcome. It names
+/// the children's queues, and is kept until the cancellation has reached them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CancelledLog {
-    /// The offset of its first record.
+    /// The offset of the step log's first record.
     pub oldest: Offset,
     pub head: LogHead,
 }
@@ -383,8 +396,8 @@ impl LogTable {
         self.cancellations.iter().map(|(task, log)| (*task, *log))
     }
 
-    /// Returns the task of each pending spawn, pending cancellation and due deferral. It may have
-    /// finished.
+    /// Returns the parent task of each pending spawn, pending cancellation and deferral that is due
+    /// for publishing. The parent may have finished.
     pub fn owing_tasks(&self) -> impl Iterator<Item = Offset> {
         let spawning = self.spawns.values().map(|spawn| spawn.task);
         let deferring = self.deferrals.due().map(|(id, _)| id.task);
@@ -446,7 +459,9 @@ impl LogTable {
     }
 
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
-        // Only a gap in the log, or the frame of a dead letter, finishes a task without the engine.
+        // The engine normally journals a task's handover and deferred tasks before finishing it.
+        // Only a gap in the log, or the journal frame of a dead letter, finishes a task without
+        // that.
         let lost = ParentEnd::Unacked(EndReason::Discarded(DiscardReason::Lost));
         for (task, handover) in self.missing_handovers(first, end, lost) {
             self.handovers.insert(task, handover);

@@ -6,7 +6,8 @@
 use super::{Chain, LogHead, RecordLinks, TaskLog};
 use crate::ids::Offset;
 
-/// A copy whose records are being written. It changes nothing until it is committed.
+/// A copy of a workflow's output whose records are being written. It changes nothing until it is
+/// committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutputCopy {
     task: Offset,
@@ -38,7 +39,8 @@ impl OutputCopy {
         self.chain.map_or(self.skipped, |chain| chain.len)
     }
 
-    /// Takes in what the task has emitted since. Returns false if `current` is another output.
+    /// Extends the copy's source to `current`, which includes what the task has emitted meanwhile.
+    /// Returns false if `current` does not continue that source.
     pub fn follow(&mut self, current: Chain) -> bool {
         let is_same = current.oldest == self.source.oldest && current.len >= self.source.len;
         if is_same {
@@ -47,7 +49,7 @@ impl OutputCopy {
         is_same
     }
 
-    /// Begins anew after `position`, because the entry there is no longer kept.
+    /// Restarts the copy after `position`, because the source's entry there is no longer retained.
     pub fn skip_to(&mut self, position: u32) {
         self.chain = None;
         self.skipped = position;
@@ -66,14 +68,16 @@ impl OutputCopy {
         self.chain = Some(Chain { last, len, ..extended });
     }
 
-    /// Returns the task's state with the copy, or `None` if that lacks entries of its output.
+    /// Returns the task's log state with the copy in place of its output, or `None` if the copy
+    /// lacks entries of the current output.
     pub fn commit(&self, current: &TaskLog) -> Option<TaskLog> {
         if current.output != Some(self.source) || self.position() != self.source.len {
             return None;
         }
         Some(match self.chain {
             Some(chain) => TaskLog { output: Some(chain), ..*current },
-            // All of it is lost, and must not hold back the output of other tasks.
+            // The whole output is lost, and must not keep retention from deleting the output of
+            // other tasks.
             None => TaskLog { keeps_output: false, ..*current },
         })
     }

@@ -1,6 +1,6 @@
 //! The form in which a [`TaskLog`] is kept in memory: about 30 bytes instead of over 200.
 //!
-//! Each number takes one byte for every seven bits. This form is never stored.
+//! Each number is a varint, with seven bits per byte. The packed form is never persisted.
 
 use super::{Chain, Emitted, Link, LogWait, StepCounts, TaskLog};
 use crate::ids::Offset;

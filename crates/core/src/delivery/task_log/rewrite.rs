@@ -15,14 +15,15 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRewrite {
     task: Offset,
-    /// The head that the task must still have.
+    /// Where the task's current step log must still end for the rewrite to be committed.
     expected: Option<LogHead>,
     chain: Option<Chain>,
     counts: StepCounts,
     /// The spawns without a `spawned` entry, by their index.
     unconfirmed: BTreeMap<u32, (SpawnId, PendingSpawn)>,
     deferrals: BTreeMap<DeferralId, Deferral>,
-    /// Those of `deferrals` that are detached, by their digest.
+    /// The ids of the `deferrals` whose entries a retry has cut from the log, by their content
+    /// hash.
     detached: BTreeMap<KeyHash, DeferralId>,
     tracks_signals: bool,
 }
@@ -41,12 +42,14 @@ impl LogRewrite {
         }
     }
 
-    /// As [`LogDraft::track_signals`](super::LogDraft::track_signals), if the log has signals.
+    /// Makes the task's end pass on or report unconsumed signals, if the new log has signals. See
+    /// [`LogDraft::track_signals`](super::LogDraft::track_signals).
     pub fn track_signals(&mut self) {
         self.tracks_signals = true;
     }
 
-    /// Returns the log as that of a task which has no offset yet.
+    /// Converts the new log into the initial step log of a task that is about to be published, and
+    /// has no offset yet.
     pub fn into_first(self, predecessor: Option<Predecessor>) -> FirstLog {
         let deferrals = self.deferrals.iter().map(|(id, deferral)| (id.entry, *deferral)).collect();
         FirstLog { log: self.replacing(TaskLog::default()), deferrals, predecessor }
@@ -97,8 +100,8 @@ impl LogRewrite {
         self.chain = Some(Chain::extended(self.chain.as_ref(), record, len, total_bytes));
     }
 
-    /// Notes that an entry of the record which was added last defers tasks. One that a retry has
-    /// cut `is_detached`, and gives way to a later equal.
+    /// Records that an entry of the last added record defers tasks. `is_detached` means that a
+    /// retry has cut the entry from the log; a later entry with the same content then replaces it.
     pub fn add_deferral(
         &mut self,
         id: SpawnId,
@@ -128,7 +131,7 @@ impl LogRewrite {
         self.deferrals.contains_key(&id)
     }
 
-    /// Returns whether the new log comes from a dead task.
+    /// Returns whether the new log is one that a retry inherits from its failed task.
     pub(in crate::delivery) fn is_inherited(&self) -> bool {
         self.expected.is_none()
     }
@@ -147,8 +150,8 @@ impl LogRewrite {
         self.unconfirmed.values().any(|(id, _)| *id == spawn)
     }
 
-    /// Returns the journal steps that give the task the new log, or `None` if its head is not the
-    /// expected one. A task without steps takes a log only once.
+    /// Returns the journal steps that give the task the new step log, or `None` if its current log
+    /// does not end where expected. A task without steps inherits a log only once.
     pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
         let before = current.copied().unwrap_or_default();
         if before.heads().steps != self.expected

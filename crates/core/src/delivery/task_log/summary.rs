@@ -1,4 +1,4 @@
-//! The queries that sweeps and supervisors repeat over all logs of a subscription. They use a
+//! Queries over all task logs of a subscription, which background jobs repeat. They use a cached
 //! summary of each chunk of tasks, so tasks that only wait are not visited again.
 
 use super::packed::PackedLog;
@@ -6,15 +6,15 @@ use super::{Chain, LogKind, LogTable, TaskLog};
 use crate::chunk_map::ChunkSummary;
 use crate::ids::Offset;
 
-/// The sum of some logs that [must be kept](TaskLog::kept).
+/// Totals over a set of task logs that [must be retained](TaskLog::kept).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptLogs {
-    /// The lowest of their first records.
+    /// The lowest offset at which one of the logs begins.
     pub oldest: Offset,
-    /// The highest of their first records.
+    /// The highest offset at which one of the logs begins.
     newest: Offset,
     pub records: u64,
-    /// The size of their entries.
+    /// The total size of the logs' entries, in bytes.
     pub bytes: u64,
 }
 
@@ -40,7 +40,7 @@ impl KeptLogs {
 
 #[derive(Clone, Default)]
 pub(super) struct LogSummary {
-    /// By [`LogKind`].
+    /// The totals of the chunk's retained step logs and outputs, indexed by [`LogKind`].
     kept: [Option<KeptLogs>; 2],
     has_parents: bool,
 }
@@ -72,7 +72,8 @@ fn is_parent(log: &TaskLog) -> bool {
 }
 
 impl LogTable {
-    /// Returns the tasks that have open children or unconfirmed spawns, or wait for outcomes.
+    /// Returns the tasks that have children without an outcome or not yet confirmed as published,
+    /// or that wait for their children's outcomes.
     pub fn parents(&self) -> impl Iterator<Item = (Offset, TaskLog)> {
         self.by_task
             .summarized()
