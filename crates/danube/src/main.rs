@@ -71,8 +71,8 @@ enum Command {
     Version(version::Arguments),
 }
 
-/// Adds the name that `danube ctl` has for the broker's address. Below `ctl`, that is a flag of its
-/// own.
+/// Adds `--endpoint`, which `danube ctl` uses for the broker's address, as an alias of `address`.
+/// Subcommands of `ctl` have it as a separate flag.
 fn also_endpoint(address: clap::Arg) -> clap::Arg {
     address.visible_alias("endpoint")
 }
