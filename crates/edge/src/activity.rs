@@ -8,8 +8,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// Number of further topics that each round visits in rotation. That finds changes which nothing
 /// reports, such as a seek of the `edge` subscription by an operator.
 const SWEPT_PER_ROUND: usize = 256;
-/// Number of successive rounds that must find a reported topic idle. A publish is reported before
-/// the log has it.
+/// Number of successive rounds of the forwarder that must find a changed topic idle before it
+/// counts as inactive. One is not enough, because a publish is reported before the log has it.
 const IDLE_ROUNDS: u8 = 4;
 
 /// The forwarded topics whose log or sender has changed since the forwarder last asked.
@@ -60,7 +60,8 @@ impl<T> ActivityMap<T> {
         self.all.remove(&id)
     }
 
-    /// Returns false if the topic is unknown.
+    /// Marks a topic as active, so that the forwarder visits it. Returns false if the topic is
+    /// unknown.
     pub(crate) fn activate(&mut self, id: TopicId) -> bool {
         let is_known = self.all.contains_key(&id);
         if is_known {

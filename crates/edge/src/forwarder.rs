@@ -235,7 +235,8 @@ impl Forwarder {
     async fn run_senders(&self) {
         let mut changes = TopicChanges::new(self.backend.catalog.clone());
         let mut senders = BTreeMap::new();
-        // The first change lists all topics, but not those that were deleted since the start.
+        // Begin with the tracked topics. The first catalog notification lists all existing topics,
+        // but not those that were deleted since the forwarder started.
         let mut pending: BTreeSet<TopicId> = self.sources.lock().all().keys().copied().collect();
         loop {
             tokio::select! {
