@@ -1,6 +1,7 @@
 //! The compact form of a token, for devices whose buffers are too small for a JWT.
 //!
-//! It has the same claims in a binary layout, which `docs/formats/tls.md` describes.
+//! A compact token has the claims of a JWT in a binary layout, which `docs/formats/tls.md`
+//! describes.
 
 use super::{TokenClaims, TokenError};
 use base64::Engine as _;
@@ -16,8 +17,9 @@ use subtle::ConstantTimeEq as _;
 pub const COMPACT_TOKEN_HEADER: &str = "x-danube-compact-token";
 /// The start of every compact token, and of no JWT.
 pub const COMPACT_TOKEN_PREFIX: &str = "dt1.";
-/// Precedes the claims in what is signed. What the same key signs for a JWT has no space, and what
-/// it signs for a broker begins with `danube broker`, so no signature is valid for two purposes.
+/// The domain separator that precedes the claims in the signed bytes. The same key signs JWTs,
+/// whose signed bytes have no space, and broker credentials, which begin with `danube broker`. No
+/// signature is therefore valid for two purposes.
 const DOMAIN: &[u8] = b"danube compact token 1\0";
 /// Length of the signature in bytes: the first half of the HMAC, as in RFC 4868.
 const SIGNATURE_LEN: usize = 16;

@@ -311,7 +311,8 @@ impl TokenKey {
 }
 
 impl JwtPayload {
-    /// Checks the times and the names. The caller checks the issuer and the audience.
+    /// Converts a JWT's payload into claims, and checks its period of validity and its principal
+    /// names. The caller checks the issuer and the audience.
     fn into_claims(self, now: WallMs) -> Result<TokenClaims, TokenError> {
         let JwtPayload { sub, principal_name, principal_type, exp, nbf, iat, .. } = self;
         let expires_at = exp.to_ms()?;

@@ -17,12 +17,13 @@ const TASK_AUDIENCE: &str = "danube-task";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskScope {
     pub task: TaskId,
-    /// The first task of its chain, by which its successors are found after it has expired.
+    /// The first task of the chain of successors that `task` belongs to. The successors are found
+    /// through it after `task` has expired.
     pub first: Offset,
-    /// Tells the task's topic from a later one of the same name.
+    /// Distinguishes the task's topic from a later topic of the same name.
     pub topic_id: TopicId,
     pub may_cancel: bool,
-    /// Tells the token from others for the same task.
+    /// Distinguishes this token from other tokens for the same task.
     pub token_id: u64,
 }
 
