@@ -51,7 +51,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct MemberAddresses {
     pub node: NodeId,
     pub raft: String,
-    /// The URL of its client port, once it has registered.
+    /// The URL of the member's client port, once the member has registered.
     pub broker: Option<String>,
 }
 
@@ -170,7 +170,7 @@ impl RaftCluster {
         }
     }
 
-    /// Returns an error while a write to the catalog file does not return.
+    /// Returns an error while a write to the catalog file is stalled.
     pub(crate) fn check_disk(&self) -> RpcResult<()> {
         if self.published.disk.is_stalled() {
             return Err(RpcRejection::Fault(Fault::retry("the catalog's disk is not responding")));
@@ -278,7 +278,8 @@ impl RaftCluster {
             PeerRpc::Propose(batch) => self.write_as_leader(batch).await?.into(),
             PeerRpc::ReadIndex => self.read_index_as_leader().await?.into(),
             PeerRpc::Lease => self.grant_lease(envelope.from).await?.into(),
-            // A removed broker may not know the leader, which can have joined after it left.
+            // Ask the leader on behalf of a removed broker. That broker may not know the leader,
+            // which can have joined after the removal.
             PeerRpc::Members if !self.is_member(envelope.from) => {
                 self.fetch_members().await.map_err(RpcRejection::Fault)?.into()
             }
@@ -356,7 +357,7 @@ impl RaftCluster {
             Ok(written) => {
                 Ok(CommittedBatch { index: written.log_id.index, results: written.data })
             }
-            // The entry was not appended.
+            // The entry was not appended to the Raft log, so the caller may retry on the leader.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(RpcRejection::NotLeader)
             }
@@ -374,7 +375,8 @@ impl RaftCluster {
 
     async fn read_index_as_leader(&self) -> RpcResult<u64> {
         self.check_raft_running().map_err(|_| RpcRejection::NotLeader)?;
-        // An age of zero needs a new round of heartbeats, so the read does not rely on a lease.
+        // Allowing a heartbeat age of zero forces a new round of heartbeats, so the read does not
+        // rely on the leader's lease.
         let option = LinearizerOption::new(Some(Duration::ZERO), true);
         match self.raft()?.get_read_linearizer(option.with_wait_timeout(READ_INDEX_TIMEOUT)).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
@@ -479,7 +481,8 @@ impl RaftCluster {
         self.on_leader_within(LEADER_TIMEOUT, rpc, local).await
     }
 
-    /// Like [`on_leader`](Self::on_leader), but repeats attempts for up to `limit`.
+    /// Runs a request on the leader as [`on_leader`](Self::on_leader) does, but retries for up to
+    /// `limit`.
     async fn on_leader_within<T: FromReply, F: Future<Output = RpcResult<T>>>(
         &self,
         limit: Duration,

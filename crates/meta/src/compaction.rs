@@ -57,8 +57,8 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Returns the last index to purge next, given the first indexes that are not yet purged and
-    /// not in the snapshot.
+    /// Returns the index up to which to purge the Raft log next. `log_start` is the first index
+    /// that is not purged, and `snapshot_end` the first that is not in the snapshot.
     pub(crate) fn next_purge(self, log_start: u64, snapshot_end: u64) -> Option<u64> {
         let end = snapshot_end.saturating_sub(self.entries_kept).min(log_start + PURGE_STEP);
         (end > log_start).then(|| end - 1)

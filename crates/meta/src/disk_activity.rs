@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 /// How long a write, which has two fsyncs, may take before the disk counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(6);
-/// The votes that are stored in series between a voter's own and the first heartbeat that it
-/// answers, with a margin.
+/// The expected length of a Raft election, in sequential disk writes of a vote. It covers the time
+/// from a voter's own write to the first heartbeat that it answers, with a margin.
 const VOTES_PER_ELECTION: u32 = 4;
 
 #[derive(Debug, Default)]
@@ -39,7 +39,8 @@ impl DiskActivity {
 
     /// Records that storing a vote has just taken `duration`.
     pub(crate) fn record_vote(&self, duration: Duration) {
-        // A write that has stalled says nothing about the next one.
+        // The duration of a stalled write does not predict later writes, so it gives no estimate of
+        // the election's end.
         self.times().election_ends =
             (duration < STALL_TIMEOUT).then(|| Instant::now() + VOTES_PER_ELECTION * duration);
     }

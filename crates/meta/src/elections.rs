@@ -35,7 +35,7 @@ pub(crate) fn config(base: Config) -> Config {
         enable_pre_vote: Some(true),
         // A leader that gets no responses pauses its heartbeats, so that the others can replace it.
         quorum_loss_probe_interval: Some(2 * ELECTION_TIMEOUT_MAX_MS),
-        // A follower's directory may be put back to an older copy.
+        // A follower's log can shrink, because its directory may be restored from an older copy.
         allow_log_reversion: Some(true),
         ..base
     }

@@ -26,7 +26,8 @@ pub(crate) const APPEND_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct RaftLogStore {
     file: Arc<CatalogFile>,
     published: Arc<PublishedState>,
-    /// The last entries, until the file has them. A broker whose disk has stalled accepts no more.
+    /// The appended Raft entries that are not yet in the catalog file. A broker whose disk has
+    /// stalled accepts no further entries.
     unflushed: Arc<Mutex<Vec<Entry>>>,
     /// Whether this process has stored a vote.
     has_voted: Arc<AtomicBool>,
@@ -111,9 +112,9 @@ impl RaftLogReader<Types> for RaftLogStore {
         self.read(start..end, APPEND_BYTES_MAX)
     }
 
-    /// Returns an earlier process's vote as if its election had not been won, so that a starting
-    /// broker knows no leader. Its file may be an older copy, and that leader's lease would keep it
-    /// from adopting the votes that it has forgotten.
+    /// Returns the stored Raft vote. A vote from before a restart is returned as uncommitted, so
+    /// that a starting broker knows no leader. Its file may be an older copy, and the old leader's
+    /// lease would keep it from adopting the votes that it has forgotten.
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         let vote = self.file.vote().map_err(io::Error::other)?;
         let is_current = self.has_voted.load(Relaxed);

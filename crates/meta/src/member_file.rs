@@ -1,8 +1,9 @@
 //! A second record of a cluster member's identity, next to its catalog file. With it, a broker
 //! whose catalog file is corrupt starts an empty one as the same member, and the leader fills it.
 //!
-//! Such a broker has forgotten its votes, like one whose directory was put back to an older copy.
-//! The rules for elections after a restart cover both.
+//! A broker with a new, empty catalog file has forgotten its Raft votes, like one whose directory
+//! was restored from an older copy. The rules for elections after a restart (`vote_guard`) cover
+//! both.
 
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity, FILE};
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 const MEMBER_FILE: &str = "member";
 
-/// The identity of a broker whose catalog other brokers have too.
+/// The node id and cluster name of a broker whose catalog is replicated on other brokers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberFile {
     node: u64,

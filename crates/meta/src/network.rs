@@ -96,7 +96,8 @@ impl RaftPeerClient {
         response.map_err(|rejection| into_fault(rejection).message)
     }
 
-    /// Like [`call`](Self::call), and logs the first of a series of failures.
+    /// Sends a replication RPC with [`call`](Self::call), and logs the first of a series of
+    /// failures.
     async fn replicate<T: FromReply>(&self, rpc: PeerRpc) -> Result<T, String> {
         let response = self.call(rpc).await;
         if self.failing.record(self.to, response.is_err())
@@ -153,7 +154,8 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = request.vote;
         match self.exchange(PeerRpc::PreVote(request)).await.map_err(unreachable)? {
-            // Release 829d86ec does not know this RPC. The election itself then decides.
+            // A broker of release 829d86ec does not know the pre-vote RPC. Count its pre-vote as
+            // granted, so that the real election decides.
             Err(RpcRejection::Fault(fault)) if fault.kind == FaultKind::Invalid => {
                 Ok(VoteResponse::new(vote, None, true))
             }

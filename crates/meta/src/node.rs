@@ -263,7 +263,7 @@ async fn start_clustered(
     if !is_restart {
         cluster.file.set_joining(true).map_err(file_error)?;
     }
-    // A broker that has been a member must not ask again, because it may have been removed.
+    // A broker that has been a member must not ask to join again, because it may have been removed.
     let is_joining = cluster.file.is_joining().map_err(file_error)?;
     if is_joining && !waits_to_be_added {
         let cluster = Arc::clone(cluster);

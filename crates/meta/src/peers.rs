@@ -60,7 +60,8 @@ pub(crate) enum PeerRpc {
     Identify,
     /// Raft RequestVote.
     Vote(VoteRequest<Types>),
-    /// Asks whether the receiver would grant this vote. It changes nothing.
+    /// A Raft pre-vote: asks whether the receiver would grant this vote, without changing its
+    /// state.
     PreVote(VoteRequest<Types>),
     TransferLeader(TransferLeaderRequest<Types>),
     /// Raft AppendEntries.

@@ -8,8 +8,9 @@ use openraft::storage::RaftStateMachine;
 
 /// Returns whether no log can contain both `committed` and the entry `other` of a later leader.
 ///
-/// Raft rules that out, unless a voter was put back to an older copy of its files and helped to
-/// elect that leader. openraft panics or mixes the two logs if it sees such an entry.
+/// Raft rules out a conflict with a committed entry, unless a voter was restored from an older copy
+/// of its files and helped to elect the later leader. openraft panics or mixes the two logs if it
+/// sees such an entry.
 pub fn contradicts(committed: Option<LogId>, other: LogId) -> bool {
     committed.is_some_and(|committed| {
         (other > committed && other.index <= committed.index)
@@ -29,7 +30,7 @@ pub fn append_contradicts<C: GroupTypes>(
         && entries.chain(request.prev_log_id).any(|other| contradicts(committed, other))
 }
 
-/// Passes `request` to the `raft` of a member that has stored `own_vote`.
+/// Passes an append request to openraft. `own_vote` is the vote that this member has stored.
 ///
 /// openraft remembers the commit that any request announces, even one that it rejects, and
 /// announces it again as the leader. After a voter was put back to an older copy, the new log may
@@ -57,7 +58,8 @@ pub async fn end_leader_lease<C: GroupTypes, SM: RaftStateMachine<C>>(
     raft: &Raft<C, SM>,
     vote: Vote,
 ) {
-    // A transfer to the leader itself names no successor. An error means that Raft has stopped.
+    // A leadership transfer to the leader itself ends its lease without naming a successor. An
+    // error means that Raft has stopped.
     let transfer = TransferLeaderRequest::new(vote, vote.leader_id.node_id, None);
     let _ = raft.handle_transfer_leader(transfer).await;
 }

@@ -34,7 +34,8 @@ pub(crate) struct CatalogStateMachine {
     published: Arc<PublishedState>,
     state: AppliedState,
     growth: watch::Sender<LogGrowth>,
-    /// The catalog that a long change has replaced, until the new one is published.
+    /// The catalog version that an expensive change has replaced. It is kept until the new version
+    /// is published, and then freed in the background.
     replaced: Option<Catalog>,
 }
 
@@ -199,7 +200,8 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         if let Some(replaced) = self.replaced.take() {
             drop_in_background(replaced);
         }
-        // Only now, because a proposer expects to see its change.
+        // Respond only after publishing the new catalog, because a proposer expects to see its
+        // change.
         for (responder, results) in responses {
             responder.send(results);
         }

@@ -22,7 +22,8 @@ impl StoredCommand {
     pub(crate) fn decode(&self) -> Result<Command, Fault> {
         match serde_json::from_str::<Command>(self.as_str()) {
             Ok(command) if command.level <= LEVEL => Ok(command),
-            // The slower way tells a newer version's command from a damaged one.
+            // `Command::decode` is slower, but distinguishes a newer release's command from a
+            // damaged one.
             _ => match serde_json::from_str(self.as_str()) {
                 Ok(value) => Command::decode(&value),
                 Err(error) => Err(Fault::internal(format!("catalog command is damaged: {error}"))),

@@ -153,7 +153,7 @@ pub(crate) async fn repeat_join_request(cluster: &RaftCluster, raft: &Raft) {
         let addresses = BTreeSet::from_iter(known.chain(&cluster.seeds));
         for address in addresses.into_iter().filter(|address| **address != cluster.address) {
             let rpc = PeerRpc::ChangeMembership(add_self.clone());
-            // Only the leader accepts it.
+            // Only the leader accepts the request to join, so errors are ignored.
             let _ = timeout(JOIN_INTERVAL, cluster.call_peer::<()>(None, address, rpc)).await;
         }
     }

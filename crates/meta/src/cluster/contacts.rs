@@ -47,8 +47,9 @@ impl PeerContact {
         let is_alive = match response {
             // A different broker has this address.
             Ok(Err(RpcRejection::WrongPeer(_))) | Err(_) => false,
-            // The peer's Raft has stopped, for example on a failing disk. It would keep its topics
-            // without receiving catalog changes.
+            // A fault in reply to a Raft RPC means that the peer's Raft has stopped, for example on
+            // a failing disk. If the peer counted as alive, it would keep its topics without
+            // receiving catalog changes.
             Ok(Err(RpcRejection::Fault(_))) => !is_raft_rpc,
             Ok(_) => true,
         };
@@ -67,7 +68,8 @@ pub(crate) struct UnansweredCalls {
 }
 
 impl UnansweredCalls {
-    /// Adds a call that begins at `now` to the earlier ones.
+    /// Adds a call that begins at `now` to the series of unanswered calls, or begins a new series
+    /// after a pause.
     pub(crate) fn add(earlier: Option<UnansweredCalls>, now: Instant) -> UnansweredCalls {
         let series = earlier.filter(|earlier| now - earlier.last < SERIES_GAP);
         UnansweredCalls { first: series.map_or(now, |series| series.first), last: now }

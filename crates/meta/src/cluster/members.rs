@@ -51,7 +51,7 @@ impl RaftCluster {
         self.list_members(false)
     }
 
-    /// `with_leaving` includes the members whose removal is not committed yet.
+    /// Lists the Raft members. `with_leaving` includes those whose removal is not committed yet.
     fn list_members(&self, with_leaving: bool) -> Vec<RaftMember> {
         let Ok(metrics) = self.metrics() else { return Vec::new() };
         let now = Instant::now();
@@ -108,7 +108,7 @@ impl RaftCluster {
             self.contacts().clear();
             return None;
         }
-        // A previous leader may have left a change unfinished.
+        // A previous leader may have left a membership change unfinished, in joint consensus.
         if self.is_joint()
             && let Ok(changing) = Arc::clone(&self.changing_members).try_lock_owned()
         {
@@ -164,7 +164,8 @@ impl RaftCluster {
         members
     }
 
-    /// See [`Meta::is_member_for_leader`](crate::Meta::is_member_for_leader).
+    /// Returns whether the leader still lists this broker as a member. See
+    /// [`Meta::is_member_for_leader`](crate::Meta::is_member_for_leader).
     pub(crate) async fn is_member_for_leader(&self) -> Option<bool> {
         let members = Arc::clone(&self.metrics().ok()?.borrow_watched().membership_config);
         for (node, at) in members.nodes().filter(|(node, _)| **node != self.node) {
@@ -194,7 +195,7 @@ impl RaftCluster {
             || self.change_membership_as_leader(change),
         );
         match changed.await {
-            // An earlier attempt has removed it.
+            // An earlier attempt of this request has already removed the member.
             Err(fault) if fault.kind == FaultKind::NotFound && removes_member => Ok(()),
             result => result,
         }
@@ -408,7 +409,8 @@ impl RaftCluster {
         let raft = self.raft()?;
         match raft.change_membership(change, keeps_former_voters).await {
             Ok(response) => {
-                // The next change reads the members from the metrics.
+                // Wait until openraft's metrics show this change, because the next membership
+                // change reads the members from them.
                 let mut metrics = raft.metrics();
                 let is_visible =
                     |current: &RaftMetrics| current.last_applied >= Some(response.log_id);

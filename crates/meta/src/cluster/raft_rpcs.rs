@@ -55,7 +55,8 @@ impl RaftCluster {
     ) -> RpcResult<VoteResponse<Types>> {
         let is_supported = self.vote_policy.borrow().supports(request.last_log_id);
         let response = self.working_raft()?.pre_vote(request).await.map_err(internal)?;
-        // Checked afterwards, because the request may have waited for a vote to be stored.
+        // Check for a running election only after the call, which may have waited for a vote to be
+        // stored.
         let vote_granted =
             response.vote_granted && is_supported && !self.published.disk.is_election_running();
         Ok(VoteResponse { vote_granted, ..response })

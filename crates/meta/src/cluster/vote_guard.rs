@@ -5,9 +5,10 @@
 //! voter has each of those too, so the broker polls the other voters. It adopts their highest
 //! vote, and supports only a candidate whose log is as up to date as all of theirs.
 //!
-//! A majority must be able to start without the other voters, so the broker waits for those only
-//! for [`GRACE_PERIOD`]. It also follows an existing leader without waiting for them. If it goes
-//! on without them, it skips terms, so that the returning voter's log is the one that gives way.
+//! A majority must be able to start without the other voters, so a restarted broker waits for
+//! absent voters only for [`GRACE_PERIOD`]. It also follows an existing leader without waiting for
+//! them. If it goes on without them, it skips Raft terms, so that a returning voter's conflicting
+//! entries are the ones that are overwritten.
 
 use crate::cluster::RaftCluster;
 use crate::cluster::voter_poll::{Poll, is_only_voter, poll, status_request};
@@ -23,7 +24,8 @@ use tokio::time::{Instant, sleep};
 
 /// How long a restarted broker waits for voters that may have entries that it has lost.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How many terms a majority skips that may have forgotten some.
+/// How many Raft terms a restarted majority skips when it goes on without the other voters. It may
+/// have been restored from older copies, and so have forgotten terms.
 const FORGOTTEN_TERMS: u64 = 1 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -54,7 +54,8 @@ impl StorageBackend for WaitingBackend {
         self.wait_for_space(|| self.file.set_len(len))
     }
 
-    /// Is not repeated: after a failed fsync, another one can succeed without storing the data.
+    /// Syncs the file, and never retries: after a failed fsync, another one can succeed without
+    /// storing the data.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
