@@ -2,8 +2,9 @@
 //! connection take over a session.
 //!
 //! After a connection has ended, its task keeps the session until that expires or is interrupted.
-//! The number of these offline sessions is limited too. The holder that has the most of them loses
-//! one first, so that it cannot push out those of the others.
+//! The number of these offline sessions is limited too. The holder (a principal, or a client
+//! network without authentication) that has the most of them loses one first, so that it cannot
+//! evict the sessions of others.
 
 use crate::packet::{Reason, Refusal};
 use crate::session::PacketIds;
@@ -50,8 +51,8 @@ struct Entry {
 #[derive(Default)]
 struct Table {
     sessions: HashMap<ClientKey, Entry>,
-    /// Each holder's sessions without a connection, by registration number. The first has been
-    /// offline the longest.
+    /// The offline sessions of each principal or client network, by registration number. The first
+    /// has been offline the longest.
     offline: HashMap<Holder, BTreeMap<u64, ClientKey>>,
     offline_count: usize,
     last_number: u64,
@@ -76,7 +77,8 @@ impl Table {
         Some(entry)
     }
 
-    /// Returns the oldest offline session of the holder that has the most.
+    /// Returns the oldest offline session of the principal or client network that has the most
+    /// offline sessions.
     fn next_to_evict(&self) -> Option<ClientKey> {
         let largest = self
             .offline

@@ -25,9 +25,9 @@ use mqtt5_protocol::{
 const HEADERS_LEN_MAX: usize = 64 << 10;
 /// Number of bytes that the announced packet size always leaves for a topic name and properties.
 const HEADERS_LEN_MIN: usize = 1 << 10;
-/// The highest `max_payload_size` that is an exact limit on payloads. Releases have promised that
-/// it refuses a payload of 65 bytes, and accepts a longer packet with a payload of 64. No limit on
-/// packets does both.
+/// The highest `max_payload_size` that is enforced exactly on payloads, instead of on whole
+/// packets. Earlier releases promise that a limit of 64 refuses a payload of 65 bytes, and accepts
+/// a longer packet with a payload of 64. No limit on packets does both.
 const EXACT_PAYLOAD_LEN: usize = 64;
 /// Maximum number of user properties of a message.
 pub(crate) const USER_PROPERTIES_MAX: usize = 1_000;
@@ -60,8 +60,8 @@ pub(crate) fn announced_len_max(payload_len_max: usize) -> usize {
     payload_len_max + (payload_len_max / 4).clamp(HEADERS_LEN_MIN, HEADERS_LEN_MAX)
 }
 
-/// Returns the length up to which a packet is accepted whatever part of it is payload, because a
-/// client knows no limit on payloads.
+/// Returns the length up to which a packet is accepted regardless of its payload's size. MQTT can
+/// announce a limit on packets to a client, but none on payloads.
 pub(crate) fn accepted_len_max(payload_len_max: usize) -> usize {
     if payload_len_max <= EXACT_PAYLOAD_LEN {
         payload_len_max
@@ -198,8 +198,8 @@ pub(crate) fn decode_connect(packet: &[u8], payload_len_max: usize) -> Result<Co
     })
 }
 
-/// Decodes a packet after CONNECT, as far as its [`Extent`] keeps it. The result shares no memory
-/// with `packet`.
+/// Decodes a packet that follows CONNECT. An oversized one is truncated as its [`Extent`] says. The
+/// result shares no memory with `packet`.
 pub(crate) fn decode(
     packet: &[u8],
     version: Version,

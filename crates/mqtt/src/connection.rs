@@ -305,7 +305,8 @@ impl Client {
                     framed.send(&reply);
                 }
                 let _ = framed.poll_flush(context);
-                // The publish then fails and closes the session, so this is not polled again.
+                // Once `revoked` completes, the publish fails and closes the session, so the
+                // completed future is not polled again.
                 revoked.as_mut().map_or(Poll::Pending, |revoked| revoked.poll_unpin(context))
             });
         if let Some(outcome) = submitted.await {

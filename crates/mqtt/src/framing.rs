@@ -1,7 +1,7 @@
 //! Splits a socket's bytes into packets, and buffers the replies.
 //!
 //! Invariant: an idle connection has no buffer. A connection buffers more than [`READ_LEN`] bytes
-//! of input only after reserving them from its holder's share of the memory.
+//! of input only after reserving them from the memory share of its principal or client network.
 
 use crate::codec::{self, Extent};
 use crate::packet::{Reason, Reply, Version};
@@ -19,7 +19,8 @@ use tokio::time::{Instant, timeout};
 const READ_LEN: usize = 8 << 10;
 /// The size of the unsent replies, in bytes, at which a connection stops reading.
 const OUTPUT_LEN_MAX: usize = 2 << 10;
-/// How much a reservation exceeds its packet, so that it usually also covers the queued message.
+/// The bytes of memory that are reserved beyond a packet's length, so that the reservation usually
+/// also covers the decoded, queued message.
 const DECODED_OVERHEAD: usize = 4 << 10;
 /// How long a client may take to send the rest of a packet, and to accept more of its replies. It
 /// also applies without a keep-alive, so that a stalled client does not hold memory indefinitely.

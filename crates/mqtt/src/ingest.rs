@@ -1,5 +1,5 @@
-//! Maps each MQTT publish to a broker topic, authorizes it, and queues it for storage within its
-//! holder's share of the memory.
+//! Maps each MQTT publish to a broker topic, authorizes it, and queues it for storage within the
+//! memory share of its principal or client network.
 //!
 //! Invariant: a connection that holds memory of the broker's pool never waits for more of it, so
 //! connections cannot deadlock.
@@ -20,8 +20,8 @@ use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-/// The least memory for the queued messages of one topic. A holder's share of it is enough for the
-/// largest message.
+/// The minimum memory budget for the queued messages of one topic. One tenant's share of it is
+/// enough for the largest message.
 const TOPIC_BYTES_MIN: u64 = 6 << 20;
 
 pub(crate) struct Ingest {
@@ -36,7 +36,8 @@ pub(crate) struct Ingest {
 /// messages, and the mailbox that receives their outcomes.
 pub(crate) struct Publisher {
     pub(crate) mailbox: Arc<Mailbox>,
-    /// The holder's account of [`Resource::MqttPacketBytes`].
+    /// The share of [`Resource::MqttPacketBytes`] that belongs to the client's principal or
+    /// network.
     pub(crate) memory: Account,
     batcher: Arc<Batcher>,
     rights: Option<Arc<StreamAuthorization>>,
@@ -53,7 +54,7 @@ struct AllowedTopic {
 /// A publish that may be queued.
 struct Admitted {
     route: Route,
-    /// The position of its topic in [`Publisher::allowed`].
+    /// The index of the publish's destination topic in [`Publisher::allowed`].
     allowed: usize,
     /// The schema violation that an edge broker has found.
     mismatch: Option<Fault>,
@@ -131,7 +132,7 @@ impl Ingest {
         Ok(publisher.allowed.len() - 1)
     }
 
-    /// Logs and counts a publish that its client may send again with success.
+    /// Logs and counts a refused publish that may succeed if its client sends it again.
     fn refuse(
         &self,
         sender: &Sender,

@@ -84,7 +84,8 @@ impl MqttOptions {
         Ok(())
     }
 
-    /// Returns the shared limit on MQTT connections of which a lone tenant gets `max_connections`.
+    /// Returns the limit on the MQTT connections of all tenants together. It is a third above
+    /// `max_connections`, so that a single tenant's share is `max_connections`.
     pub fn connection_limit(&self) -> u64 {
         let connections = self.max_connections as u64;
         connections + connections / 3

@@ -1,4 +1,4 @@
-//! Remembers the messages for which a connection was closed, although they can never be stored.
+//! Remembers the messages that can never be stored, and for which a connection has been closed.
 //!
 //! Closing is the only refusal that every client notices. But most clients then send the message
 //! again, ahead of all later ones, so the next such message must be answered and dropped.
@@ -22,8 +22,8 @@ pub(crate) struct RefusalKey<'a> {
     pub(crate) kind: RefusalKind,
 }
 
-/// The limit or rule that a message breaks. A message that waits for a permission or for room has
-/// no kind, because it must never be dropped.
+/// The limit or rule that a message breaks. A missing permission or a lack of capacity is not among
+/// them, because a message must never be dropped for those.
 #[derive(Hash)]
 pub(crate) enum RefusalKind {
     PacketLen,

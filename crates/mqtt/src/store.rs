@@ -50,7 +50,8 @@ pub(crate) struct Queued {
     pub(crate) mismatch: Option<Fault>,
     /// The message's part of the broker's memory for MQTT packets.
     pub(crate) memory: Permit,
-    /// The same amount, as a part of what its topic may take of that memory.
+    /// The message's reservation in its destination topic's memory budget. It has the same size as
+    /// `memory`.
     pub(crate) _topic_memory: Permit,
 }
 
@@ -441,7 +442,8 @@ impl Store {
         }
     }
 
-    /// Like [`report_refusal`](Self::report_refusal), for a failure that no message has caused.
+    /// Logs a failure that no particular message has caused, and saves it for the listener's
+    /// status.
     fn report(&self, fault: &Fault) {
         *self.last_error.lock() = Some(fault.message.clone());
         if self.warnings.is_due(Warning::Failed) {
