@@ -19,11 +19,12 @@ use tokio::sync::watch;
 /// missing.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the creation of a topic waits to learn where a deleted queue of its name ended.
+/// How long the creation of a topic waits to learn the end offset of a deleted task queue with the
+/// same name.
 const QUEUE_END_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Refuses a change that would exceed a limit. What it returns is kept until the change has been
-/// applied or has failed.
+/// A check that refuses a catalog change that would exceed a limit. The guard that it returns is
+/// kept until the change has been applied or has failed.
 type ChangeLimiter =
     Box<dyn Fn(&Catalog, &Change) -> Result<Box<dyn Send + Sync>, Fault> + Send + Sync>;
 
@@ -59,8 +60,8 @@ impl CatalogClient {
         CatalogClient(Arc::new(inner))
     }
 
-    /// Sets the check that every later change must pass before it is proposed, and makes
-    /// namespaces take turns. Only the first call has an effect.
+    /// Sets the check that every later catalog change must pass before it is proposed, and starts
+    /// limiting each namespace's concurrent proposals. Only the first call has an effect.
     pub fn limit_changes(&self, limiter: ChangeLimiter) {
         let _ = self.0.limiter.set(limiter);
     }
@@ -126,8 +127,9 @@ impl CatalogClient {
         self.commit_holding(command, Hold::default()).await
     }
 
-    /// Commits a [deletion](Change::needs_fence), and keeps `hold` until the local catalog shows
-    /// its final outcome. That can be long after this call has failed or was cancelled.
+    /// Commits a [deletion](Change::needs_fence). Keeps `hold`, which blocks writes to what is
+    /// being deleted, until the local catalog shows the final outcome. That can be long after this
+    /// call has failed or was cancelled.
     ///
     /// # Errors
     /// As [`Meta::propose`].
@@ -149,7 +151,8 @@ impl CatalogClient {
         };
         let needs_fence = command.change.needs_fence();
         if needs_fence {
-            // Without a quorum it fails here, and nothing stays held.
+            // Without a quorum, the deletion fails here, before it is proposed, so clients' writes
+            // do not stay blocked.
             let view = self.current_view().await?;
             if self.in_cluster() && view.level() >= FENCE_LEVEL {
                 let fence = Fence { incarnation: view.incarnation(), unused: hold.unused.take() };
@@ -157,7 +160,8 @@ impl CatalogClient {
             }
         }
         let meta = self.0.meta.clone();
-        // The proposal goes on if its caller disconnects, so it must keep what it has taken.
+        // The proposal goes on if its caller disconnects, so a separate task owns its permits and
+        // `hold`.
         let proposal = tokio::spawn(async move {
             let fence = command.fence.as_ref().map(|fence| fence.incarnation);
             let outcome = proposal::propose(&meta, command).await;

@@ -1,7 +1,7 @@
 //! Bounds the catalog changes that one namespace has in Raft's queue.
 //!
-//! A proposal times out while it waits in that queue. A namespace's further changes therefore wait
-//! here, where they hold up no others.
+//! A proposal can time out while it waits in Raft's queue. A namespace's changes beyond its limit
+//! therefore wait in this module, where they do not delay other namespaces.
 
 use crate::CALL_TIMEOUT;
 use danube_catalog::change::{Change, Command, UpdateQueue};
@@ -24,7 +24,8 @@ struct Work {
 }
 
 impl Work {
-    /// Returns `None` for the changes of brokers and of the cluster's administrators.
+    /// Returns the namespace and the cost of a catalog change, or `None` for the changes of brokers
+    /// and of the cluster's administrators, which are not limited.
     fn of(view: &Catalog, command: &Command) -> Option<Work> {
         if is_by_cluster_administrator(command) {
             return None;
@@ -61,7 +62,8 @@ impl Work {
     }
 }
 
-/// Only some changes record the scope of their author's rights.
+/// Returns whether the command is known to come from a cluster administrator. Only some kinds of
+/// change record the scope of their author's rights.
 fn is_by_cluster_administrator(command: &Command) -> bool {
     let has_authority = matches!(
         command.change,

@@ -37,7 +37,8 @@ pub fn prepare(data_dir: &Path) -> io::Result<()> {
     let is_new = !catalog_dir.exists();
     create_private(&catalog_dir)?;
     if is_new {
-        // A power loss must not take the new directories. A parent may be unreadable, though.
+        // Sync the new directories, so that they survive a power loss. Errors are ignored, because
+        // a parent directory may be unreadable.
         for dir in std::path::absolute(data_dir)?.ancestors() {
             let _ = fs::File::open(dir).and_then(|dir| dir.sync_all());
         }

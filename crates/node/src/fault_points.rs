@@ -11,7 +11,8 @@ pub async fn reach(point: &'static str) {
     injected(point).await;
 }
 
-/// Like [`reach`], and returns the argument of a `return` action, which may be empty.
+/// Waits at a fault point like [`reach`], and returns the argument of the test's `return` action,
+/// which may be empty.
 #[cfg(not(feature = "fault-points"))]
 #[inline]
 pub fn injected(_point: &'static str) -> impl Future<Output = Option<String>> {
@@ -36,8 +37,8 @@ mod enabled {
     /// The actions last given to the registry. Setting them again would reset their counts.
     static APPLIED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
 
-    /// Like [`reach`](super::reach), and returns the argument of a `return` action, which may be
-    /// empty.
+    /// Waits at a fault point like [`reach`](super::reach), and returns the argument of the test's
+    /// `return` action, which may be empty.
     pub async fn injected(point: &'static str) -> Option<String> {
         if !reload(point) {
             return None;

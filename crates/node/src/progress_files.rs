@@ -1,4 +1,5 @@
-//! Lets the log use progress files once no earlier release may have to read it.
+//! Lets the log keep large subscription progress in separate files, once no earlier release may
+//! have to read the log.
 
 use crate::CatalogClient;
 use danube_catalog::WORKFLOWS_LEVEL;
@@ -7,13 +8,14 @@ use danube_store::Store;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A standalone broker raises its catalog's level when one subscription has this much progress.
-/// That is twice the saved state that earlier releases allow.
+/// A standalone broker raises its catalog's format level, to allow progress files, when one
+/// subscription's progress exceeds this many bytes. That is twice the saved state that earlier
+/// releases allow.
 const RAISING_BYTES: u64 = 32 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Allows progress files now, or as soon as the catalog has their level. `parts` returns `None`
-/// once the broker has stopped.
+/// Allows progress files now, or as soon as the catalog reaches the format level that they need.
+/// `parts` returns `None` once the broker has stopped.
 pub(crate) fn allow_at_level(
     parts: impl Fn() -> Option<(CatalogClient, Arc<Store>)> + Send + 'static,
 ) {
@@ -25,7 +27,8 @@ pub(crate) fn allow_at_level(
             tokio::time::sleep(CHECK_INTERVAL).await;
             let Some((catalog, store)) = parts() else { return };
             if !catalog.in_cluster() && store.largest_progress() > RAISING_BYTES {
-                // This change has that level, and no other effect.
+                // An empty `AssignTopics` raises the catalog to the format level of progress files,
+                // and has no other effect.
                 if let Err(error) = catalog.commit(AssignTopics { moves: Vec::new() }).await {
                     tracing::debug!(%error, "failed to raise the catalog's level; will retry");
                 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// What keeps clients from writing to something while it is being deleted.
+/// A guard that keeps clients from writing to an object, such as a topic, while it is being
+/// deleted.
 #[derive(Default)]
 pub struct Hold {
     _guard: Option<Box<dyn Send>>,
@@ -17,12 +18,13 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Creates a hold that ends when `guard` is dropped.
+    /// Wraps `guard`, which blocks clients' writes until it is dropped.
     pub fn new(guard: impl Send + 'static) -> Hold {
         Hold { _guard: Some(Box::new(guard)), unused: None }
     }
 
-    /// Makes the deletion fail if the topic changes first. A hold has no effect at its next owner.
+    /// Makes the deletion fail if the topic changes first. This guard blocks writes only on this
+    /// broker, and has no effect if the topic gets another owner.
     #[must_use]
     pub fn of_topic(self, unused: UnusedTopic) -> Hold {
         Hold { unused: Some(unused), ..self }
@@ -56,12 +58,13 @@ pub(crate) fn is_in_doubt(fault: &Fault) -> bool {
 
 /// Waits until a failed proposal is in the local catalog or never will be, or the catalog closes.
 ///
-/// Without a `fence`, this covers a proposal that has reached the leader, as all those of a
-/// standalone broker have.
+/// Without a `fence`, which invalidates a late proposal, the wait covers only a proposal that has
+/// reached the leader. On a standalone broker, every proposal has.
 pub(crate) async fn settle(meta: &Meta, fence: Option<Incarnation>) {
     let settled = async {
         while fence.is_none_or(|fence| meta.view().incarnation() == fence) {
-            // A leader without a quorum would add an entry to its log for each attempt.
+            // Check for a quorum first. A leader without one would add an entry to its Raft log for
+            // each attempt.
             if meta.catch_up().await.is_ok()
                 && meta.propose(StartIncarnation {}, Clock::wall()).await.is_ok()
             {

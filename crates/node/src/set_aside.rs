@@ -48,7 +48,8 @@ impl SetAside {
         self.store(&format!("{MESSAGES}{topic}-{first}.jsonl"), lines)
     }
 
-    /// Like [`store_messages`](Self::store_messages), for named or continued tasks and for signals.
+    /// Durably stores JSON `lines` with the named or continued tasks, and the signals, of `topic`
+    /// from the offset `first` on.
     ///
     /// # Errors
     /// Returns the I/O error.
@@ -61,8 +62,8 @@ impl SetAside {
         self.store(&format!("{SESSIONS}{topic}-{first}.jsonl"), lines)
     }
 
-    /// Durably records that a failover has used a log without the confirmed frames from `log_end`
-    /// on.
+    /// Durably records that a failover has used a copy of the log that lacks the acknowledged
+    /// writes from `log_end` on.
     ///
     /// # Errors
     /// Returns the I/O error.
@@ -87,7 +88,8 @@ impl SetAside {
         Ok(())
     }
 
-    /// Returns a predicate about this broker for each kind of entry that exists, with its remedy.
+    /// Returns a warning, with its remedy, for each kind of data that is set aside. Each is worded
+    /// to follow this broker's name, as in "has set aside messages".
     pub fn describe(&self) -> BTreeMap<String, String> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names: Vec<_> = entries.map(|entry| entry.file_name()).collect();

@@ -20,7 +20,7 @@ pub struct TopicChanges {
 /// A snapshot of the catalog, and the topics in which it may differ from the previous snapshot.
 pub struct AffectedTopics {
     pub view: Arc<Catalog>,
-    /// Includes deleted topics.
+    /// The ids of the topics that may have changed, including deleted ones.
     pub ids: BTreeSet<TopicId>,
 }
 

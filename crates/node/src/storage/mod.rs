@@ -36,8 +36,8 @@ pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
     Ok(outcome?)
 }
 
-/// Like [`wait_until_uploaded`], but waits for as long as the upload advances. For a caller whose
-/// retry would write its data to the log again.
+/// Waits until the log is uploaded. Unlike [`wait_until_uploaded`], it does not time out while the
+/// upload advances. It is for callers whose retry would write their data to the log again.
 ///
 /// # Errors
 /// `Retry` if the upload fails or stalls.

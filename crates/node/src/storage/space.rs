@@ -99,7 +99,8 @@ impl SpaceGate {
         self.limits.read().as_ref().is_some_and(|limits| limits.others_have_room)
     }
 
-    /// Returns how many publishes were refused while the [others had room](Self::others_have_room).
+    /// Returns how many publishes were refused for lack of disk space while [other brokers had
+    /// space](Self::others_have_room).
     pub fn avoidable_refusals(&self) -> u64 {
         self.avoidable_refusals.load(Relaxed)
     }
@@ -158,7 +159,7 @@ impl SpaceMonitor {
         }
     }
 
-    /// Never returns.
+    /// Periodically applies the disks' free space to the log's limits. Never returns.
     pub async fn run(mut self) {
         loop {
             match self.storage.replicas().and_then(Replicas::space) {

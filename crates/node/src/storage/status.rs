@@ -22,7 +22,8 @@ use tokio::task::AbortHandle;
 /// How long a stopping broker waits for the end of its log to be uploaded.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a paced publish waits before it checks again that the upload is working.
+/// How long a publish that is throttled to the upload's speed waits before it checks again that the
+/// upload is working.
 const PROGRESS_WAIT: Duration = Duration::from_millis(250);
 
 /// Error text while this broker is fenced and cannot reach the catalog leader.
@@ -271,8 +272,8 @@ impl RemoteStorage {
         state.phase().delays_shipped_publishes(is_backed_up)
     }
 
-    /// Returns whether `journaled` bytes are further ahead of a working upload than it carries in
-    /// about a second.
+    /// Returns whether the journal, at `journaled` bytes, is ahead of a working upload by more than
+    /// that upload transfers in about a second.
     pub fn is_outpaced_by(&self, journaled: u64) -> bool {
         let state = self.state.borrow();
         let UploadState::Uploading(upload) = &*state else { return false };
@@ -295,7 +296,8 @@ impl RemoteStorage {
         upload.progress.mark_unchanged();
         upload.flush_requested.notify_one();
         if let Ok(Err(_)) = tokio::time::timeout(PROGRESS_WAIT, upload.progress.changed()).await {
-            // The uploader has ended, and the state is about to say so.
+            // The uploader has ended, but `state` does not show that yet. Sleep, so that the caller
+            // does not spin.
             tokio::time::sleep(PROGRESS_WAIT).await;
         }
     }

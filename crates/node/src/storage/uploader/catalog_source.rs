@@ -14,15 +14,16 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Minimum interval between updates in a cluster, for changes that do not affect this broker's
-/// topics.
+/// Minimum interval between uploads of the catalog in a cluster, for changes that do not affect
+/// this broker's topics.
 const CLUSTER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// How many earlier updates a delta repeats. That many in a row can be lost without effect, which
-/// is as many lost objects as a restore skips.
+/// How many earlier catalog updates each uploaded delta repeats. That many in a row can be lost
+/// without effect, which equals the number of lost objects that a restore skips.
 const REPEATED_UPDATES: usize = 3;
 
-/// Returns the callback for replicas, which stores an outline, and only with checkpoints. No
-/// cluster is restored from replicas, so a publish need not wait for the catalog to reach them.
+/// Returns the callback that encodes the catalog for replicas. It stores only an outline (ids and
+/// epochs), and only with checkpoints. No cluster is restored from replicas, so a publish need not
+/// wait for the catalog to reach them.
 pub(super) fn for_replicas(meta: Meta) -> CatalogSnapshotFn {
     let last: Mutex<Option<(Arc<Catalog>, Vec<u8>)>> = Mutex::default();
     Arc::new(move |request| {
@@ -40,7 +41,8 @@ pub(super) fn for_replicas(meta: Meta) -> CatalogSnapshotFn {
     })
 }
 
-/// Returns the callback for remote storage or the write buffer, whose catalog a restore uses.
+/// Returns the callback that encodes the catalog for remote storage or the write buffer, from which
+/// a cluster can be restored.
 pub(super) fn for_restores(meta: Meta) -> CatalogSnapshotFn {
     updates_of(meta.node(), move || meta.view())
 }
@@ -52,7 +54,7 @@ fn updates_of(
     let chain: Mutex<UpdateChain> = Mutex::default();
     Arc::new(move |request| {
         let mut chain = chain.lock();
-        // Read under the lock, so that the states are numbered in their order.
+        // Read the catalog under the lock, so that its versions are numbered in order.
         let view = view();
         let now = Instant::now();
         if chain.is_due(request, node, &view, now) {
@@ -65,35 +67,38 @@ fn updates_of(
             return chain.unsent.clone();
         }
         let number = chain.number;
-        // Uploads go on while a checkpoint's snapshot is encoded.
+        // Release the lock, so that uploads go on while a checkpoint's catalog snapshot is encoded.
         drop(chain);
         Some(CatalogUpdate::Snapshot(view.without_storage().encode_numbered(number).0))
     })
 }
 
-/// The states of the catalog that one log generation stores.
+/// The numbered versions of the catalog that one log generation stores, as snapshots and deltas.
 #[derive(Default)]
 struct UpdateChain {
-    /// The latest state, and when it was encoded.
+    /// The latest encoded version of the catalog, and when it was encoded.
     last: Option<(Arc<Catalog>, Instant)>,
-    /// The number of the latest state.
+    /// The sequence number of the latest encoded version of the catalog.
     number: u64,
     /// The size of the last snapshot less that of the deltas since, before compression. At 0 a new
     /// snapshot is cheaper to read.
     delta_budget: usize,
-    /// How many more updates must be snapshots, to repeat a change that has no delta.
+    /// How many more catalog updates must be full snapshots. They repeat a change that has no
+    /// delta, in case an upload is lost.
     snapshots_due: usize,
-    /// What leads from the last update that was handed out to the latest state.
+    /// The snapshot or delta that leads from the uploader's last catalog update to the latest
+    /// version.
     unsent: Option<CatalogUpdate>,
     /// The changes in `unsent` as deltas, even if it is a snapshot.
     unsent_deltas: Vec<u8>,
-    /// The same for the last [`REPEATED_UPDATES`] updates, oldest first.
+    /// The deltas of the last [`REPEATED_UPDATES`] catalog updates that the uploader has taken,
+    /// oldest first.
     sent_deltas: VecDeque<Vec<u8>>,
 }
 
 impl UpdateChain {
-    /// Returns whether `view` must become the next state. A change on which the frames of `node`
-    /// cannot depend may wait.
+    /// Returns whether `view` must be encoded as the next version of the catalog. A change on which
+    /// the journal frames of `node` cannot depend may wait.
     fn is_due(&self, request: CatalogRequest, node: NodeId, view: &Catalog, now: Instant) -> bool {
         let Some((last, at)) = &self.last else { return true };
         match request {
@@ -135,10 +140,12 @@ impl UpdateChain {
         let replaces_snapshot =
             !may_send_delta && matches!(self.unsent, Some(CatalogUpdate::Snapshot(_)));
         if replaces_snapshot {
-            // Bounds the memory while only checkpoints are requested.
+            // Drop the unsent deltas, which would grow without bound while only checkpoints are
+            // requested.
             self.unsent_deltas.clear();
         }
-        // The generation's first checkpoint has the first state.
+        // A change without a delta is repeated in snapshots. The first catalog version is exempt,
+        // because the log generation's first checkpoint has it.
         if replaces_snapshot || (delta.is_none() && self.number > 1) {
             self.snapshots_due = 1 + REPEATED_UPDATES;
         }
