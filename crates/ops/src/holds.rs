@@ -18,7 +18,7 @@ pub(crate) struct HoldReason {
 }
 
 impl HoldReason {
-    /// Returns the reasons of a listing, the most frequent first.
+    /// Returns the reasons for which the tasks of a listing are held, the most frequent first.
     pub(crate) fn all_of(found: &ListTasksResponse) -> Vec<HoldReason> {
         let reasons = found.hold_reasons.iter();
         let mut all = Vec::from_iter(
@@ -28,7 +28,8 @@ impl HoldReason {
         all
     }
 
-    /// Asks for the reasons of a topic. Returns `None` if its tasks cannot be listed.
+    /// Fetches the reasons for which a topic's tasks are held. Returns `None` if its tasks cannot
+    /// be listed.
     pub(crate) async fn fetch(session: &Session, topic: &str) -> Option<Vec<HoldReason>> {
         let request = ListTasksRequest {
             topic: topic.to_owned(),

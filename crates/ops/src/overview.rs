@@ -311,7 +311,8 @@ impl From<control::TopicFigures> for TopicRow {
 }
 
 impl BrokerOverview {
-    /// Renders a second table for the rows that have times or are draining, if there are any.
+    /// Renders the table of wait times, run times, failure rates and times to drain. It is empty if
+    /// no topic has any of these times.
     fn times_text(&self) -> String {
         let mut table = Table::new(&["TOPIC", "WAIT", "RUN", "FAILED", "TIME TO DRAIN"]);
         let mut is_empty = true;

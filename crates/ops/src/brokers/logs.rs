@@ -87,7 +87,7 @@ impl Operation for Logs {
             target: self.target,
             contains: self.contains,
             since_ms: since.map_or(0, |at| at.0),
-            // One more shows whether there are earlier ones.
+            // Request one extra log line, which shows whether there are earlier ones.
             limit: self.limit.saturating_add(1),
         };
         let mut brokers = session.brokers().await?;

@@ -87,7 +87,8 @@ impl Operation for Backup {
             response.map_err(|status| channel::error("the backup failed", &status))?
         };
         let mut status = BackupStatus::from(response.status.ok_or_else(unsupported)?);
-        // Another command's backup may have followed this one already.
+        // Report the backup that this command took. The status may already show a later one from
+        // another command.
         status.last_good = response.taken.map(Into::into).or(status.last_good);
         Ok(status)
     }

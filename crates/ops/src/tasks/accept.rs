@@ -1,4 +1,5 @@
-//! `tasks accept`: lets held tasks continue with the code that has held them.
+//! `tasks accept`: lets held tasks continue with the changed workflow code that no longer fits
+//! their step logs.
 
 use super::{TaskArg, log_error};
 use crate::args::topic_name;

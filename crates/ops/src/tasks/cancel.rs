@@ -101,8 +101,9 @@ impl Operation for Cancel {
 }
 
 impl Cancel {
-    /// Returns the task that the root names, if the caller may not search for it. Cancelling it on
-    /// its own queue needs only `Consume`, and the broker then finds its descendants.
+    /// Returns the task that the argument `root` names, if the caller lacks the permission to look
+    /// it up. Cancelling it on its own queue needs only `Consume`, and the broker then finds its
+    /// descendants.
     async fn unreadable_task(&self, session: &Session) -> Result<Option<TaskId>, OpError> {
         let task = TaskArg { task: self.root.clone() };
         let Ok(TaskRef::Id(id)) = task.parse() else { return Ok(None) };
@@ -116,7 +117,7 @@ impl Cancel {
         if !found.is_err_and(|status| status.code() == Code::PermissionDenied) {
             return Ok(None);
         }
-        // A tree may have a name such as `jobs@17`.
+        // The root of a task tree is free text, and may look like a task id such as `jobs@17`.
         let tree =
             ListTasksRequest { root: self.root.clone(), limit: 1, topic, ..Default::default() };
         let is_tree = !self.root.starts_with('/')
@@ -124,13 +125,15 @@ impl Cancel {
         Ok((!is_tree).then_some(id))
     }
 
-    /// Returns the first task if the root is a successor. Its whole chain is cancelled with it.
+    /// Returns the first task of the chain if the task to cancel is a successor of another. The
+    /// whole chain is cancelled with it.
     async fn first_of_chain(&self, session: &Session) -> Option<String> {
         let tasks = find_one(session, &self.root.parse().ok()?).await.ok()?;
         tasks.into_iter().map(|task| task.first_task).find(|first| !first.is_empty())
     }
 
-    /// Returns the error for a search without a result. With `gaps`, the tree may still exist.
+    /// Returns the error for a search that found no task. If `gaps` lists reasons why the search
+    /// was incomplete, the task tree may still exist.
     fn nothing_found(&self, gaps: &[String]) -> OpError {
         let event = format!("no task of `{}` was found", self.root);
         let remedy = "use --topic to cancel the tree on a topic anyway";

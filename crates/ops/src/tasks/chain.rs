@@ -1,4 +1,5 @@
-//! A task's name, its place in a chain of successors, and the signals that it has left.
+//! A task's name, its position in a chain of successors, and the signals that it has left
+//! unconsumed.
 
 use super::history::text;
 use crate::view::one_line;

@@ -369,7 +369,8 @@ async fn find_one(session: &Session, id: &TaskId) -> Result<Vec<wire::Task>, OpE
     Ok(find_one_with_gaps(session, id).await?.tasks)
 }
 
-/// Like [`find_one`], with the reasons why the result may be incomplete or outdated.
+/// Looks up one task like [`find_one`], and also returns the reasons why the result may be
+/// incomplete or outdated.
 async fn find_one_with_gaps(session: &Session, id: &TaskId) -> Result<ListTasksResponse, OpError> {
     let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
     match find(session, request).await? {

@@ -121,7 +121,7 @@ async fn send(session: &Session, mut publish: Publish) -> Result<TaskId, OpError
     }
 }
 
-/// Sends `request` with the topic and the message of `publish`.
+/// Sends the `StartTask` request for a named task, with the topic and the message of `publish`.
 pub(super) async fn start(
     session: &Session,
     mut publish: Publish,

@@ -38,8 +38,8 @@ impl TaskArg {
     }
 }
 
-/// Replaces a root such as `jobs@name:order-42` by the ID of that task. The root of a tree is free
-/// text, so without such a task it may still be a tree's.
+/// Replaces a root such as `jobs@name:order-42` by the ID of that task. If there is no such task
+/// but a task tree has this root, which is free text, returns it unchanged.
 pub(super) async fn resolve_named_root(
     session: &Session,
     root: &str,

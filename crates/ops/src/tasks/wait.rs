@@ -28,7 +28,8 @@ impl Wait {
         }
         Wait {
             awaits: Some(task.awaits.clone()),
-            // A broker of an earlier release has the names only there.
+            // Parse the signal names from `detail`, because a broker of an earlier release reports
+            // them nowhere else.
             signals: SignalNames::parse(&task.detail).names,
             has_unnamed_signals: task.has_unnamed_signals,
             held_since,

@@ -85,7 +85,8 @@ impl From<control::RestoredTopic> for RestoredTopic {
 }
 
 impl Restore {
-    /// Returns the name to restore under. A bare one stays in the topic's namespace.
+    /// Returns the name under which to restore the topic. A name without a namespace gets that of
+    /// the original topic.
     fn target(&self) -> Result<TopicName, OpError> {
         let topic = self.topic.name()?;
         let Some(target) = &self.target else { return Ok(topic) };

@@ -91,7 +91,7 @@ impl GetOutput {
     /// As [`Operation::run`]. Transient errors are retried for a minute.
     pub async fn next(&mut self, session: &Session) -> Result<TaskOutput, OpError> {
         if self.tail.is_some() {
-            // The tail is that of all the output so far.
+            // `--tail` applies to all the output so far, so the first read does not wait for more.
             let output = self.read(session, Duration::ZERO).await?;
             self.tail = None;
             self.after = Some(output.last_event.clone());

@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::HashMap;
 
-/// How many parts can carry half of a character into the next read, which bounds `last_event`.
+/// Maximum number of output parts that can carry half of a UTF-16 surrogate pair into the next
+/// read. It bounds the length of `last_event`, which holds those halves.
 const CARRIED_HALVES: usize = 64;
 
 /// The output of a task, or what has changed since an event.
@@ -67,11 +68,11 @@ impl TaskOutput {
     }
 }
 
-/// A [`TaskOutput`] while it is read.
+/// Builds a [`TaskOutput`] from output events as they are read.
 #[derive(Debug)]
 pub(super) struct Collector {
     output: TaskOutput,
-    /// The index of each part.
+    /// The index of each output part, by its name.
     indexes: HashMap<String, usize>,
     halves: Halves,
 }

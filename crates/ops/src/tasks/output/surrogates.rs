@@ -1,22 +1,23 @@
 //! Joins the halves of a UTF-16 surrogate pair that a worker has split between two chunks.
 //!
-//! A read may end between them, and the console and MCP keep nothing but `last_event` for the next
-//! one. So each waiting half is appended to the event's id, as `.HALF-PART` in hexadecimal.
+//! A read may end between the two halves, and the console and MCP keep nothing but `last_event` for
+//! the next read. So each unpaired first half is appended to the event's id, as `.HALF-PART` in
+//! hexadecimal.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// By part: the first half with which its text ends so far.
+/// The unpaired high surrogate with which each output part's text ends so far, by the part's name.
 pub(super) type Halves = BTreeMap<String, u16>;
 
-/// The text of a chunk, without the first half with which it ends.
+/// The text of a decoded chunk and, separately, the unpaired high surrogate at its end, if any.
 pub(super) struct Decoded {
     pub(super) text: String,
     pub(super) half: Option<u16>,
 }
 
-/// Decodes a JSON string that follows `half`. Returns `None` for any other value, and if a half has
-/// no partner.
+/// Decodes a JSON string that follows the high surrogate `half`. Returns `None` for any other JSON
+/// value, and if a surrogate has no partner.
 pub(super) fn decode(half: Option<u16>, chunk: &str) -> Option<Decoded> {
     if let Some(half) = half {
         let rest = chunk.trim_start().strip_prefix('"')?;
@@ -45,7 +46,8 @@ pub(super) fn append_to_id(id: &mut String, halves: &Halves) {
     }
 }
 
-/// Removes what [`append_to_id`] has added. Anything else stays, for the broker to check.
+/// Removes and returns the surrogates that [`append_to_id`] has added to an event id. The rest of
+/// the id stays, for the broker to check.
 pub(super) fn take_from_id(id: &mut String) -> Halves {
     let mut halves = Halves::new();
     while let Some(dot) = id.rfind('.') {

@@ -26,7 +26,7 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
-    /// Notes whether the end of `parent` has started it.
+    /// Records whether the outcome of `parent` has started this deferred task.
     pub(super) fn conclude(&mut self, parent: &Task) {
         if !parent.continued_as.is_empty() {
             self.is_passed_on = true;

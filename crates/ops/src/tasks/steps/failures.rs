@@ -1,4 +1,5 @@
-//! Tells the failure that has ended a task from those that its handler has tolerated.
+//! Distinguishes the step failure that has ended a task from the failures that its handler has
+//! tolerated.
 
 use super::timeline::Step;
 use danube_core::task::TaskState;
@@ -7,12 +8,14 @@ use danube_wire::task_log::{kind, tag};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Marks the failures among `rows`. `end` is the entry in which a workflow has named its cause.
+/// Marks the failed steps among `rows` as the cause of the task's failure, or as tolerated. `end`
+/// is the log entry in which a workflow has named that cause.
 pub(super) fn classify(rows: &mut [Step], task: &Task, end: Option<&StepEntry>) {
     let has_failed = task.state().has_failed();
     let cause = find_cause(rows, task, end).filter(|_| has_failed);
     let is_call = |row: &Step| ![kind::SIGNAL, tag::ACCEPT, tag::RACE].contains(&row.kind.as_str());
-    // A recorded failure is permanent, and a client need not say which one it has passed on.
+    // Any failed step may have caused a permanent error that names no step: recorded step failures
+    // are permanent, and a client need not say which one it has propagated.
     let may_be_any = has_failed
         && task.error.as_ref().is_none_or(|error| error.is_permanent && error.step.is_empty());
     let tolerated = match cause {

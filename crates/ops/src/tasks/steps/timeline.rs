@@ -122,14 +122,15 @@ pub(super) struct Child {
     pub(super) wait: Wait,
 }
 
-/// Where the children of a `spawn` entry are.
+/// Locates the children of one `spawn` entry: their row in the timeline, and the index of the first
+/// one in that row.
 #[derive(Debug, Clone, Copy)]
 struct Piece {
     row: usize,
     first: usize,
 }
 
-/// [`Steps`] while the log is read.
+/// Builds [`Steps`] from the entries of a step log as they are read.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     len: u32,
@@ -173,7 +174,8 @@ impl Timeline {
                 }
                 _ if tag::of(&entry) == tag::FAILED => self.end = Some(entry),
                 _ if [tag::BEGIN, tag::VOID, tag::AGAIN].contains(&tag::of(&entry)) => {}
-                // The answer of `should_continue`, which is no call.
+                // This entry records the result of `should_continue`. It is not a step, so it gets
+                // no row.
                 _ if entry.tag == "long" && entry.name == "log" => {}
                 _ => self.rows.push(Step::from(entry)),
             }
@@ -210,7 +212,8 @@ impl Timeline {
         children.listed.resize_with(children.count, Child::default);
     }
 
-    /// Returns the row of the fan-out `NAME` if `entry` is its next piece, such as `NAME/2`.
+    /// Returns the row of the fan-out `NAME` if `entry` is its next `spawn` entry, named for
+    /// example `NAME/2`.
     fn continued_row(&self, entry: &StepEntry) -> Option<usize> {
         let (name, number) = entry.name.rsplit_once('/')?;
         let row = *self.fan_outs.get(name)?;
@@ -218,7 +221,8 @@ impl Timeline {
         (children.topic == entry.topic && number.parse() == Ok(children.pieces + 1)).then_some(row)
     }
 
-    /// Returns the children from the first one of the `spawn` entry with this index.
+    /// Returns the children in a fan-out's row, starting at the first child of the `spawn` entry
+    /// with this index.
     fn children(&mut self, index: u32) -> &mut [Child] {
         let Some(piece) = self.pieces.get(&index) else { return &mut [] };
         match &mut self.rows[piece.row].children {
@@ -230,7 +234,8 @@ impl Timeline {
     /// Keeps the last `shown` rows. `failure` says why the log was not read to its end.
     pub(super) fn finish(mut self, task: &Task, shown: usize, failure: Option<String>) -> Steps {
         if task.first_task.is_empty() {
-            // A retry defers these again when it reaches them.
+            // Hide the deferred tasks that a retry has inherited. It defers them again when it
+            // reaches their steps.
             self.rows.retain(|step| !step.deferred.as_ref().is_some_and(|task| task.is_inherited));
         }
         if let Some(step) = self.rows.iter_mut().rfind(|step| step.kind == tag::CONTINUE) {
@@ -359,7 +364,8 @@ impl Child {
         }
     }
 
-    /// Returns the position of its outcome, if the result is cut short.
+    /// Returns the position of the child's outcome in the step log, if the shown result is
+    /// truncated.
     fn cut_entry(&self) -> Option<u32> {
         self.position.filter(|_| self.value.as_ref().is_some_and(|value| value.is_truncated))
     }
@@ -376,7 +382,8 @@ impl Child {
 }
 
 impl Children {
-    /// Counts the children, and keeps the notable ones. `open_state` stands for no outcome.
+    /// Counts the children by state, and keeps a few to list, unsuccessful ones first. A child
+    /// without an outcome gets the state `open_state`.
     fn summarize(&mut self, open_state: &str) {
         for child in &mut self.listed {
             if !child.has_outcome {
