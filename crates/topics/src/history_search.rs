@@ -15,7 +15,8 @@ use std::ops::Range;
 const ATTEMPTS_MAX: usize = 32;
 /// Size of the events of a detailed search beyond which it leaves out further tasks, in bytes.
 const FOUND_BYTES_MAX: usize = 2 << 20;
-/// Maximum number of attempts in a summary, over all of its tasks, besides the last of each.
+/// Maximum number of attempts that a summary search returns over all of its tasks, not counting
+/// each task's last attempt.
 const EARLIER_ATTEMPTS_MAX: usize = 16_384;
 /// Length of an error's message in a summary, in bytes.
 const SUMMARY_MESSAGE_LEN: usize = 1_024;
@@ -23,17 +24,21 @@ const SUMMARY_MESSAGE_LEN: usize = 1_024;
 /// A task in one subscription.
 pub type TaskKey = (Offset, SubscriptionId);
 
-/// Stands for whichever subscription had a task that no existing one has received.
+/// A placeholder id that matches the events of any subscription. It is used for a task that no
+/// existing subscription has received.
 pub const DELETED_SUBSCRIPTION: SubscriptionId = SubscriptionId(0);
 
-/// The state of a mark in an archive that asks for the end of its task.
+/// The state of a marker event in the retry archive, which requests that its task's final events be
+/// archived.
 pub(crate) const AWAITED: &str = "awaited";
-/// The state of a mark in an archive for a task that has ended without any event.
+/// The state of a marker event in the retry archive, which says that its task has ended without any
+/// history event.
 pub(crate) const UNRECORDED: &str = "unrecorded";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
-    /// The last attempt without its result or traceback, and the times of everything else.
+    /// Returns a task's last attempt without its result or traceback, and only the times of
+    /// everything else.
     Summary,
     Full,
 }
@@ -47,14 +52,16 @@ pub struct TaskHistory {
     pub is_truncated: bool,
     /// The records that link the task to its retries. The newest comes first.
     pub retries: Vec<TaskEvent>,
-    /// The newest record of a handover. It counts only while the task is finished.
+    /// The newest record of the task's handover: its successor, and the signals that it did not
+    /// take. It is valid only while the task is finished.
     pub handover: Option<HandoverRecord>,
     /// The times of the records in `handover`. One that was written twice counts once.
     pub handover_times: BTreeSet<u64>,
 }
 
 impl TaskHistory {
-    /// Adds the next older record. A task has several if a seek has erased its signals.
+    /// Merges the next older handover record into `handover`. A task has several such records if a
+    /// seek has erased its signals.
     fn add_handover(&mut self, at: u64, mut record: HandoverRecord) {
         if !self.handover_times.insert(at) {
             return;
@@ -67,7 +74,8 @@ impl TaskHistory {
         }
     }
 
-    /// Returns whether the task has ended so long ago that only an archive can say how.
+    /// Returns whether the task's history has expired, so that only the retry archive can say how
+    /// the task ended.
     fn has_expired(&self) -> bool {
         self.is_truncated
             && self.events.is_empty()
@@ -93,7 +101,8 @@ pub struct HistorySearch {
     pub has_expired_results: bool,
     /// Whether to find expired events too, as long as they are stored.
     pub(crate) includes_expired: bool,
-    /// Whether the records are in the order of their copying, not in that of their times.
+    /// Whether the search reads the retry archive, whose records are in the order in which they
+    /// were copied, not in time order.
     is_of_archive: bool,
 }
 
@@ -117,7 +126,8 @@ impl HistorySearch {
         (!self.omitted.contains(&task)).then(|| self.found.remove(&task).unwrap_or_default())
     }
 
-    /// Returns a search of an archive for the tasks of which nothing is kept.
+    /// Returns a search of the retry archive for the tasks whose history this search has found
+    /// expired.
     pub(crate) fn for_expired(&self) -> HistorySearch {
         let expired = self.found.iter().filter(|(_, history)| history.has_expired());
         let search = HistorySearch::new(expired.map(|(task, _)| *task), self.detail);
@@ -217,7 +227,8 @@ impl HistorySearch {
             }
         }
         let is_full = self.earlier_attempts >= EARLIER_ATTEMPTS_MAX;
-        // A failure may have been archived after the link to its retry.
+        // The archive may store a failure after the record that links it to its retry, so the
+        // backward search must continue.
         let may_have_link = self.is_of_archive && event.state() != TaskState::Done;
         let is_last = !may_have_link && number(&event).is_some_and(|number| number <= 1 || is_full);
         self.bytes += event.encoded_len();

@@ -7,10 +7,11 @@ use danube_core::{Delivery, WalSyncMode};
 use danube_store::LostTail;
 use std::cmp::Reverse;
 
-/// The number of topics that are named although nothing shows that they have lost messages.
+/// Maximum number of topics that are logged by name when a loss of messages is possible but not
+/// certain.
 const POSSIBLE_LOSSES_NAMED: usize = 100;
 
-/// Returns whether a power loss can take messages that the topic has acknowledged.
+/// Returns whether a power failure can lose messages that the topic has acknowledged.
 fn acknowledges_unsynced(topic: &Topic) -> bool {
     topic.wal_sync_mode() != WalSyncMode::FsyncBatch && topic.persistence() != Persistence::Tier
 }

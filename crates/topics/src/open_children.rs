@@ -1,5 +1,6 @@
-//! The children whose outcomes the retry of a dead task will lack, and the record that lists them
-//! beside the copy of its log. See `docs/formats/task-log.md`.
+//! The *open children* of a dead-lettered task are those whose outcomes its retry will lack. This
+//! module finds them, and encodes the record that lists them beside the copy of the task's step
+//! log. See `docs/formats/task-log.md`.
 
 use crate::step_retry::is_watched_again;
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const PARTITION_ATTRIBUTE: &str = "children";
 
-/// Those in one partition.
+/// The children of a dead task, in one partition, whose outcomes its retry may have to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenChildren {
     pub partition: TopicName,
@@ -21,7 +22,8 @@ pub struct OpenChildren {
 }
 
 impl OpenChildren {
-    /// Returns the children that a retry of the task with this log may watch, wherever it begins.
+    /// Returns the children that a retry of the task with this step log may wait for, whichever
+    /// step the retry starts from.
     pub(crate) fn of(log: &[StoredStep]) -> Vec<OpenChildren> {
         let outcomes = log.iter().filter(|step| matches!(step.role(), EntryRole::Outcome));
         let known: BTreeSet<_> = outcomes

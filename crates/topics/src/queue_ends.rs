@@ -1,5 +1,5 @@
-//! Reports to the catalog where deleted queues ended, so that the next queue of each name continues
-//! there. Without a report, it skips far ahead.
+//! Reports the end offsets of deleted queues to the catalog, so that a new queue of the same name
+//! continues from there. Without a report, the new queue's offsets skip far ahead.
 
 use crate::topics::Topics;
 use danube_broker_node::CatalogClient;
@@ -7,7 +7,7 @@ use danube_catalog::change::{QueueEnd, RecordQueueEnds};
 use danube_core::{Epoch, Offset, TopicId};
 use tokio::sync::oneshot;
 
-/// Number of ends in one catalog change.
+/// Maximum number of deleted queues whose end offsets are reported in one catalog change.
 const ENDS_PER_CHANGE: usize = 256;
 
 /// Deletes the log of a stopped queue. Returns an offset above all that it has assigned, or `None`

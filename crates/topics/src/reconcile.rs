@@ -25,7 +25,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// A creation needs no pass. This many get one, or the next failover would have to catch up.
+/// The number of topic creations that triggers a reconcile pass. A creation itself needs no pass,
+/// but the next failover would otherwise have to process all of them first.
 const CREATIONS_PER_PASS: u32 = 512;
 
 /// Moves topics between brokers. A standalone broker has none.
@@ -107,10 +108,10 @@ struct ReconcilePass<'a> {
     view: &'a Catalog,
 }
 
-/// The work that a pass leaves for later.
+/// The work that a reconcile pass collects for after its loop over the changed topics.
 #[derive(Default)]
 struct Remaining {
-    /// The topics that have arrived with a log, and may need their actor.
+    /// The topics that have moved to this broker with a log, and may need to be loaded.
     arrived: Vec<TopicId>,
     uninitialized_branches: Vec<TopicId>,
 }
@@ -181,7 +182,8 @@ impl ReconcilePass<'_> {
         let ReconcilePass { topics, mover, view, .. } = self;
         let mut release =
             release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner).boxed();
-        // Only a topic with an actor or a new branch has to wait, and needs a task.
+        // Releasing a topic waits only if it has an actor or a new branch, so spawn a task only
+        // then.
         if (&mut release).now_or_never().is_some() {
             return;
         }
@@ -201,7 +203,8 @@ impl ReconcilePass<'_> {
             Arc::clone(mover).start_sending(topic.id);
         }
         topics.prepare_log(view, name, topic);
-        // With another epoch, the topic has left and returned between two passes.
+        // If the ownership epoch differs, the topic has left this broker and returned between two
+        // passes.
         let earlier = before.topic_by_id(topic.id).map(|(_, earlier)| earlier);
         let previous = earlier.filter(|one| one.owner == topic.owner && one.epoch == topic.epoch);
         let is_reliable = topic.delivery == Delivery::Reliable;
@@ -223,7 +226,8 @@ impl ReconcilePass<'_> {
         }
     }
 
-    /// Applies the changes of an unloaded reliable topic. Returns false if that takes its actor.
+    /// Applies catalog changes to an unloaded reliable topic. Returns false if the topic must be
+    /// loaded for that.
     fn apply_without_actor(
         &self,
         name: &TopicName,
@@ -237,14 +241,16 @@ impl ReconcilePass<'_> {
             topics.configure_log(view, name, topic);
             return true;
         }
-        // Retention begins with the log's subscriptions, and must not while the log is filled.
+        // Registering the log's subscriptions starts retention, which must not run while a branch
+        // or a restore is still filling the log.
         let is_incomplete =
             topics.is_uninitialized_branch(topic) || view.check_not_restoring(name).is_err();
         if is_incomplete || topics.dormant_count(topic.id) > 0 {
             return false;
         }
         if log.is_recorded() {
-            // A new subscription takes over stored signals and first logs.
+            // A new subscription needs the actor, which gives it the stored signals and the initial
+            // step logs of tasks.
             if previous.is_some() {
                 return false;
             }
@@ -280,8 +286,8 @@ async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, o
     }
 }
 
-/// Stops a deleted topic and deletes its local log. Returns where it ended if it is a `queue` whose
-/// end the catalog awaits.
+/// Stops a deleted topic and deletes its local log. Returns its end offset if `queue` is set, which
+/// means that the catalog awaits that offset.
 async fn delete(
     topics: Arc<Topics>,
     mover: Option<Mover>,

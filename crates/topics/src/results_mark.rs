@@ -1,8 +1,8 @@
 //! Records where a queue's history begins to have results, and an event for every worker's ack.
 //!
-//! Before that point a plain ack writes an event only with `keep_finished`, so a queue that has
-//! only had failures does not pay for its successes. After it, a done task without an event may
-//! have had a result that has expired.
+//! Before the marked point of the history, an ack without a result writes an event only with
+//! `keep_finished`, so a queue that has only had failures does not pay for its successes. After
+//! that point, a done task without an event may have had a result that has expired.
 //!
 //! Invariant: the mark is in the queue's log no later than the ack of its first result.
 

@@ -26,7 +26,8 @@ pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<Read
     Ok(batch?.compacted())
 }
 
-/// Like [`read`], but from the first read that needs the disk, the call holds its `budget`.
+/// Like [`read`], but reserves the memory of `budget` once a read misses the cache and needs the
+/// disk.
 ///
 /// # Errors
 /// As [`read`], or `Exhausted` if the memory does not become free in time.

@@ -1,8 +1,9 @@
 //! Runs a single-threaded runtime whose thread writes a lone publish itself, instead of waking the
 //! log's writer and waiting to be woken by it.
 //!
-//! The thread leaves the runtime for the write. Any other thread may then enter it, with all its
-//! tasks, sockets and timers, and a standby thread does so if the write is slow.
+//! The serving thread leaves the runtime during the write. Any other thread may then run the
+//! runtime, with all its tasks, sockets and timers. A spare thread, the *standby thread*, does so
+//! if the write is slow.
 //!
 //! Invariant: a stalled write delays other tasks by about two [`CHECK_INTERVAL`]s.
 

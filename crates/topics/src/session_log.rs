@@ -1,4 +1,5 @@
-//! Finds in the step log of a finished task what the next task of its session begins with.
+//! Extracts from a finished task's step log the message, signals and deferred tasks with which the
+//! next task of its session begins.
 
 use danube_core::session::{SentSignal, SignalLedger};
 use danube_core::task::KeyHash;
@@ -8,10 +9,11 @@ use danube_wire::unary::Message;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of signal names that a finished task lists.
+/// Maximum number of names in a finished task's list of the signals that it did not take.
 const UNTAKEN_NAMES_MAX: usize = 20;
 
-/// A step log without its values.
+/// What a finished task's step log says about its signals and its successor, without the entries'
+/// values.
 #[derive(Default)]
 pub(crate) struct LogSummary {
     pub(crate) signals: SignalLedger,
@@ -48,15 +50,17 @@ impl LogSummary {
     }
 }
 
-/// The message of a task that a handover publishes, and the entries that follow its `origin`.
+/// The next task of a session: its message, and the initial entries of its step log after the
+/// `origin` entry.
 pub(crate) struct NextTask {
     pub(crate) message: danube_wire::proto::stream::Message,
     pub(crate) log: Vec<StoredStep>,
 }
 
 impl NextTask {
-    /// Builds the task from the `entries` that are passed on. Without a successor among them, the
-    /// first signal starts it, and can then start no other.
+    /// Builds the next task from the `entries` that the finished task passes on. If none of them
+    /// declares a successor, the task's message is taken out of the first signal, which then cannot
+    /// start another task.
     pub(crate) fn of(entries: Vec<StoredStep>) -> Option<NextTask> {
         let (mut signals, mut others): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|step| step.entry.kind == kind::SIGNAL);
@@ -65,7 +69,8 @@ impl NextTask {
             return Some(NextTask { message: Message::decode(message).ok()?, log: signals });
         };
         let StoredStep { mut messages, detached, .. } = others.remove(successor);
-        // A deferral replaces an earlier equal, so that a session may repeat it in each task.
+        // A deferred task replaces an identical earlier one, so that each task of a session may
+        // defer it again.
         let by_digest: BTreeMap<KeyHash, StoredStep> = detached
             .into_iter()
             .chain(others)

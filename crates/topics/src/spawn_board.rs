@@ -1,7 +1,8 @@
-//! What the actors of queues and the supervisors of their tasks' children tell each other.
+//! State shared between each queue's actor and its supervisor, the background job that publishes
+//! and watches the children of the queue's tasks.
 //!
-//! News is only a hint. A supervisor checks it against the queue's log, and begins with a scan of
-//! that log.
+//! A `SpawnNews` notification is only a hint. A supervisor checks it against the queue's log, and
+//! scans that log when it starts.
 
 use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 use tokio::sync::Notify;
 
-/// A change to a queue that may not be durable yet.
+/// Notifies a queue's supervisor of a change, which may not be durable yet.
 #[derive(Debug, Clone, Copy)]
 pub enum SpawnNews {
     Spawn {
@@ -23,7 +24,7 @@ pub enum SpawnNews {
     },
     /// A cancellation may have reached a parent of deferred tasks, while the queue was unloaded.
     Cancelled,
-    /// A task with open children has another step log.
+    /// The step log of a task that still lacks the outcomes of some children was replaced.
     Rewritten {
         subscription: SubscriptionId,
         task: Offset,
@@ -46,19 +47,22 @@ pub enum Obstructed {
     Watch {
         partition: TopicName,
     },
-    /// The outcomes of dead children, for whose retries their retried parents wait.
+    /// Recording the outcomes of dead-lettered children, while their retried parents wait for them
+    /// to be retried too.
     DeadChildren,
 }
 
 #[derive(Default)]
 pub struct SpawnBoard {
-    /// In the order of the commits. Its one reader never waits for anything else.
+    /// The notifications of each queue, in commit order. The only reader of this map never waits
+    /// for anything else.
     news: Mutex<BTreeMap<TopicId, Vec<SpawnNews>>>,
     posted: Notify,
     obstacles: Mutex<BTreeMap<TopicId, BTreeMap<Obstructed, Obstacle>>>,
     /// The queues that had deferred tasks when they arrived or were last unloaded.
     deferring: Mutex<BTreeSet<TopicId>>,
-    /// The queues whose dead step logs may list children that have not been told.
+    /// The queues whose dead-lettered tasks may have children whose partitions have not yet been
+    /// asked to archive their outcomes.
     dead_parents: Mutex<BTreeSet<TopicId>>,
 }
 
@@ -72,7 +76,8 @@ pub(crate) fn has_deferrals(queue: &TopicLog) -> bool {
 }
 
 impl SpawnBoard {
-    /// Notes whether a cancellation must load `queue`, which has no actor.
+    /// Records whether the unloaded `queue` has deferred tasks, in which case a cancellation must
+    /// load it.
     pub(crate) fn note_deferrals(&self, queue: &TopicLog) {
         if has_deferrals(queue) {
             self.deferring.lock().insert(queue.id());
@@ -89,7 +94,8 @@ impl SpawnBoard {
         self.deferring.lock().clone()
     }
 
-    /// Asks for the dead step logs of `queue` to be searched for open children.
+    /// Requests a search of the step logs of the dead-lettered tasks of `queue`, for children whose
+    /// outcomes a retry would need.
     pub fn post_dead_parents(&self, queue: TopicId) {
         self.dead_parents.lock().insert(queue);
     }
@@ -104,7 +110,7 @@ impl SpawnBoard {
         self.posted.notify_one();
     }
 
-    /// Posts the spawns that `records` make pending.
+    /// Notifies the supervisor of `queue` of each spawn that the progress `records` make pending.
     pub(crate) fn post_spawns(&self, queue: TopicId, records: &[ProgressRecord]) {
         for record in records {
             if let ProgressStep::Task(step) = &record.step
@@ -115,7 +121,7 @@ impl SpawnBoard {
         }
     }
 
-    /// Waits for news, and takes it. Cancelling the wait loses none.
+    /// Waits for notifications and removes them from the board. Cancelling the wait loses none.
     pub async fn take_news(&self) -> BTreeMap<TopicId, Vec<SpawnNews>> {
         self.posted.notified().await;
         std::mem::take(&mut *self.news.lock())
@@ -125,7 +131,8 @@ impl SpawnBoard {
         self.obstacles.lock().entry(queue).or_default().insert(work, obstacle);
     }
 
-    /// Keeps those obstacles of `queue` whose work still fails.
+    /// Clears the recorded errors of the supervisor of `queue`, except for the work that still
+    /// fails.
     pub fn retain_obstacles(&self, queue: TopicId, is_failing: impl Fn(&Obstructed) -> bool) {
         let mut all = self.obstacles.lock();
         let Some(obstacles) = all.get_mut(&queue) else { return };

@@ -1,11 +1,13 @@
-//! Decides how much of a queue's steps or output may be deleted, and which logs to copy forward.
+//! Decides how much of a queue's steps or output topic may be deleted, and which task logs to copy
+//! to the end of that topic so that more can be.
 //!
 //! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark*
 //! notes the floor at one time. Every task that was unfinished then, or has begun since, lies above
 //! it. So once a mark is older than the time for which finished tasks are kept, all below it may
 //! go.
 //!
-//! Invariant: whatever the marks and the clock say, nothing at or above the floor is released.
+//! Invariant: no record that an unfinished task or a pending spawn needs is released for deletion,
+//! whatever the stored marks and the clock say.
 
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
@@ -13,14 +15,17 @@ use danube_core::task::KeyHash;
 use danube_core::{Offset, SubscriptionId, WallMs};
 use std::ops::Range;
 
-/// How many marks are made within the time for which finished tasks are kept.
+/// How often the lowest needed offset is recorded as a `Mark` within one retention period of
+/// finished tasks.
 pub(crate) const MARKS_PER_PERIOD: u64 = 8;
-/// More marks than this can only result from a raised `keep_finished` or a clock that went back.
+/// Maximum number of stored retention marks. More can only result from a raised `keep_finished` or
+/// a clock that went back.
 const MARKS_KEPT: usize = 32;
-/// Logs are copied forward once they hold back this many times their own size.
+/// Task logs are copied to the end of their topic once they prevent the deletion of this many times
+/// their own size.
 const HELD_BACK_FACTOR: u64 = 4;
 
-/// The floor at one time.
+/// The lowest offset that an unfinished task or a pending spawn needed at one time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) at: WallMs,
@@ -43,14 +48,15 @@ impl Mark {
 /// What a steps or output topic has stored about its retention.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Hold {
-    /// All lower offsets have been released.
+    /// All lower offsets have been released for deletion.
     pub(crate) start: Offset,
-    /// In the order of their floors.
+    /// The retention marks, in ascending order of their offsets.
     pub(crate) marks: Vec<Mark>,
 }
 
 impl Hold {
-    /// Returns the hold that follows this one, given the floor `now`.
+    /// Returns the next retention state. `now` has the current time and the lowest offset that is
+    /// still needed.
     pub(crate) fn advance(&self, now: Mark, kept_ms: u64) -> Hold {
         let age_ms = |mark: &Mark| now.at.0.saturating_sub(mark.at.0);
         let due = self.marks.iter().filter(|mark| age_ms(mark) >= kept_ms);
@@ -67,7 +73,8 @@ impl Hold {
         Hold { start, marks }
     }
 
-    /// Returns when time alone can next change this hold: a mark is due, or a new one may be made.
+    /// Returns when time alone can next change this retention state: a mark becomes `kept_ms` old,
+    /// or a new one may be made.
     pub(crate) fn next_change(&self, now: WallMs, kept_ms: u64) -> Option<WallMs> {
         let after = |mark: &Mark, age_ms: u64| WallMs(mark.at.0.saturating_add(age_ms));
         let new_mark = self.marks.last().map(|last| after(last, kept_ms / MARKS_PER_PERIOD));
@@ -75,7 +82,7 @@ impl Hold {
         releases.chain(new_mark.filter(|at| *at > now)).min()
     }
 
-    /// Returns the progress that turns the stored hold `before` into this one.
+    /// Returns the progress records that turn the stored retention state `before` into this one.
     pub(crate) fn changes_since(&self, before: &Hold) -> Vec<ProgressRecord> {
         let removed = before.marks.iter().filter(|mark| !self.marks.contains(mark));
         let added = self.marks.iter().filter(|mark| !before.marks.contains(mark));
@@ -98,10 +105,11 @@ pub(crate) struct LogExtent {
     pub(crate) bytes: u64,
 }
 
-/// Returns whether to copy the `old` logs to the end of their topic. They are those that begin
-/// before `old_end`, below which records are older than finished tasks are kept.
+/// Returns whether to copy the `old` task logs to the end of their topic. They begin before
+/// `old_end`, below which records are older than the retention period of finished tasks.
 ///
-/// A log is thus copied at most once in that time, and only if that frees several times its size.
+/// A task log is copied at most once per retention period, and only if that frees several times its
+/// size.
 pub(crate) fn should_copy_forward(
     old: impl Iterator<Item = LogExtent>,
     old_end: Offset,

@@ -1,7 +1,8 @@
-//! Decides what the retry of a task takes over from its step log, and names that log in between.
+//! Decides what the retry of a task inherits from its step log, and tracks where that log is
+//! between the failure and the retry.
 //!
-//! A dead letter has the place of the log in an attribute, and passes it on to its retry. The retry
-//! gets a copy of the entries before anything reads its own log or signals it.
+//! A dead letter stores the location of its step log in an attribute, and passes it on to its
+//! retry. The retry gets a copy of the entries before anything reads its own log or signals it.
 
 mod cut;
 mod entries;
@@ -37,7 +38,7 @@ pub struct DeadCopy {
 /// Where the step log of a dead task is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DeadLog {
-    /// Its head in the steps topic, where it lasts for `keep_finished`.
+    /// The log's last record in the steps topic, where the log lasts for `keep_finished`.
     pub(crate) head: LogHead,
     /// The last record of its copy in [`Companion::DeadSteps`], if that could be made.
     pub(crate) copy: Option<Offset>,
@@ -57,21 +58,23 @@ impl DeadLog {
         Some(DeadLog { head: head.parse().ok()?, copy: Some(Offset(copy.parse().ok()?)) })
     }
 
-    /// Returns the topics that may have the log, each with its head there.
+    /// Returns the topics that may have the step log, each with the log's last record in that
+    /// topic.
     pub(crate) fn heads(self) -> Vec<(Companion, LogHead)> {
         let copy = self.copy.map(|last| (Companion::DeadSteps, LogHead { last, ..self.head }));
         copy.into_iter().chain([(Companion::Steps, self.head)]).collect()
     }
 }
 
-/// Returns how long to keep the logs of dead tasks, given the age limit of each topic that may have
-/// their dead letters. 0 means that it has none.
+/// Returns how long to keep the step logs of dead tasks, given the age limit of each topic that may
+/// have their dead letters. A limit of 0 means unlimited.
 pub(crate) fn dead_kept_ms(age_limits_ms: impl Iterator<Item = u64>) -> u64 {
     let longest = age_limits_ms.map(|ms| if ms == 0 { u64::MAX } else { ms }).max();
     longest.unwrap_or(DEAD_LETTERS_KEPT_MS).min(DEAD_KEPT_MS_MAX)
 }
 
-/// Returns the wait of a parent that is retried `now` in the queue `topic`.
+/// Returns how long a parent that is retried `now` in the queue `topic` waits for its dead children
+/// to be retried.
 pub(crate) fn retry_wait(topic: &Topic, now: WallMs) -> RetryWait {
     let policy = QueuePolicy::parse(&topic.overrides.queue).unwrap_or_default();
     RetryWait { from: now, until: WallMs(now.0 + finished_kept_ms(&policy).min(RETRY_WAIT_MS_MAX)) }

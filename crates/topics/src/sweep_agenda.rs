@@ -1,7 +1,8 @@
-//! Decides which queues a sweep looks at, so that a queue in which nothing happens costs no work
-//! per second. Time is counted in the sweep's ticks.
+//! Decides which queues a *sweep*, the periodic cleanup of task logs and task names, visits, so
+//! that an idle queue costs no work per second. Time is counted in the sweep's ticks. A queue's
+//! *turn* is the tick at which it may next be swept.
 //!
-//! Invariant: a queue that changes after it was [taken](Agenda::take_due) is taken again.
+//! Invariant: a queue that changes after [`Agenda::take_due`] has returned it becomes due again.
 
 use crate::FastMap;
 use danube_catalog::Companion;
@@ -9,7 +10,7 @@ use danube_core::{TopicId, WallMs};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// How many logs of tasks, and names, a sweep visits in one queue per tick, on average.
+/// How many task logs and task names a sweep visits in one queue per tick, on average.
 const SCANNED_PER_TICK: u64 = 2_000;
 
 /// The sweeps that run side by side.
@@ -17,8 +18,9 @@ const SCANNED_PER_TICK: u64 = 2_000;
 pub(crate) enum Sweep {
     Steps,
     Output,
-    /// A copy can take minutes, and must not delay deletions. Its task's old output holds back
-    /// the records that it writes.
+    /// Copies old output to the end of its topic. This is a separate sweep, because a copy can take
+    /// minutes and must not delay deletions. Meanwhile the task's old output keeps the new records
+    /// from being deleted.
     OutputCopies,
 }
 
@@ -33,22 +35,22 @@ impl Sweep {
     }
 }
 
-/// What one sweep of a queue means for the next.
+/// The result of sweeping a queue, from which its next sweep is scheduled.
 #[derive(Default)]
 pub(crate) struct FollowUp {
-    /// When time alone gives the sweep more to do.
+    /// When the queue needs another sweep even if it does not change.
     due: Option<WallMs>,
     /// The number of logs and names that were visited.
     pub(crate) scanned: u64,
 }
 
 impl FollowUp {
-    /// Asks for another sweep at the queue's first turn after `at`, at the latest.
+    /// Requests another sweep of the queue, no later than its first regular sweep tick after `at`.
     pub(crate) fn repeat_by(&mut self, at: WallMs) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    /// Asks for another sweep at the queue's next turn.
+    /// Requests another sweep of the queue at its next regular sweep tick.
     pub(crate) fn repeat(&mut self) {
         self.repeat_by(WallMs(0));
     }
@@ -62,7 +64,7 @@ struct Entry {
     next_scan: u64,
 }
 
-/// The queues of one sweep.
+/// The schedule of one kind of sweep: when each queue is next due.
 #[derive(Default)]
 pub(crate) struct Agenda {
     queues: FastMap<TopicId, Entry>,
@@ -83,14 +85,14 @@ impl Agenda {
         self.turns.insert((tick, queue));
     }
 
-    /// Makes a queue due, unless it already waits for its turn.
+    /// Makes a queue due now, unless a sweep of it is already scheduled.
     fn wake(&mut self, queue: TopicId) {
         if self.queues.get(&queue).is_some_and(|entry| entry.turn.is_none()) {
             self.schedule(queue, 0);
         }
     }
 
-    /// Returns the queues that are due, which then no longer are.
+    /// Returns the queues that are due for a sweep, and clears their due state.
     pub(crate) fn take_due(&mut self, tick: u64, now: WallMs) -> Vec<TopicId> {
         while let Some(&(_, queue)) = self.alarms.first().filter(|(at, _)| *at <= now) {
             self.alarms.pop_first();
@@ -140,7 +142,8 @@ impl Agendas {
         &self.0[sweep as usize]
     }
 
-    /// Notes that a companion of `queue` has arrived or changed in the catalog.
+    /// Records that one of the internal topics of `queue` has arrived on this broker or changed in
+    /// the catalog.
     pub(crate) fn on_companion(&self, queue: TopicId, kind: Companion) {
         for sweep in Sweep::ALL.into_iter().filter(|sweep| sweep.tends(kind)) {
             self.of(sweep).lock().queues.entry(queue).or_default();
@@ -148,18 +151,18 @@ impl Agendas {
         self.on_settings(queue);
     }
 
-    /// Notes that a queue has changed in the catalog, which may bring its turn forward.
+    /// Records that a queue has changed in the catalog, which may make its next sweep due earlier.
     pub(crate) fn on_settings(&self, queue: TopicId) {
         self.0.iter().for_each(|agenda| agenda.lock().schedule(queue, 0));
     }
 
-    /// Notes that the log of a queue, or that of a companion, may have changed.
+    /// Records that the log of a queue, or that of one of its internal topics, may have changed.
     pub(crate) fn on_activity(&self, queue: TopicId) {
         self.0.iter().for_each(|agenda| agenda.lock().wake(queue));
     }
 
-    /// Forgets a deleted queue. One that has moved stays listed, because it may return to
-    /// companions that have not followed it.
+    /// Forgets a deleted queue. A queue that has moved away stays listed, because it may return
+    /// while its internal topics are still on this broker.
     pub(crate) fn remove(&self, queue: TopicId) {
         self.0.iter().for_each(|agenda| agenda.lock().remove(queue));
     }

@@ -10,8 +10,8 @@ use danube_wire::proto::task::{Event, TaskEvent};
 /// The kind of the event of a cancellation, which is named after the state that it leads to.
 pub(crate) const CANCELLED: &str = TaskState::Cancelled.as_str();
 
-/// Returns the events up to the time `now` of a task with these notes. `cancellation` is the
-/// tombstone that has ended the task, if one has.
+/// Converts a task's journaled `notes` of parks and answers into its events up to the time `now`.
+/// `cancellation` is the tombstone that has ended the task, if one has.
 pub fn of(notes: &[TaskNote], cancellation: Option<&Tombstone>, now: WallMs) -> Vec<Event> {
     // A cancellation takes effect even while the topic is not loaded.
     let end = cancellation.map_or(now, |tombstone| tombstone.at);
@@ -54,7 +54,8 @@ pub(crate) fn link(
     TaskEvent {
         offset: failed.0,
         subscription: subscription.0,
-        // A broker that does not know the link takes the record for the dead letter's.
+        // A broker that does not know `retry_offset` reads this record as the task's dead-letter
+        // event.
         state: TaskState::DeadLettered.to_string(),
         at: at.0,
         retry_offset: Some(retry.offset.0),

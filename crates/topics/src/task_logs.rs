@@ -1,5 +1,6 @@
-//! Reads the step log or the output of a task by following the links of its records. This happens
-//! outside the actors, and needs only the log's head.
+//! Reads the step log or the output of a task by following the backward links of its records. This
+//! happens outside the actors, and needs only the log's *head*: the offset of its newest record,
+//! and its length.
 
 use crate::scan;
 use danube_broker_access::shares::ReadBudget;
@@ -15,12 +16,12 @@ use danube_wire::unary::Message;
 use std::sync::Weak;
 use tokio::sync::Notify;
 
-/// The size of a page's entries at which it ends, in bytes.
+/// The total size of entries at which a page ends, in bytes.
 pub(crate) const PAGE_BYTES_MAX: u32 = 2 << 20;
 /// Maximum number of entries in a page.
 const PAGE_ENTRIES_MAX: u32 = 4_096;
 
-/// Asks for the heads of a task's logs.
+/// A query for where a task's step log and output currently end.
 pub struct LogQuery {
     pub task: Offset,
     /// `None` means the subscription that runs the task.
@@ -31,8 +32,8 @@ pub struct LogQuery {
 /// Asks to be woken once, when the task's logs or its state may have changed.
 pub struct Follow {
     pub wake: Weak<Notify>,
-    /// The length of the output that the caller has. While it is unchanged, the query does not wait
-    /// until the heads are durable.
+    /// The length of the output that the caller already has. While the output still has this
+    /// length, the query does not wait until the logs are durable.
     pub output_len: u32,
 }
 
@@ -42,13 +43,14 @@ pub struct TaskLogs {
     pub subscription: Option<SubscriptionId>,
     pub phase: TaskPhase,
     pub heads: LogHeads,
-    /// Set while the task is unfinished, if it has a log.
+    /// The state of the task's logs. Set while the task is unfinished, if it has a log.
     pub log: Option<Box<TaskLog>>,
     /// The newest event of a finished or blocked task, without its result and traceback.
     pub last_event: Option<TaskEvent>,
     /// Whether the task has finished, and the history no longer has its end.
     pub is_expired: bool,
-    /// When an unread task expires, for which no follower is woken.
+    /// When the task expires, if no subscription has read it. Such an expiry does not wake the
+    /// callers that follow the task.
     pub next_expiry: Option<WallMs>,
 }
 
@@ -61,10 +63,10 @@ impl TaskLogs {
 }
 
 pub struct PagedEntry<T> {
-    /// From 1.
+    /// The entry's position in its task's log, counted from 1.
     pub position: u32,
-    /// The offset of its record, which not even a failover gives to another. Output that has been
-    /// copied keeps its first one.
+    /// The offset of the entry's record, which is never reused, even after a failover. Output that
+    /// has been copied keeps its original offset.
     pub record: Offset,
     pub entry: T,
 }
@@ -75,8 +77,8 @@ pub struct LogPage<T> {
     /// Whether the first entry that was asked for has expired. The page then begins with the oldest
     /// one that is kept, if any is.
     pub has_gap: bool,
-    /// The record of the entry before the first one, even if that record has expired. It may be a
-    /// copy.
+    /// The offset of the record with the entry before this page, even if that record has expired.
+    /// It may be the offset of a copy.
     pub preceding_record: Option<Offset>,
 }
 
@@ -104,11 +106,11 @@ impl FoundRecord {
 
 pub(crate) struct LogReader<'a> {
     log: &'a TopicLog,
-    /// `None` for the broker's own reads.
+    /// The memory budget of a client's call; `None` for the broker's own reads.
     budget: Option<&'a ReadBudget>,
     /// Records from before this time count as expired.
     pub(crate) kept_from: WallMs,
-    /// When the task has ended, which stands for the time of a workflow's output.
+    /// When the task ended. A workflow's output ages from this time, not from when it was written.
     pub(crate) ended_at: Option<WallMs>,
     /// Records below this offset are known to have expired.
     floor: Offset,
@@ -184,7 +186,8 @@ impl<'a> LogReader<'a> {
         since.is_some_and(|since| since < self.kept_from)
     }
 
-    /// Returns the last record up to `current` that is not late, or else the oldest that is kept.
+    /// Searches backwards from `current` for the newest record for which `is_late` is false.
+    /// Returns the oldest record that is kept if there is none.
     async fn search(
         &mut self,
         mut current: FoundRecord,

@@ -298,7 +298,8 @@ impl Topics {
         &self,
         id: TopicId,
     ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
-        // Read this first: a move ends the suspension only when the view has the new owner.
+        // Read the suspension before the catalog, because a move lifts it only when the catalog's
+        // view has the new owner.
         let is_suspended = self.suspended.lock().contains(&id);
         let view = self.deps.catalog.view();
         let (name, topic) = view
@@ -322,7 +323,7 @@ impl Topics {
         let deps = Arc::clone(&self.deps);
         let closing = Arc::clone(&self.closing);
         let dormant = Arc::clone(&self.dormant);
-        // Boxed, because the task of every loaded topic has room for it.
+        // Boxed, because this value is part of the future of every loaded topic.
         let from_template = topic
             .template
             .clone()
@@ -434,8 +435,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Notes that `found` has all new uninitialized branches of `view`, so that a topic which
-    /// leaves need not search for them.
+    /// Records that `found` has all new uninitialized branches in `view`, so that a topic which
+    /// leaves this broker need not search the catalog for its branches.
     pub(crate) fn note_branches(&self, view: &catalog::Catalog, found: Vec<TopicId>) {
         let (next, candidates) = &mut *self.uninitialized_branches.lock();
         candidates.extend(found);
@@ -665,8 +666,8 @@ impl Topics {
         Some(view.default_start_offset(name, topic, start..next))
     }
 
-    /// Makes the log of a topic that this broker owns continue after the deleted queues of its
-    /// name. Call it before the log is first used.
+    /// Makes the offsets of a topic that this broker owns continue after those of deleted queues
+    /// with the same name. Call it before the log is first used.
     pub fn begin_log(&self, topic: &catalog::Topic) {
         if topic.first_offset == Offset(0) || topic.owner != self.deps.catalog.node() {
             return;

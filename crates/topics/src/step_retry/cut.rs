@@ -1,4 +1,5 @@
-//! Decides which of the workers' entries a retry drops, or why it is refused.
+//! Decides which step log entries a retry drops, so that their calls run again, or why the retry is
+//! refused.
 
 use super::entries::{Call, Cause, calls, fan_out, has_own_index, is_workflow, runs_on_failure};
 use danube_core::Fault;
@@ -10,20 +11,21 @@ use danube_wire::retry_options::RetryOptions;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use std::collections::BTreeSet;
 
-/// Number of names that a refusal lists.
+/// Maximum number of step names in the error message of a refused retry.
 const NAMES_IN_ADVICE: usize = 10;
-/// The place after all recorded steps, unless a step has this name.
+/// The `--from-step` value that keeps all recorded steps, unless a step has this name.
 const HANDLER: &str = "handler";
 
 /// What has become of the task that is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
     DeadLettered,
-    /// It is unfinished, so none of its deferred tasks has run.
+    /// The task is blocked and thus unfinished, so none of its deferred tasks has run.
     Blocked,
 }
 
-/// What a retry changes in a log.
+/// What a retry changes in a step log: the entries that it drops, and the steps that get new
+/// idempotency keys.
 #[derive(Debug)]
 pub(crate) struct Cut {
     /// The indexes of the entries whose calls run again.
@@ -36,7 +38,8 @@ pub(crate) struct Cut {
 }
 
 impl Cut {
-    /// Decides for the retry `message`, given the log of its dead task if that is still kept.
+    /// Decides what the retry `message` drops, given the step log of its dead task if that is still
+    /// kept.
     pub(crate) fn of_retry(
         log: Option<&[StoredStep]>,
         message: &Record,
@@ -48,7 +51,8 @@ impl Cut {
             return Cut::without_log(options, is_guarded);
         };
         let cut = Cut::decide(log, options, Ending::DeadLettered)?;
-        // A task stays deferred when a seek or an earlier retry removes its entry.
+        // The log may not show that a deferred task has run: such a task stays registered when a
+        // seek or an earlier retry removes its entry.
         if has_deferred && !options.from_start && options.from_step.is_none() {
             let failure = Cause::of(log).map(|cause| cause.call);
             return Err(may_be_undone("its failure has started a deferred task", failure));
@@ -61,7 +65,8 @@ impl Cut {
         Cut { is_in_session, ..self }
     }
 
-    /// Decides from the log alone.
+    /// Decides which entries a retry drops, from the step log and the options, without the task's
+    /// message.
     ///
     /// # Errors
     /// `Precondition`, with advice, if the retry needs other options.
@@ -91,7 +96,8 @@ impl Cut {
         Ok(cut)
     }
 
-    /// Decides for a task whose log is no longer kept. Its new keys cannot be checked.
+    /// Plans the retry of a task whose step log is no longer kept. The step names given with
+    /// `--new-key` cannot be checked.
     ///
     /// # Errors
     /// `Precondition` if the task would start over although the operator has not asked for that.
@@ -137,13 +143,14 @@ impl Cut {
         Ok(())
     }
 
-    /// Returns whether the entry's call runs again, or the spawn that the entry is about.
+    /// Returns whether the retry drops the entry, because its call, or the spawn that it refers to,
+    /// runs again.
     pub(super) fn drops(&self, entry: &StepEntry) -> bool {
         self.dropped.contains(&entry.index)
     }
 
-    /// Returns whether the entry may be a deferral of an earlier task of the chain. No call of the
-    /// retry would arm it again.
+    /// Returns whether the entry may hold a deferred task that a predecessor of this task has
+    /// registered. No call of the retry would register it again.
     pub(super) fn is_inherited(&self, step: &StoredStep, log: &[StoredStep]) -> bool {
         let has_origin = log.first().is_some_and(|first| first.entry.tag == tag::ORIGIN);
         self.is_in_session && has_origin && step.defers() && tag::of(&step.entry) == tag::VOID
@@ -171,7 +178,8 @@ fn ends_call(entry: &StepEntry) -> bool {
     ![tag::TRY, tag::TIMER, tag::BEGIN].contains(&tag::of(entry))
 }
 
-/// Drops the cause and the failures of the calls that ran beside it, and keeps their results.
+/// Returns the entries to drop for the failure that ended the workflow, and for the failures of
+/// concurrent calls. The results of concurrent calls are kept.
 fn failures_from(log: &[StoredStep], cause: Cause<'_>) -> BTreeSet<u32> {
     whole_calls(log, |entry| entry.is_failure && entry.index >= cause.index)
 }
@@ -185,7 +193,8 @@ fn from_failure(log: &[StoredStep], ending: Ending) -> Result<BTreeSet<u32>, Fau
     }
     let cause = Cause::of(log);
     check_no_deferred_task_ran(log, ending, cause.map(|cause| cause.call))?;
-    // Without a cause, the handler has tolerated every recorded failure, or has yet to say.
+    // If no failure is recorded as fatal, the handler has tolerated all of them or has not yet
+    // reacted, so nothing is dropped.
     let Some(cause) = cause else { return Ok(BTreeSet::new()) };
     if cause.is_continued {
         let later = calls(log).filter(|(_, entry)| entry.index > cause.index);
@@ -224,7 +233,7 @@ fn from_step(log: &[StoredStep], name: &str) -> Result<BTreeSet<u32>, Fault> {
     if let Some(cause) = Cause::of(log).filter(|cause| cause.call == found && !cause.is_continued) {
         return Ok(failures_from(log, cause));
     }
-    // What was recorded before the call ended cannot depend on it.
+    // Entries from before the named call ended cannot depend on its result, so they are kept.
     let end = calls(log).find(|(call, entry)| *call == found && ends_call(entry));
     let end = end.or_else(|| calls(log).rfind(|(call, _)| *call == found));
     Ok(whole_calls(log, |entry| end.is_some_and(|(_, end)| entry.index >= end.index)))
@@ -245,7 +254,8 @@ fn unknown_step<'a>(flag: &str, name: &str, known: impl Iterator<Item = Call<'a>
     Fault::precondition(format!("it has no recorded step `{name}` for {flag}; it has {known}"))
 }
 
-/// Returns the label of each call once, in order. A race is only the sum of its calls.
+/// Returns the label of each call once, in order. A race is left out, because its own calls are
+/// listed.
 pub(super) fn labels<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     calls.filter(|call| call.tag != tag::RACE && seen.insert(*call)).map(Call::label).collect()

@@ -10,13 +10,14 @@ const LONG: &str = "long";
 /// One call of a handler, which can have several entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Call<'a> {
-    /// The tag of the entry with which it ends.
+    /// The tag of the call's final entry.
     pub(super) tag: &'a str,
     pub(super) name: &'a str,
 }
 
 impl<'a> Call<'a> {
-    /// Returns `None` for an entry that no replay has to reach.
+    /// Returns the handler's call that `entry` belongs to, or `None` for an entry that no replay
+    /// has to reach.
     pub(super) fn of(entry: &'a StepEntry) -> Option<Call<'a>> {
         let tag = match tag::of(entry) {
             tag::FAILED | tag::KEY | tag::VOID | tag::AGAIN | tag::PATCH => return None,
@@ -43,7 +44,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns false for a signal, and for what the broker has noted about the children of a spawn.
+/// Returns whether the entry has its own step index. Signals have none, and neither have the
+/// broker's entries about the children of a spawn.
 pub(super) fn has_own_index(entry: &StepEntry) -> bool {
     entry.kind == kind::STEP || entry.kind == kind::SPAWN
 }

@@ -81,8 +81,9 @@ impl Cut {
             || log.iter().any(|step| self.has_run(&step.entry))
     }
 
-    /// Returns the repeated spawns whose children keep their keys, whatever their outcomes. Even a
-    /// child that is done may have undone its steps, and its parent's log does not show that.
+    /// Returns the spawns that run again and whose children keep their idempotency keys, whatever
+    /// their outcomes. Even a child that is done may have undone its steps, and its parent's log
+    /// does not show that.
     fn spawns_with_old_keys(&self, log: &[StoredStep]) -> Vec<String> {
         let spawns = calls(log).filter(|(_, entry)| entry.kind == kind::SPAWN && entry.is_workflow);
         let unchanged =

@@ -16,8 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const JSON: &str = "application/json";
 
 impl Cut {
-    /// Turns the failed task's `log`, which ends at `head`, into that of its retry `task`. Its
-    /// length changes if any of its entries does, which is how the engine tells a cut from a copy.
+    /// Turns the failed task's step `log`, which ends at `head`, into that of its retry `task`. The
+    /// log's length changes if any entry does, which is how the engine tells an edited log from a
+    /// plain copy.
     pub(crate) fn apply(
         &self,
         log: &mut Vec<StoredStep>,
@@ -76,7 +77,8 @@ impl Cut {
         for (index, entry) in (next_index..).zip(keys.into_iter().chain(padding)) {
             log.push(StoredStep::of(StepEntry { index, at: wait.from.0, ..entry }));
         }
-        // The retry is a workflow's even if it fails before it has recorded anything.
+        // Keep the workflow flag in the log, in case the retry fails before it has recorded
+        // anything.
         if let Some(last) = log.iter_mut().rfind(|step| has_own_index(&step.entry))
             && last.messages.is_empty()
         {
@@ -84,8 +86,8 @@ impl Cut {
         }
     }
 
-    /// Returns what takes the place of dropped entries, by their index: markers, and the deferred
-    /// tasks that have not run. The retry may end before it defers those again.
+    /// Returns the entries that replace dropped ones, by index: `again` markers, and the deferred
+    /// tasks that have not run. The retry may end before it defers those tasks again.
     fn remains(&self, log: &[StoredStep]) -> BTreeMap<u32, StoredStep> {
         let mut markers = self.markers(log);
         let mut remains = BTreeMap::new();
@@ -127,8 +129,9 @@ impl Cut {
         remains
     }
 
-    /// Returns the values of a workflow's `again` entries by their index. A dropped call may have
-    /// had its effect, so changed code that no longer reaches it must be held.
+    /// Returns the values of a workflow's `again` entries, which mark dropped calls, by index. A
+    /// dropped call may have had its effect, so the task must be held if changed code no longer
+    /// reaches that call.
     fn markers(&self, log: &[StoredStep]) -> BTreeMap<u32, Vec<u8>> {
         const MARKED: [&str; 5] = [tag::STEP, kind::SPAWN, tag::WAIT, tag::SLEEP, tag::DEFER];
         if self.from_start || !is_workflow(log) {
@@ -148,7 +151,8 @@ impl Cut {
                 indexes.insert((&entry.name, value), entry.index);
             }
         }
-        // The first marker of a call counts. A worker that shuts down writes them too.
+        // If a call has several `again` entries, keep the first. A worker that shuts down writes
+        // such entries too.
         for entry in log.iter().rev().map(|step| &step.entry) {
             if tag::of(entry) == tag::AGAIN && is_reached(entry) {
                 indexes.insert((&entry.name, entry.value.clone()), entry.index);
@@ -162,8 +166,8 @@ impl Cut {
         let earlier = log.iter().map(|step| &step.entry).filter(|entry| tag::of(entry) == tag::KEY);
         let mut keys: BTreeMap<&str, StepEntry> =
             earlier.map(|entry| (entry.name.as_str(), entry.clone())).collect();
-        // Each failure has a salt of its own, and a retry that is published twice has only one,
-        // unless the operator has asked for another copy.
+        // Each failure gives the new idempotency keys a different salt. A retry that is published
+        // twice gets the same salt, unless the operator has asked for another copy.
         let salt = if self.is_repeat { format!("{head}@{task}") } else { head.to_string() };
         let value = json!({"salt": salt}).to_string();
         for name in &self.new_keys {
@@ -213,8 +217,9 @@ impl FailedJoins {
         joins
     }
 
-    /// Returns whether a call that is kept may have seen a child's failure, which was noted after
-    /// `recorded` of the workers' entries. A replay must then see it too.
+    /// Returns whether a call that the retry keeps may have seen a child's failed `outcome`, in
+    /// which case a replay must see it too. `recorded` is the number of the workers' entries before
+    /// that outcome.
     fn tolerates(&self, outcome: &StepEntry, recorded: u32) -> bool {
         for name in [outcome.name.as_str(), fan_out(&outcome.name)] {
             if self.kept.contains(name) || self.dropped.contains(name) {

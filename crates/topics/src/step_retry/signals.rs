@@ -1,7 +1,8 @@
-//! Finds the signals that a workflow's repeated waits have taken. The approval of one quote must
-//! not approve the next.
+//! Finds the signals consumed by the waits that a workflow's retry runs again, so that the retry
+//! does not reuse them. For example, the approval of one price quote must not approve the next.
 //!
-//! Invariant: a signal that a kept wait has taken keeps its number.
+//! Invariant: a signal consumed by a wait that the retry keeps retains its ordinal number among the
+//! signals of its name.
 
 use super::cut::Cut;
 use super::entries::{calls, has_own_index, is_workflow};
@@ -11,7 +12,8 @@ use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The highest numbers among the signals of one name that kept and dropped waits have taken.
+/// For one signal name, the highest ordinal number consumed by the waits that a retry keeps, and by
+/// those that it drops.
 #[derive(Default)]
 struct Taken {
     kept: u64,
@@ -84,7 +86,7 @@ impl UsedSignals {
             };
             let count = counts.entry(name).or_default();
             let mut number = *count + 1;
-            // The libraries count signals with one id once.
+            // The client libraries count signals that have the same id as one signal.
             if !entry.id.is_empty() {
                 number = *numbers_by_id.entry((name, entry.id.clone())).or_insert(number);
             }
@@ -94,8 +96,8 @@ impl UsedSignals {
     }
 }
 
-/// Returns for each entry whether it is a signal that a retry from the start lacks. The task of a
-/// session keeps those that it has not taken, and its [input](input_names).
+/// Returns for each entry whether it is a signal that `--from-start` discards. The task of a
+/// session keeps the signals that it has not taken, and its [input](input_names).
 pub(super) fn forgotten_from_start(log: &[StoredStep], cut: &Cut) -> Vec<bool> {
     let mut kept = BTreeSet::new();
     if cut.is_in_session {

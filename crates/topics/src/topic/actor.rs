@@ -47,8 +47,8 @@ const RELOAD_WAIT: Duration = Duration::from_secs(2);
 /// The least time between two searches for departed consumers. It exceeds the time for which the
 /// key filters of a disconnected consumer stay in effect.
 const DEPARTURE_MS: u64 = 600_000;
-/// Above this much memory of consumers that the catalog lacks, the departed ones are forgotten even
-/// if no other attaches.
+/// If the consumers that the catalog does not store use more memory than this, the departed ones
+/// are forgotten even if no new consumer attaches.
 const REMEMBERED_BYTES: u64 = 128 << 10;
 /// How many consumers without key filters a topic admits for each subscription, even past its
 /// namespace's share, so that its backlog can be worked off.
@@ -61,11 +61,14 @@ struct Consumer {
     subscription: SubscriptionName,
     key_filters: Vec<String>,
     pattern: Option<TopicPattern>,
-    /// The token with which it last attached or opened its stream, until that is revoked.
+    /// The token with which the consumer last attached or opened its stream, until that token is
+    /// revoked.
     token: Option<TokenRef>,
-    /// Whether that token was revoked. The limits on consumers do not count it until it returns.
+    /// Whether the consumer's token was revoked. It then does not count towards the limits on
+    /// consumers until it returns.
     is_released: bool,
-    /// Whether the last search found it disconnected, and it has not returned since.
+    /// Whether the last search for departed consumers found this one disconnected, and it has not
+    /// returned since.
     is_absent: bool,
 }
 
@@ -87,14 +90,16 @@ pub(super) struct TopicActor {
     consumers: SmallMap<ConsumerId, Consumer>,
     /// The earliest time of the next search for departed consumers.
     forget_at: Tick,
-    /// When to count the clients against the namespace's share; [`NEVER`] if that is not needed.
+    /// When to next charge the memory of the attached clients to the namespace's share; [`NEVER`]
+    /// if that is not needed.
     count_at: Tick,
     /// The memory of the attached producers at the last count.
     counted_producer_bytes: u64,
     rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
-    /// Cache lines to prefetch before a turn. Refreshed when a stream opens or the catalog changes.
+    /// Cache lines to prefetch before each iteration of the actor's loop. Refreshed when a stream
+    /// opens or the catalog changes.
     footprint: Footprint<12>,
 }
 
@@ -175,7 +180,7 @@ impl TopicActor {
             signals.set_waiting(false);
             consume_budget().await;
         }
-        // The wait may have taken the wake-up of a request.
+        // The loop above may have consumed the wake-up for a queued request.
         signals.wake();
     }
 
@@ -194,7 +199,8 @@ impl TopicActor {
             }
             let deadline = Tick::earlier(self.dispatch.next_deadline(), self.measure_at);
             self.shared.gauges.set_idle(deadline.is_none());
-            // A pending count does not keep the topic loaded.
+            // A scheduled count of the clients' memory sets the timer, but does not keep the topic
+            // loaded.
             let deadline = match self.count_at {
                 NEVER => deadline,
                 count_at => Some(deadline.map_or(count_at, |at| at.min(count_at))),
@@ -289,7 +295,8 @@ impl TopicActor {
                 );
                 self.measure_at = None;
                 self.shared.deps.sweeps.on_activity(self.shared.topic.id);
-                // Publishes attach producers without the actor.
+                // A publish can attach a producer without the actor, so check whether the
+                // producers' memory must be counted again.
                 if self.shared.deps.kept.is_some()
                     && self.shared.admission.counted_bytes() != self.counted_producer_bytes
                 {
@@ -585,7 +592,8 @@ impl TopicActor {
         Ok(id)
     }
 
-    /// Reserves what attaching a consumer adds to those that the catalog lacks.
+    /// Reserves in the namespace's share the memory that attaching a consumer adds beyond what the
+    /// catalog counts.
     fn reserve_consumer(
         &self,
         id: ConsumerId,
@@ -600,7 +608,8 @@ impl TopicActor {
         let bytes = stored.unstored_consumer_bytes(subscription, consumer, key_filters);
         let added = match self.consumers.get(&id) {
             Some(known) => bytes.saturating_sub(known.unstored_bytes(stored)),
-            // It has taken the place of another in the catalog.
+            // The catalog's list is full, so the new consumer has displaced another, which is now
+            // only in memory.
             None if record.consumers.size() >= catalog::CONSUMERS_MAX => {
                 catalog::consumer_bytes(key_filters)
             }
@@ -648,8 +657,8 @@ impl TopicActor {
         self.limit_producers(now);
     }
 
-    /// Forgets the consumers that the catalog lacks and whose tokens are revoked. Those that must
-    /// stay for now are tried again with the next count.
+    /// Forgets the consumers that the catalog does not store and whose tokens are revoked. Any that
+    /// must stay for now are tried again by the next `count_clients`.
     fn forget_revoked(&mut self, now: Tick, topic: &catalog::Topic) {
         self.consumers.retain(|id, consumer| {
             if !consumer.is_released || consumer.is_stored(topic) {

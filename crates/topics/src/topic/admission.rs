@@ -132,7 +132,7 @@ impl PublishAdmission {
         self.state.lock().producers.claim(producer, token)
     }
 
-    /// Frees the places of the producers whose tokens `view` has revoked.
+    /// Frees the slots of the producers whose tokens are revoked in the catalog `view`.
     pub(super) fn release_revoked(&self, now: Tick, view: &Catalog) {
         self.state.lock().producers.release(now, |token| is_revoked(view, token));
     }

@@ -1,5 +1,5 @@
-//! Runs the callbacks of the topics' log writes on the serving threads, so that the log's one
-//! writer only hands over lists.
+//! Runs the callbacks of the topics' log writes on the serving threads, so that the log's single
+//! writer thread only has to pass on lists of callbacks.
 //!
 //! Invariant: all callbacks of a topic run on one task, in the order in which the log delivers
 //! them.
@@ -33,7 +33,8 @@ impl CompletionTasks {
 
     /// Makes the writes through `log` complete on the task of its `topic`.
     pub(super) fn attach(&self, topic: &TopicIdentity, log: TopicLog) -> TopicLog {
-        // A queue writes some of its progress through its companions, and relies on the order.
+        // A queue shares a completion task with its internal topics, because it writes some of its
+        // progress through them and relies on the order of the callbacks.
         let id = Companion::of(&topic.name).map_or(topic.id, |(_, queue)| queue);
         // Hashed, because the ids of queues alternate with those of their dead-letter topics.
         let (inbox, _) = &self.0[FixedState::default().hash_one(id) as usize % self.0.len()];

@@ -37,7 +37,7 @@ enum State {
         _role: Arc<Role>,
         _permit: Permit,
     },
-    /// Holds the reason until the client has been sent it.
+    /// The stream has ended. Holds the error until it has been sent to the client.
     Ended(Option<Fault>),
 }
 

@@ -37,7 +37,8 @@ pub(crate) trait TopicRouter: Send + Sync {
     /// Returns, without waiting, a topic that writes to this broker's log.
     fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
 
-    /// Waits until this broker serves a companion of `queue`, and creates it if necessary.
+    /// Waits until this broker serves the internal topic `kind` of `queue`, and creates that topic
+    /// if necessary.
     fn open_companion(&self, queue: TopicId, kind: Companion) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Copies the step log of a task for its dead letter.
@@ -48,7 +49,8 @@ pub(crate) trait TopicRouter: Send + Sync {
         head: LogHead,
     ) -> BoxFuture<'a, Result<DeadCopy, Fault>>;
 
-    /// Does the work of the pending handover of a finished task.
+    /// Carries out a finished task's handover: publishes the next task of its session, and passes
+    /// on or reports its untaken signals.
     fn hand_over_task(
         &self,
         queue: TopicId,
@@ -89,7 +91,8 @@ pub(crate) struct TopicDeps {
     /// This broker's URL, which the compatible API puts into message ids.
     pub(crate) broker_url: String,
     pub(crate) access: Arc<AccessControl>,
-    /// `None` on a broker that requires no token.
+    /// The accounting of the topics' memory by namespace; `None` on a broker that requires no
+    /// token.
     pub(crate) kept: Option<KeptMemory>,
     pub(crate) pacing: PublishPacing,
     pub(crate) publish_limit: OnceLock<Arc<dyn PublishLimit>>,
@@ -104,8 +107,9 @@ pub(crate) struct TopicDeps {
 }
 
 impl TopicDeps {
-    /// Returns the account for the messages of `topic` that wait for a consumer of `holder`. The
-    /// namespace pays for the broker's own consumers, which must not use up the operators' reserve.
+    /// Returns the memory account for the messages of `topic` that wait for a consumer of the
+    /// caller `holder`. The broker's own consumers are charged to the namespace, because they must
+    /// not use up the operators' reserve.
     pub(super) fn delivery_account(&self, topic: &TopicName, holder: Option<&Holder>) -> Account {
         let pool = self.access.shares().pool(Resource::DeliveryBytes);
         match holder {
@@ -115,7 +119,7 @@ impl TopicDeps {
     }
 
     /// Refuses a request that was admitted just before its token was revoked. Nothing would release
-    /// what it takes.
+    /// the leases or slots that it acquires.
     pub(super) fn check_token(&self, token: Option<&TokenRef>) -> Result<(), Fault> {
         if token.is_some() && is_revoked(&self.catalog.view(), token) {
             return Err(Fault::new(FaultKind::Unauthenticated, "the token was revoked"));

@@ -47,7 +47,8 @@ pub struct SubscriptionDescription {
 }
 
 impl SubscriptionDescription {
-    /// Replaces a reason that blames the workers, if they cannot store what their tasks produce.
+    /// Corrects an explanation of the backlog that blames the workers, if the cause is that the
+    /// queue's history, steps or output topic is on another broker.
     pub(super) fn explain_separation(&mut self, view: &Catalog, queue: TopicId) {
         let blames_workers = matches!(
             self.why_code,

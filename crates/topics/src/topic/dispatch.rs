@@ -50,13 +50,14 @@ pub(super) trait Dispatch: Send {
     /// Returns the range of readable offsets. A new subscription starts at its end.
     fn range(&self) -> ReadableRange;
 
-    /// Returns whether the topic, which was just loaded, still reads what it knew of its tasks.
+    /// Returns whether the topic, which was just loaded, is still reading messages to rebuild the
+    /// in-memory state of its tasks.
     fn is_reloading(&self) -> bool {
         false
     }
 
-    /// Handles the results of those reads. Unlike a turn, it lets no lease expire whose renewal may
-    /// be in the mailbox.
+    /// Handles the results of the reads that follow a load. Unlike `advance`, it lets no lease
+    /// expire, because the renewal may be in the mailbox.
     fn advance_reload(&mut self, _now: Tick) {}
 
     /// Returns a counter that grows by one with each message, also where offsets jump.
@@ -177,10 +178,12 @@ pub(super) trait Dispatch: Send {
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
     /// Limits the subscriptions if their namespace exceeds its share of `limits.state_bytes`, or
-    /// lifts that limit. It is called before the first turn after each [`Dispatch::measure`].
+    /// lifts that limit. The actor calls it before its first iteration after each
+    /// [`Dispatch::measure`].
     fn check_share(&mut self, _now: Tick) {}
 
-    /// Reports that the broker has not run for a while, before the requests of the next turn.
+    /// Reports that the broker's process has not run for a while. The actor calls it before it
+    /// handles further requests.
     fn on_broker_paused(&mut self, _now: Tick) {}
 
     /// Submits the output that was batched during the current actor turn.

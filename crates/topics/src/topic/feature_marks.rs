@@ -34,7 +34,7 @@ impl FeatureMark {
     /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {
         match self {
-            // The key of sixteen 3s is the results mark.
+            // The key `[3; 16]` is already taken by `ResultsMark`.
             FeatureMark::Expiry => KeyHash([8; 16]),
             _ => KeyHash([self as u8; 16]),
         }

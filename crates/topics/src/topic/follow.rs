@@ -152,7 +152,8 @@ impl TopicHandle {
     }
 }
 
-/// The reply to a request that the log holds. It counts against [`PENDING_READS_MAX`].
+/// The reply channel of a read that the log has not completed. It counts against
+/// [`PENDING_READS_MAX`].
 struct PendingRead<T> {
     signals: Arc<ActorSignals>,
     reply: Option<oneshot::Sender<T>>,

@@ -17,7 +17,8 @@ pub struct SubscriptionTotals {
     pub subscriptions: u64,
     /// Number of consumers with an open stream.
     pub consumers: u64,
-    /// The part of `consumers` that stands for pulls, which is at most one for each subscription.
+    /// How many of `consumers` represent pull requests. All pulls of a subscription count as one
+    /// consumer.
     pub pull_consumers: u64,
     /// Number of messages that subscriptions have not finished processing.
     pub backlog: u64,
@@ -28,7 +29,8 @@ pub struct SubscriptionTotals {
     pub blocked: u64,
     /// Number of messages being copied to the dead-letter topic.
     pub dead_lettering: u64,
-    /// `None` unless the topic is a queue of which a task has started.
+    /// The wait and run times of recent attempts. `None` unless the topic is a task queue in which
+    /// a task has started.
     pub task_times: Option<TaskTimes>,
     /// Number of messages finished since the start of the log. Only differences between readings
     /// are meaningful.
@@ -46,7 +48,8 @@ pub struct TopicGaugeSnapshot {
     /// Publish rate, in messages per 1,000 seconds.
     pub published_rate: u64,
     pub finished_rate: u64,
-    /// Whether a message has finished in the last few seconds. A slow rate lasts much longer.
+    /// Whether a message has finished in the last few seconds. A low `finished_rate` stays above
+    /// zero for much longer.
     pub is_finishing: bool,
 }
 
@@ -65,7 +68,7 @@ pub struct TopicGauges {
     producers: AtomicU64,
     published_rate: RateGauge,
     finished_rate: RateGauge,
-    /// The second of the broker's clock from which no message has finished recently.
+    /// The time at which `is_finishing` becomes false, in seconds of the broker's clock.
     finishing_until_s: AtomicU32,
     task_times: Mutex<Option<Box<TaskTimes>>>,
     /// Whether the actor is idle, with no deadline pending.

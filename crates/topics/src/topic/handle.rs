@@ -103,7 +103,7 @@ impl TopicShared {
     }
 
     /// Tells the log where the topic's writes must be stored. Publishes bypass the actor, so this
-    /// cannot wait for its next turn.
+    /// cannot wait until the actor next runs.
     fn apply_persistence(&self, catalog: &catalog::Catalog) {
         let Some(log) = &self.log else { return };
         let level = self.topic.persistence();
@@ -370,7 +370,7 @@ impl TopicHandle {
         self.await_response(self.send(make(reply)), response).await
     }
 
-    /// Attaches a producer. Revoking `token` frees its place.
+    /// Attaches a producer. Revoking `token` frees the producer's slot.
     pub async fn create_producer(
         &self,
         name: ProducerName,
@@ -380,8 +380,8 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::CreateProducer { name, mode, token, reply }).await
     }
 
-    /// Lets a revocation free the place of a producer that a publish has reattached, as after a
-    /// restart. `token` is called only for such a producer.
+    /// Records the token of a producer that a publish has reattached, as after a restart, so that a
+    /// revocation can free its slot. `token` is called only for such a producer.
     pub fn claim_producer(&self, producer: ProducerId, token: impl FnOnce() -> TokenRef) {
         if self.0.admission.claim(producer, token) {
             // The publish may have been admitted just before the revocation.
@@ -428,8 +428,8 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::OpenProducer { name, mode, token, reply }).await
     }
 
-    /// Returns whether the topic has had so many producer epochs of edges that it evicts the idle
-    /// ones.
+    /// Returns whether the topic has seen so many producer epochs from edge brokers that it evicts
+    /// the idle ones.
     pub fn evicts_edge_epochs(&self) -> bool {
         self.0.log.as_ref().is_some_and(|log| log.sequences().evicts_edge_epochs())
     }
@@ -497,7 +497,7 @@ impl TopicHandle {
     }
 
     /// Applies a catalog change to the topic. Settings, durability and schema validation change
-    /// immediately; the rest changes in the actor's next turn.
+    /// immediately; the rest changes when the actor next runs.
     pub(crate) async fn apply_catalog(
         &self,
         catalog: &catalog::Catalog,

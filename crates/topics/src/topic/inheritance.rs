@@ -1,5 +1,6 @@
-//! Reads what children [inherit](danube_wire::task_log::inheritance) from their parent,
-//! before their entry reaches the actor. That may not have the parent's message in memory.
+//! Reads what child tasks [inherit](danube_wire::task_log::inheritance) from their parent, before
+//! the entry that spawns them reaches the actor. The actor may not have the parent's message in
+//! memory.
 
 use super::TopicHandle;
 use super::settlement::{ClientDisposition, ClientSettlement};
@@ -22,7 +23,8 @@ pub(super) fn any_inherits(settlements: &[ClientSettlement]) -> bool {
 }
 
 impl TopicHandle {
-    /// Completes the entries whose messages inherit.
+    /// Adds to the step entries among `settlements` what the tasks that they publish inherit from
+    /// their parent.
     pub(super) async fn add_inherited(
         &self,
         subscription: &SubscriptionName,
@@ -37,7 +39,8 @@ impl TopicHandle {
             }
         }
         for (task, steps) in by_task {
-            // Without its message the task has ended, and the actor refuses its entries.
+            // If the task's message is gone, the task has ended, and the actor will refuse its
+            // entries.
             let Some(mut parent) = self.read_parent(task).await? else { continue };
             if let Some(head) = self.rewritten_head(subscription, task) {
                 self.read_salts(head, &mut parent).await?;
@@ -49,7 +52,8 @@ impl TopicHandle {
         self.prepare_successors(subscription, settlements).await
     }
 
-    /// Makes the deferred tasks in a new log those of `task`, which may be a retry.
+    /// Makes the deferred tasks in a rewritten step log inherit from `task`, which may be a retry
+    /// of their original parent.
     pub(super) async fn renew_deferred(
         &self,
         task: Offset,
@@ -86,7 +90,8 @@ impl TopicHandle {
         Ok(found.and_then(|(_, stored)| Record::parse(stored).ok()))
     }
 
-    /// Returns the head of a log to which a retry may have added salts.
+    /// Returns the end of the task's step log if that log was rewritten, in which case a retry may
+    /// have added salts for idempotency keys.
     fn rewritten_head(&self, subscription: &SubscriptionName, task: Offset) -> Option<LogHead> {
         let view = self.0.deps.catalog.view();
         let record = view.topic(&self.0.topic.name)?.subscriptions.get(subscription)?;

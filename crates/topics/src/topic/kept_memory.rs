@@ -31,7 +31,8 @@ const DELAYED_TASKS: u64 = 4_000_000;
 const SAMPLED_KEYS: usize = 8;
 
 pub(crate) struct KeptMemory {
-    /// Stays counted while a topic is unloaded, because the log keeps it.
+    /// The state of tasks, subscriptions and producers. It stays counted while a topic is unloaded,
+    /// because the log keeps it in memory.
     pub(crate) state: TopicMemory,
     /// The attached producers and consumers of loaded topics.
     pub(super) clients: TopicMemory,
@@ -101,7 +102,8 @@ pub(super) fn delayed_bytes(backlog: u64) -> u64 {
     backlog.min(DELAYED_TASKS) * DELAYED_BYTES
 }
 
-/// Returns whether each subscription has an expired deduplication key. Only a new key evicts those.
+/// Returns whether each subscription has an expired deduplication key. Expired keys are evicted
+/// only when a new key is added.
 fn has_expired_keys(log: &TopicLog) -> bool {
     let now = Clock::wall();
     let mut has_expired = true;
@@ -113,7 +115,7 @@ fn has_expired_keys(log: &TopicLog) -> bool {
 }
 
 impl TopicDeps {
-    /// Counts the state that the log has of a topic that is not loaded.
+    /// Charges the in-memory state of an unloaded topic's log to its namespace.
     pub(crate) fn count_stored_state(&self, name: &TopicName, log: &TopicLog) {
         let Some(kept) = &self.kept else { return };
         kept.state.report(&self.catalog.view(), log.id(), name, stored_state_bytes(log));
@@ -138,7 +140,8 @@ impl TopicDeps {
         if self.kept.is_none() || log.producer_epoch(producer).is_some() {
             return Ok(());
         }
-        // At the topic's own limit, the producer replaces another.
+        // The first few producers are exempt, and at the topic's own limit a new producer replaces
+        // another and needs no more memory.
         if !(EXEMPT_PRODUCERS..PRODUCERS_MAX).contains(&log.producer_count()) {
             return Ok(());
         }
@@ -163,7 +166,8 @@ impl TopicHandle {
         let is_new =
             |log: &&TopicLog| deps.kept.is_some() && log.producer_epoch(producer).is_none();
         let Some(log) = self.0.log.as_ref().filter(is_new) else { return Ok(()) };
-        // Nothing would release a reservation that follows the topic's deletion.
+        // Fail if the topic is stopping: memory that is reserved after its deletion would never be
+        // released.
         let _write = self.write_token()?;
         deps.reserve_producer(&self.0.topic, log, producer)
     }

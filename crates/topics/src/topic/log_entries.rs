@@ -89,13 +89,13 @@ pub fn emit(output: Output) -> ClientDisposition {
     ClientDisposition::Emit(Box::new(output))
 }
 
-/// Builds the disposition that stands in for a refused entry. It keeps the rest of its request from
-/// having an effect on that task.
+/// Builds the disposition that replaces a refused step or output entry. It keeps the rest of the
+/// request from affecting that entry's task.
 pub fn refuse(kind: RefusalKind, message: String) -> ClientDisposition {
     ClientDisposition::Refuse(Box::new(LogRefusal::new(kind, message)))
 }
 
-/// Makes a refusal name its step.
+/// Prefixes the message of a refusal with the name of the refused step.
 pub(super) fn of_step(name: &str, refusal: LogRefusal) -> LogRefusal {
     let name = truncate(name, ENTRY_NAME_LEN_MAX);
     LogRefusal::new(refusal.kind, format!("step {name:?}: {}", refusal.message))
@@ -126,7 +126,8 @@ fn check_spawn(spawn: &Spawn, is_workflow: bool) -> Result<(), Fault> {
             "a deferred task could expire before its parent ends; remove `{EXPIRES_AT}`"
         )));
     }
-    // A plain worker's duplicates have the outcome of their original.
+    // Outside a workflow, children may share a deduplication key: a duplicate gets the outcome of
+    // its original.
     if !is_workflow && spawn.on.is_empty() {
         return Ok(());
     }

@@ -36,7 +36,7 @@ impl<T> Mailbox<T> {
 
     /// Removes and returns all queued requests.
     pub(super) fn take(&self) -> Few<T> {
-        // Every queued request has taken a permit.
+        // Every queued request holds a permit, so the mailbox is empty if all permits are free.
         if self.capacity.available_permits() == self.len_max {
             return Few::new();
         }

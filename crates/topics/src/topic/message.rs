@@ -118,7 +118,7 @@ pub struct Subscribe {
     pub reconnects_by_id: bool,
     /// The pattern that matched this topic; `None` if the consumer subscribed by topic name.
     pub pattern: Option<TopicPattern>,
-    /// Pays for the messages that wait in memory for the consumer.
+    /// The caller whose memory share is charged for the messages that wait for the consumer.
     pub holder: Holder,
     /// The token whose revocation releases what the consumer holds.
     pub token: Option<TokenRef>,
@@ -189,8 +189,8 @@ pub enum TopicMessage {
         before: oneshot::Sender<Offset>,
         reply: Reply<()>,
     },
-    /// Removes the messages below `to`, or as many of the oldest as one journal frame can end.
-    /// `reply` gets the offset that was reached, once that is journaled.
+    /// Removes the messages below `to`, or as many of the oldest as can be purged in one journal
+    /// frame. `reply` gets the offset that was reached, once that is journaled.
     Purge {
         to: Offset,
         reply: Reply<Offset>,

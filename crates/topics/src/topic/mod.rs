@@ -108,13 +108,14 @@ pub struct TopicIdentity {
     writes: TaskTracker,
     /// The dead letters that are being written to this topic.
     pending_receipts: Mutex<PendingReceipts>,
-    /// Set before a task is published with a name or a first log.
+    /// The state for named tasks and their successors. Set before a task is published with a name
+    /// or an initial step log.
     sessions: OnceLock<Arc<SessionState>>,
     /// Whether other brokers hold copies of the topic, from which it fails over if its log is
     /// damaged.
     is_replicated: AtomicBool,
-    /// Set from a failed write of progress until its rewrite. Later writes may succeed meanwhile,
-    /// but the log lacks state on which their responses rest.
+    /// Set from a failed write of subscription progress until all progress has been rewritten.
+    /// Later writes may succeed meanwhile, but the log lacks state on which their responses depend.
     is_progress_unwritten: AtomicBool,
 }
 

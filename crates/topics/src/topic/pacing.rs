@@ -18,10 +18,11 @@ use tokio::time::Instant;
 
 /// The size in bytes up to which a publish to a `tier` topic is normally not held back.
 const UNPACED_BYTES: usize = 64 << 10;
-/// A burst of such publishes can outrun the upload on its own. Once another publish has waited this
-/// long, they take their turn too.
+/// Small publishes to `tier` topics skip pacing, but a burst of them can outrun the upload. Once
+/// another publish has waited this long, they are paced too.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
-/// How long an admitted publish counts as written. It may have been refused after all.
+/// How long the bytes of a publish that has passed pacing count as written to the journal. The
+/// publish may still be refused later.
 const RESERVATION_TIME: Duration = Duration::from_millis(100);
 
 /// The pacing state of one broker.
@@ -29,14 +30,15 @@ const RESERVATION_TIME: Duration = Duration::from_millis(100);
 pub(crate) struct PublishPacing {
     /// Publishes wait for this lock in order, and its holder waits for the upload.
     turn: tokio::sync::Mutex<Option<Reservation>>,
-    /// Since when the holder of `turn` has been waiting.
+    /// Since when the first publish in line has been waiting for the upload.
     waiting_since: Mutex<Option<Instant>>,
     dependents: Mutex<Option<Dependents>>,
 }
 
 impl PublishPacing {
     fn is_starved(&self) -> bool {
-        // A publish that was cancelled while it waited has left its time behind.
+        // `waiting_since` can be stale, as after a cancelled publish, so also check that a publish
+        // holds the lock.
         self.waiting_since.lock().is_some_and(|since| since.elapsed() >= STARVED_AFTER)
             && self.turn.try_lock().is_err()
     }

@@ -1,10 +1,12 @@
-//! Passes a subscription's [`LeaseOffer`] from the topic's actor to the next publish, which
-//! journals the lease in the frame of its message.
+//! Passes a subscription's [`LeaseOffer`] from the topic's actor to the next publish. An *offer* is
+//! the lease that a waiting worker would get on the next message. The publish journals it in the
+//! frame of that message, which saves the delivery a write.
 //!
-//! The actor, the publish and the log's writer race for an offer, and its state decides.
+//! The actor, the publish and the log's writer use an offered lease concurrently. Its `OfferState`
+//! decides whether it is written or withdrawn.
 //!
-//! Invariant: the lease of a closed offer is never written afterwards. If it has been written, the
-//! actor's next write follows it in the journal.
+//! Invariant: an offered lease is never written after its offer is closed. If it has been written
+//! already, the actor's next write follows it in the journal.
 
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::{LeaseOffer, ProgressRecord, TakenOffer};
@@ -15,12 +17,13 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Size of the largest message that takes an offer, for which it must be copied.
+/// Size of the largest message that is journaled together with a worker's lease, which requires
+/// copying the message.
 const MESSAGE_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OfferState {
-    /// Nothing is written, although a publish may be on its way to the log with the offer.
+    /// The lease is not written yet, although a publish may already have submitted it to the log.
     Open,
     /// The lease is in a frame that is not durable yet.
     Writing,
@@ -35,7 +38,8 @@ pub(super) enum OfferState {
 pub(super) struct PostedOffer {
     subscription: SubscriptionId,
     pub(super) offer: LeaseOffer,
-    /// The caller of the pull that the offer is for. It can leave without waking the actor.
+    /// Alive while the pull request that would get the lease still waits. Its caller can leave
+    /// without waking the actor.
     caller: Option<Weak<()>>,
     state: Mutex<OfferState>,
 }
@@ -57,12 +61,12 @@ impl PostedOffer {
         self.caller.as_ref().is_some_and(|caller| caller.strong_count() == 0)
     }
 
-    /// Closes the offer unless its lease is written or being written. Returns the new state.
+    /// Withdraws the offered lease, unless it is written or being written. Returns the new state.
     pub(super) fn close_if_open(&self) -> OfferState {
         self.change(OfferState::Open, OfferState::Closed)
     }
 
-    /// Returns the state after the attempt.
+    /// Sets the state to `to` if it is `from`. Returns the resulting state.
     fn change(&self, from: OfferState, to: OfferState) -> OfferState {
         let mut state = self.state.lock();
         if *state == from {
@@ -77,10 +81,11 @@ impl PostedOffer {
     }
 }
 
-/// The offer of a topic that no publish has taken.
+/// Holds the lease that the topic's next publish may journal with its message, until a publish
+/// takes it.
 #[derive(Debug, Default)]
 pub(super) struct OfferSlot {
-    /// Spares publishes the lock.
+    /// Whether `posted` is set, so that a publish need not lock an empty slot.
     is_filled: AtomicBool,
     posted: Mutex<Option<Arc<PostedOffer>>>,
 }
@@ -96,8 +101,8 @@ impl OfferSlot {
         self.is_filled.store(true, Ordering::Relaxed);
     }
 
-    /// Takes the offer if `batch` is one message that may have it. The progress goes to the log
-    /// with the batch, and the outcome of that to the [`OfferWrite`].
+    /// Takes the offered lease if `batch` is a single message that qualifies for it. The caller
+    /// appends the returned progress with the batch, and reports the result to the [`OfferWrite`].
     #[inline]
     pub(super) fn take(&self, batch: &RecordBatch) -> Option<(ConditionalProgress, OfferWrite)> {
         if !self.is_filled.load(Ordering::Relaxed)
@@ -130,7 +135,7 @@ impl OfferSlot {
     }
 }
 
-/// An offer whose publish has not completed.
+/// An offered lease that a publish has submitted with its message, until that publish completes.
 pub(super) struct OfferWrite {
     posted: Arc<PostedOffer>,
     since: WallMs,

@@ -29,7 +29,8 @@ const STREAM_INACTIVITY_MAX_MS: u64 = 1_000;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently active one is
 /// evicted; its next message reattaches it.
 const REMEMBERED_MAX: usize = 10_000;
-/// How many producers count against no share, and are admitted even past it.
+/// How many producers of a topic are not charged to the namespace's memory share, and are admitted
+/// even if that share is exceeded.
 const EXEMPT_PRODUCERS: usize = 8;
 /// The estimated memory of an attached producer, with its name and token.
 const ATTACHED_BYTES: usize = 256;
@@ -40,10 +41,10 @@ struct Producer {
     /// Whether the producer uses a stream, which keeps the topic loaded while it is open.
     is_streaming: bool,
     last_active: Tick,
-    /// The token with which it last attached.
+    /// The token with which the producer last attached.
     token: Option<TokenRef>,
-    /// Whether that token was revoked. Until the producer attaches again, it has no place, and
-    /// publishes like an anonymous client.
+    /// Whether the producer's token was revoked. Until the producer attaches again, it occupies no
+    /// slot, and publishes like an anonymous client.
     is_released: bool,
 }
 
@@ -160,8 +161,8 @@ impl Producers {
         Ok(id)
     }
 
-    /// Gives a producer that a publish has reattached the result of `token`. Returns whether it had
-    /// none.
+    /// Sets the token of a producer that has none because a publish has reattached it. Returns
+    /// whether the token was set.
     pub(super) fn claim(&mut self, id: ProducerId, token: impl FnOnce() -> TokenRef) -> bool {
         let producer = self.by_id.get_mut(&id);
         let unclaimed = producer.filter(|known| known.token.is_none() && !known.is_released);
@@ -170,7 +171,7 @@ impl Producers {
         true
     }
 
-    /// Frees the places of the producers whose tokens `is_revoked` selects.
+    /// Frees the slots of the producers whose tokens `is_revoked` selects.
     pub(super) fn release(&mut self, now: Tick, is_revoked: impl Fn(Option<&TokenRef>) -> bool) {
         for producer in self.by_id.values_mut() {
             if is_revoked(producer.token.as_ref()) {
@@ -181,7 +182,8 @@ impl Producers {
         }
     }
 
-    /// Forgets the released producers that have timed out. Returns when the next one does.
+    /// Forgets the producers with revoked tokens that have timed out. Returns when the next such
+    /// producer times out.
     pub(super) fn forget_released(&mut self, now: Tick) -> Option<Tick> {
         self.by_id.retain(|_, producer| !producer.is_released || now < producer.inactive_at());
         self.by_id.values().filter(|producer| producer.is_released).map(Producer::inactive_at).min()
@@ -274,7 +276,8 @@ impl Producers {
         })
     }
 
-    /// Keeps an exclusive producer, because its next publish would reattach it as a shared one.
+    /// Forgets the inactive producers, except an exclusive one, whose next publish would reattach
+    /// it as shared.
     fn forget_inactive(&mut self, now: Tick) {
         let exclusive = self.exclusive;
         self.by_id.retain(|id, producer| now < producer.inactive_at() || exclusive == Some(*id));

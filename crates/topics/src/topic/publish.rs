@@ -249,8 +249,8 @@ impl TopicHandle {
         let pinned = self.clone();
         let shared = &pinned.0;
         let now = Clock::tick(batch.arrived);
-        // A request of several batches is repeated whole. If its stored batches used up the rate
-        // limit each time, the others would never be admitted.
+        // A client retries all batches of a request. Those that are already stored must not use up
+        // the rate limit each time, or the others would never be admitted.
         let is_repeat = batch.producer == ANONYMOUS
             && batch.batch.origin().is_some_and(|origin| log.is_repeat(origin));
         let count = if is_repeat { 0 } else { batch.batch.len() as u64 };
@@ -258,8 +258,9 @@ impl TopicHandle {
         // write.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
-        // Before the check, because the lag grows in between. A publish would otherwise be admitted
-        // just below the limit, and then wait for an upload that has stopped.
+        // Decide this before the storage check, because the upload lag grows in between. A publish
+        // could otherwise be admitted just below the limit, and then wait for an upload that has
+        // stopped.
         let waits_for_upload = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         // If the topic is closed, the producer must look it up again instead of waiting for remote
         // storage to recover.
@@ -290,7 +291,8 @@ impl TopicHandle {
         let bytes = batch.byte_len();
         let mut sync = shared.topic.wal_sync_mode();
         if waits_for_upload {
-            // The wait covers only what has been written when the log acknowledges.
+            // The wait for the upload covers only what has been written when the log acknowledges,
+            // so the append must not be `Async`.
             sync = sync.max(WalSyncMode::OsCacheFlush);
         }
         let may_lease = sync != WalSyncMode::Async && placed.is_none();
@@ -364,7 +366,8 @@ pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault 
     }
     let message = format!("topic `{}`: {error}", topic.name);
     match error {
-        // These also end the wait for the upload of a frame that has been written.
+        // These errors can also occur while a written frame waits for its upload, so the write may
+        // have taken effect.
         AppendError::NotUploaded | AppendError::Fenced { .. } | AppendError::Closed => {
             in_doubt::fault(message)
         }

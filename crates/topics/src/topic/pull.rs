@@ -22,21 +22,22 @@ use tokio::sync::oneshot;
 /// The name of the consumer that all pulls of a subscription are.
 pub(super) const PULL_NAME: &str = "pull";
 
-/// Who makes a pull that takes messages.
+/// Identifies the caller of a pull request that leases messages.
 #[derive(Clone)]
 pub struct PullOrigin {
-    /// Pays for the messages that the subscription reads ahead.
+    /// The caller whose memory share is charged for the messages that the subscription reads ahead.
     pub holder: Holder,
     /// The token whose revocation releases the leases.
     pub token: Option<TokenRef>,
-    /// The name that tasks show for the leases.
+    /// The worker name that the status of each leased task shows.
     pub worker: Option<ConsumerName>,
     /// The worker's entry in the list of workers, if it has one.
     pub puller: Option<Arc<Puller>>,
 }
 
 pub(crate) struct PullCall {
-    /// Pays for the messages that the subscription reads ahead, if the call takes messages.
+    /// The caller whose memory share is charged for the subscription's read-ahead. Set if the call
+    /// takes messages.
     pub(super) holder: Option<Holder>,
     pub(super) token: Option<TokenRef>,
     pub(super) worker: Option<ConsumerName>,

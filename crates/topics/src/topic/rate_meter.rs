@@ -1,8 +1,8 @@
 //! Measures a rate over a window that grows as events get rarer, so that a busy topic's rate is
 //! current within seconds and a slow queue's rate is not rounded to whole events a second.
 //!
-//! The window is two consecutive buckets. It begins and ends with an event, so a steady rate is
-//! exact at any time.
+//! The window is two consecutive buckets of events. It begins and ends with an event, so a steady
+//! rate is exact at any time.
 
 use danube_core::Tick;
 
@@ -13,8 +13,8 @@ const SLOW_EVENTS: u32 = 4;
 const SLOW_BUCKET_MS: u64 = 30_000;
 /// After a pause of this length, the events before it are forgotten.
 const FORGOTTEN_AFTER_MS: u64 = 900_000;
-/// Once a rate is known, they are forgotten after a pause of this many windows, but not before
-/// [`SHORTEST_PAUSE_MS`]. The pause would otherwise dilute the rate that follows it.
+/// Once a rate is known, past events are forgotten after a pause of this many windows, but not
+/// before [`SHORTEST_PAUSE_MS`]. The pause would otherwise dilute the rate that follows it.
 const PAUSE_WINDOWS: u64 = 4;
 const SHORTEST_PAUSE_MS: u64 = 60_000;
 /// How long a rate stays valid without an event, beyond the length of its window.
@@ -53,7 +53,7 @@ impl RateMeter {
         if is_first {
             self.previous = Bucket { start: now, events: 0 };
             self.current = self.previous;
-            // One event has no rate.
+            // The first event only starts the window, so it is not counted.
             return Some(rate(now, u64::from(events - 1), span_ms));
         }
         self.current.events = self.current.events.saturating_add(events);

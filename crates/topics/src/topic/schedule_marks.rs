@@ -38,7 +38,8 @@ pub(crate) fn last_firings(log: &TopicLog) -> BTreeMap<KeyHash, WallMs> {
 }
 
 impl TopicHandle {
-    /// Appends scheduled messages, if any, and the marks of their schedules in one log record.
+    /// Appends scheduled messages, if any, and the latest firing times of their schedules in one
+    /// log record.
     pub async fn append_scheduled(
         &self,
         records: Vec<Bytes>,

@@ -1,7 +1,7 @@
 //! Idempotent publishing for a client without a stream.
 //!
-//! Such a producer is opened by its first batch. It adopts the log's current epoch, because a
-//! request and its repeat may run at the same time and must not fence each other.
+//! A producer without a stream is opened by its first batch. It adopts the log's current epoch,
+//! because a request and its repeat may run at the same time and must not fence each other.
 
 use super::TopicHandle;
 use super::message::BatchFault;

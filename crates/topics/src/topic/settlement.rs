@@ -63,7 +63,8 @@ pub enum ClientDisposition {
     },
     /// A nack whose delay replaces that of the failure policy.
     Postpone { delay_ms: u64, reason: Option<String>, error: Option<Box<TaskError>> },
-    /// Puts the lease on standby, or starts its task.
+    /// Puts the lease on standby, where losing the worker costs the task no attempt, or reports
+    /// that the task starts.
     SetStandby { is_standby: bool },
     /// Extends the lease to `by_ms` milliseconds from now. 0 returns the message without counting
     /// an attempt.
@@ -81,8 +82,8 @@ pub enum ClientDisposition {
     Emit(Box<Output>),
     /// Stands in for an entry that is refused. The rest of the request has no effect on the task.
     Refuse(Box<LogRefusal>),
-    /// Suspends the task until a person responds. `by` is the principal for the task's events, as
-    /// in the next two.
+    /// Suspends the task until a person responds. `by` is the principal that the task's events
+    /// show, as in `Resume` and `Unblock`.
     Park { options: Box<ParkOptions>, by: Arc<str> },
     /// Resumes a parked task with this response payload.
     Resume { answer: Arc<[u8]>, by: Arc<str> },
@@ -133,7 +134,8 @@ pub fn park(request: Park, by: &str) -> ClientDisposition {
         let why = "a hold needs a `reason` and `seen`, and takes neither a timeout nor `outcomes`";
         return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
     }
-    // An acceptance repeats the reason, and the worker would not recognize a shortened one.
+    // An operator's acceptance of the code change repeats the hold's reason, and the worker would
+    // not recognize a truncated one.
     if request.is_hold && request.reason.len() > REASON_LEN_MAX {
         let why = format!("the reason of a hold may have at most {REASON_LEN_MAX} bytes");
         return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
@@ -222,7 +224,8 @@ impl ClientSettlement {
         }
     }
 
-    /// Returns the principal if the settlement gets a [note](danube_core::delivery::notes).
+    /// Returns the principal of a park, a resume or an unblock, which is
+    /// [recorded](danube_core::delivery::notes) in the task's events.
     pub(super) fn principal(&self) -> Option<&Arc<str>> {
         match &self.disposition {
             ClientDisposition::Park { by, .. }

@@ -44,7 +44,8 @@ pub enum ConsumerProtocol {
         in_flight_max: Option<NonZeroU32>,
         /// Maximum number of tasks that the client holds at once; set only for workers.
         concurrency: Option<NonZeroU32>,
-        /// Whether a worker runs suspects alone.
+        /// Whether the worker runs a task that is suspected of killing workers alone in its
+        /// process.
         isolates_suspects: bool,
     },
 }
@@ -159,10 +160,12 @@ pub(super) struct ActorSignals {
     /// The topic's feature marks, including those not yet recorded in its log.
     marks: [AtomicBool; FeatureMark::ALL.len()],
     drained: Mutex<Drained>,
-    /// Whether `drained` lists a stream, so that a turn can skip its lock. Changed under that lock.
+    /// Whether `drained` lists a stream, so that the actor need not lock an empty list. Changed
+    /// under that lock.
     has_drained: AtomicBool,
     closed: Mutex<Vec<StreamKey>>,
-    /// The same for `closed`.
+    /// Whether `closed` lists a stream, so that the actor need not lock an empty list. Changed
+    /// under that lock.
     has_closed: AtomicBool,
 }
 
@@ -535,8 +538,8 @@ impl ConsumerQueue {
         is_untaken
     }
 
-    /// Gives the queued deliveries with these tickets buffers of their own. Returns the ticket of
-    /// the newest entry.
+    /// Copies the queued deliveries whose sequence numbers are in `tickets` into buffers of their
+    /// own. Returns the sequence number of the newest entry.
     pub(super) fn copy_records(&self, tickets: &std::ops::Range<u64>) -> Option<u64> {
         let mut queue = self.shared.queue.lock();
         let selected = queue.items.iter_mut().filter(|(ticket, _)| tickets.contains(ticket));
@@ -553,8 +556,9 @@ impl ConsumerQueue {
         queue.items.front().is_some_and(|(ticket, _)| *ticket <= last)
     }
 
-    /// Cancels all deliveries that the connection has not taken. Returns, at the same instant, what
-    /// [`take_drained`](Self::take_drained) does, so that the count has none of them.
+    /// Cancels all deliveries that the connection has not taken. Returns the result of
+    /// [`take_drained`](Self::take_drained) under the same lock, so that the count includes none of
+    /// the cancelled deliveries.
     pub(super) fn withdraw_all(&self) -> u32 {
         let mut queue = self.shared.queue.lock();
         queue.items.iter_mut().for_each(|entry| entry.1 = None);

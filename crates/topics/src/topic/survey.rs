@@ -1,5 +1,6 @@
-//! A subscription's [`Survey`], which callers extend from the log and the topic's actor counts
-//! with. The actor thus neither reads nor parses messages for a depth.
+//! Shares a subscription's [`Survey`], the index of the delayed, expiring and cancellable tasks in
+//! its backlog. Callers fill it from the log, and the topic's actor uses it to count the queue's
+//! depth without reading or parsing messages.
 
 use super::TopicHandle;
 use super::feature_marks::FeatureMark;
@@ -27,8 +28,8 @@ struct State {
     survey: Survey,
     /// What the survey's memory is charged to.
     memory: Option<Permit>,
-    /// The partition and those of its tasks' ancestors, each with the cancellations that have been
-    /// applied to the survey.
+    /// This partition and the partitions of its tasks' ancestors, each with the cancellations that
+    /// have been applied to the survey.
     sources: BTreeMap<TopicName, Tombstones>,
     /// The tasks of this partition that were cancelled by their id.
     cancelled_tasks: BTreeSet<Offset>,
@@ -57,7 +58,7 @@ impl SharedSurvey {
     /// Applies the cancellations that are new to the survey of the partition `queue`.
     pub(crate) fn cancel(&self, catalog: &CatalogClient, queue: &TopicName) {
         let state = &mut *self.0.lock();
-        // Taken under the lock, so that no later caller has an older one.
+        // Read the catalog under the lock, so that no later caller applies an older view.
         let view = catalog.view();
         if !state.sources.contains_key(queue) {
             state.sources.insert(queue.clone(), Tombstones::default());
@@ -139,7 +140,7 @@ impl SharedSurvey {
             task.is_cancelled = view.cancellation(queue, task.lineage()).is_some();
             let ids = task.lineage().filter(|name| name.contains('@'));
             for id in ids.filter_map(|name| name.parse::<TaskId>().ok()) {
-                // A cancellation stops at its namespace.
+                // A cancellation does not reach other namespaces.
                 if id.topic.namespace() == queue.namespace()
                     && let Some(source) = view.topic(&id.topic)
                 {

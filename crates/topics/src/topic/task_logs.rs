@@ -25,9 +25,10 @@ use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
 use danube_wire::unary::Message;
 use tokio::sync::oneshot;
 
-/// The tag of the signal that accepts a change.
+/// The tag of the signal with which an operator accepts the code change that holds a task.
 const ACCEPTANCE_TAG: &str = "accept";
-/// Its name. A library that ignores the tag must not mistake it for an application's signal.
+/// The name of the signal that accepts a code change. A library that ignores the tag must not
+/// mistake it for an application's signal.
 const ACCEPTANCE_NAME: &str = "x-danube-accept";
 
 /// Entries that do not come from a task's worker.
@@ -37,7 +38,8 @@ pub(crate) enum OutsideEntries {
         task: Offset,
         signal: Box<StoredStep>,
     },
-    /// Appended only if the task is still held for the reason that is the value of `signal`.
+    /// An operator's acceptance of a code change. It is appended only if the task is still held for
+    /// the reason that is the value of `signal`.
     Acceptance {
         subscription: SubscriptionId,
         task: Offset,
@@ -56,7 +58,8 @@ pub(crate) enum OutsideEntries {
     },
 }
 
-/// Names an entry that is still needed, and is in the log of no unfinished task.
+/// Identifies a pending spawn or deferred task whose entry is still needed, but is not in the step
+/// log of any unfinished task.
 #[derive(Clone, Copy)]
 pub(crate) enum OrphanId {
     Spawn(SpawnId),
@@ -125,8 +128,8 @@ fn companion_of(kind: LogKind) -> Companion {
 }
 
 impl TopicDeps {
-    /// Returns the topic for the logs of `queue`, if this broker serves it now. So must it the
-    /// history, where a task's heads go when it ends.
+    /// Returns the steps or output topic of `queue`, if this broker serves it now. The broker must
+    /// also serve the history topic, which records where a finished task's logs are.
     pub(super) fn local_log_topic(
         &self,
         queue: TopicId,
@@ -137,8 +140,8 @@ impl TopicDeps {
         route.local_topic(&companion_of(kind).topic(queue))
     }
 
-    /// Like [`local_log_topic`](Self::local_log_topic), and creates those topics or brings them
-    /// here.
+    /// Like [`local_log_topic`](Self::local_log_topic), but creates the requested topic and the
+    /// history topic, or brings them to this broker, if necessary.
     pub(super) async fn open_log_topic(
         &self,
         queue: TopicId,
@@ -154,7 +157,7 @@ impl TopicDeps {
     }
 }
 
-/// Returns the wait of a settlement, if it is for outcomes.
+/// Returns the wait condition of a settlement that parks a task until its children have outcomes.
 fn outcome_wait(settlement: &mut ClientSettlement) -> Option<&mut StepWait> {
     let ClientDisposition::Park { options, .. } = &mut settlement.disposition else { return None };
     options.wait.as_mut().filter(|wait| wait.outcomes > 0)
@@ -223,8 +226,8 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Logs(make(reply))))).await
     }
 
-    /// Gives a task a step log of these entries. Returns false, and changes nothing, if the task
-    /// has ended or its head is not `expected`.
+    /// Replaces a task's step log with these entries. Returns false, and changes nothing, if the
+    /// task has ended or its log does not end at `expected`.
     pub async fn replace_steps(
         &self,
         subscription: SubscriptionId,
@@ -242,8 +245,8 @@ impl TopicHandle {
         self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
     }
 
-    /// Writes a whole step log to this companion, and adds its records to `rewrite`. Returns the
-    /// last one, if there are any entries.
+    /// Writes a whole step log to this internal topic, and adds its records to `rewrite`. Returns
+    /// the offset of the last record, if there are any entries.
     pub(crate) async fn write_steps(
         &self,
         rewrite: &mut LogRewrite,
@@ -297,7 +300,8 @@ impl TopicHandle {
         self.call_logs(|reply| LogCall::MoveSpawn { subscription, id, from, to, reply }).await
     }
 
-    /// Gives a task the copy of its output. Returns false if it has ended, or has emitted more.
+    /// Switches a task's output to its `copy`. Returns false if the task has ended, or has emitted
+    /// more since the copy.
     pub(crate) async fn replace_output(
         &self,
         subscription: SubscriptionId,
@@ -306,7 +310,8 @@ impl TopicHandle {
         self.call_logs(|reply| LogCall::ReplaceOutput { subscription, copy, reply }).await
     }
 
-    /// Writes a record to this companion. Like a step, it may pass the disk's watermark.
+    /// Writes a record to this internal topic of a queue. Like a step, it is accepted above the
+    /// disk's watermark.
     pub(crate) async fn write_copied_record(&self, record: LogRecord) -> Result<Offset, Fault> {
         let (reply, response) = oneshot::channel();
         let done = move |result| drop(reply.send(result));
@@ -336,8 +341,9 @@ impl TopicHandle {
             .map(drop)
     }
 
-    /// Waits until a failover would keep what this queue has journaled. Only `wal_shipped` has to:
-    /// the higher levels confirm nothing earlier, and `wal` does not fail over.
+    /// Waits until a failover would keep what this queue has journaled. Only `wal_shipped` has to
+    /// wait: the higher persistence levels confirm no write before that point, and `wal` does not
+    /// fail over.
     ///
     /// # Errors
     /// `Retry` if the upload takes too long.
@@ -349,8 +355,8 @@ impl TopicHandle {
         wait_until_uploaded(&deps.store).await
     }
 
-    /// Makes the actor refuse new heads for records below `from`, which are to be deleted.
-    /// Returns once the heads that it has accepted are journaled.
+    /// Makes the actor refuse to commit records below `from`, which are to be deleted, to any
+    /// task's log. Returns once its earlier commits are journaled.
     pub(crate) async fn fence_logs(&self, kind: LogKind, from: Offset) -> Result<(), Fault> {
         self.call_logs(|reply| LogCall::Fence { kind, from, reply }).await.map(drop)
     }
@@ -395,8 +401,9 @@ impl TopicHandle {
         submit_appends(appends);
     }
 
-    /// Completes each wait for outcomes with the number of those that its worker has seen. Entries
-    /// never change their positions under a lease, so this need not happen in the actor.
+    /// Adds to each park that waits for children the number of their outcomes that its worker has
+    /// seen. Entries never change their positions under a lease, so this need not happen in the
+    /// actor.
     pub(super) async fn count_seen_outcomes(
         &self,
         subscription: &SubscriptionName,

@@ -85,7 +85,8 @@ pub struct TaskInspection {
 }
 
 impl TaskInspection {
-    /// Returns the matches of one subscription. The scan ends where the first of them stops.
+    /// Returns the matches of one subscription's scan. The combined scan ends where the
+    /// subscription that got least far has stopped.
     pub(super) fn note_scan(&mut self, scanned: ScannedTasks) -> Vec<Offset> {
         let len = |offsets: &Range<Offset>| offsets.end.0 - offsets.start.0;
         if len(&scanned.rest) > len(&self.unscanned) {
@@ -105,11 +106,11 @@ pub struct InspectedTask {
     pub handover: Option<PendingHandover>,
 }
 
-/// The handover of a finished task, while it is not over.
+/// The unfinished work of passing on a finished task's signals and publishing its successor.
 pub struct PendingHandover {
-    /// Whether it publishes a successor.
+    /// Whether the finished task gets a successor.
     pub continues: bool,
-    /// Why its last try has failed, if one has.
+    /// Why the last try of the handover has failed, if one has.
     pub obstacle: Option<String>,
 }
 
@@ -158,7 +159,7 @@ impl TopicHandle {
             self.0.deps.catalog.check_tasks().map_err(|fault| refuse(fault.message))?;
             self.0.signals.mark(FeatureMark::Reorders);
         }
-        // A cancellation looks for descendants only on topics with this mark.
+        // A cancellation looks for descendants only on topics that have `FeatureMark::Trees`.
         let may_descend_from_root = task.root.as_deref().is_some_and(|root| root.contains('@'));
         if (task.ancestors.is_some() || may_descend_from_root)
             && !self.0.signals.has(FeatureMark::Trees)

@@ -66,7 +66,7 @@ impl TopicHandle {
         Ok(times)
     }
 
-    /// Returns whether the task will end as cancelled instead.
+    /// Returns whether the task will end as cancelled instead of expired.
     fn is_cancelled(&self, offset: Offset, task: &TaskOptions) -> bool {
         let view = self.0.deps.catalog.view();
         let Some((name, _)) = view.topic_by_id(self.0.topic.id) else { return false };

@@ -1,4 +1,5 @@
-//! Reads those records of an archive that still ask for work, and journals which are done.
+//! Reads the unprocessed records of an archive (a queue's `DeadSteps` or `Retries` topic), and
+//! journals which records are done.
 
 use super::step_sweep::record;
 use crate::scan;

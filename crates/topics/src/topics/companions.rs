@@ -1,7 +1,8 @@
-//! Creates and loads the companions of a queue.
+//! Creates and loads the *companions* of a queue: its internal topics for history, steps, output
+//! and retries.
 //!
-//! They move with their queue. Only a cluster whose format level is too low for that, or was until
-//! recently, can have them on another broker.
+//! Companions move with their queue. Only a cluster whose format level is too low for that, or was
+//! until recently, can have them on another broker.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -14,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long a companion may be on another broker before its queue asks for it, at a format
-/// level at which they move one after the other.
+/// How long a queue waits for a companion topic on another broker before it requests a move, at a
+/// format level at which the two move separately.
 const SEPARATION_MAX: Duration = Duration::from_secs(1);
 
 impl Topics {
@@ -47,7 +48,8 @@ impl Topics {
                 self.try_serve_companion(queue, kind, begun.elapsed() > SEPARATION_MAX).await
             {
                 cause = fault;
-                // The caller may hold up the move, and can try again at the next owner.
+                // Give up if the queue is moving: the caller may be delaying the move, and can try
+                // again at the next owner.
                 if !self.keeps_serving(queue) {
                     return false;
                 }

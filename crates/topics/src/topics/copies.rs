@@ -22,8 +22,8 @@ use tokio::time::timeout;
 const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 
 impl Topics {
-    /// Waits until the upload has room for `bytes` of a topic that is copied from another broker.
-    /// Many copies start at once, so each takes its turn even if the upload is not behind yet.
+    /// Waits until the upload can take `bytes` of a topic that is copied from another broker. Many
+    /// copies start at once, so each goes through pacing even if the upload is not behind yet.
     pub async fn pace_copy(&self, bytes: usize) {
         self.deps.pace(bytes).await;
     }
@@ -82,7 +82,8 @@ impl Topics {
             }
             if let Some(copy) = of_session {
                 self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
-                // This only syncs, since the former owner discards its message next.
+                // The record is published, so the append below only syncs the log. The former owner
+                // discards its message next.
                 copies.records.clear();
             }
             handle.append_copies(copies).await?;

@@ -40,12 +40,14 @@ const COSTLY_REUSE: Duration = Duration::from_secs(1);
 /// How long a count is reused for a caller that only adds it to a total.
 const BACKGROUND_REUSE: Duration = Duration::from_secs(10);
 const SURVEY_READ: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 256 << 10 };
-/// The one read that a subscription gets after [`READ_TIME`], so that the last ones do not starve.
+/// The limit of the single read that a subscription gets after [`READ_TIME`], so that the
+/// subscriptions which are counted last do not starve.
 const LATE_READ: ReadLimit = ReadLimit { records_max: 64, bytes_max: 16 << 10 };
-/// How long after [`READ_TIME`] a call still makes such reads, and those for a message's age.
+/// How long after [`READ_TIME`] a call still makes reads of `LATE_READ` size, and reads for a
+/// message's age.
 const LATE_READ_TIME: Duration = Duration::from_millis(700);
 const SINGLE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
-/// How long a survey is kept after its last use, in milliseconds.
+/// How long the index of a backlog (`Survey`) is kept after its last use, in milliseconds.
 const SURVEY_KEPT_MS: u64 = 600_000;
 
 /// The depth of one subscription in one partition.
@@ -59,17 +61,19 @@ pub struct SubscriptionDepth {
 /// The depth of each subscription of a partition, or why it is unknown.
 pub type PartitionDepth = Result<Vec<SubscriptionDepth>, Fault>;
 
-/// The surveys of the subscriptions that have had a backlog at a recent count.
+/// The backlog indexes (`Survey`) of the subscriptions that have had a backlog at a recent count.
 #[derive(Default)]
 pub(super) struct Surveys(Mutex<HashMap<(TopicId, Option<SubscriptionId>), KeptSurvey>>);
 
 #[derive(Clone, Default)]
 struct KeptSurvey {
     survey: SharedSurvey,
-    /// Locked during a count, so that the callers of a costly one share it.
+    /// The last count. It is locked during a count, so that concurrent callers share the result of
+    /// a costly one.
     last: Arc<tokio::sync::Mutex<Option<LastCount>>>,
     used_at: Tick,
-    /// Another owner may have moved the cursor back, so a survey lasts for one epoch.
+    /// The ownership epoch for which the backlog index is valid. Another owner may have moved the
+    /// cursor back.
     epoch: Option<Epoch>,
 }
 
@@ -279,7 +283,8 @@ struct Measurement<'a> {
 }
 
 impl Measurement<'_> {
-    /// Returns the `last` count if it is younger than `reuse`, or if it is recent and costly.
+    /// Returns the `last` count if it is younger than `reuse`, or if it is recent and counting is
+    /// costly. Otherwise counts again.
     async fn reuse_or_run(
         &self,
         last: &tokio::sync::Mutex<Option<LastCount>>,
@@ -329,8 +334,8 @@ impl Measurement<'_> {
         Ok(depth)
     }
 
-    /// Returns whether the attributes of a message can keep it from being ready. A branch has the
-    /// messages of its source, but not its marks.
+    /// Returns whether the backlog must be read, because the attributes of a message may keep it
+    /// from being ready. A branch has the messages of its source, but not its feature marks.
     fn needs_survey(&self) -> bool {
         let mark = FeatureMark::Reorders;
         !self.topic.cancelled.is_empty()
@@ -345,7 +350,8 @@ impl Measurement<'_> {
                 && self.query.has_cancellations_in(&self.name.namespace()))
     }
 
-    /// Reads the unfinished messages that the survey lacks. Returns whether it has them all.
+    /// Adds the missing unfinished messages to the backlog's index. Returns whether the index is
+    /// complete.
     async fn extend_survey(&self) -> bool {
         let pool = self.query.topics.deps.access.shares().pool(Resource::DeliveryBytes);
         let account = pool.account(&Holder::Namespace(self.name.namespace()));
@@ -370,7 +376,8 @@ impl Measurement<'_> {
         }
     }
 
-    /// Returns `None` if the time is up, or if the log cannot be read, which delivery reports.
+    /// Reads a batch. Returns `None` if the time is up, or on a read error, which the delivery path
+    /// reports.
     async fn read(&self, from: Offset, limit: ReadLimit) -> Option<ReadBatch> {
         let end = self.query.deadline + LATE_READ_TIME;
         if Instant::now() >= end {

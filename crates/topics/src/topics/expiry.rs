@@ -98,8 +98,8 @@ impl Topics {
         for name in names {
             let topic = UnusedTopic::of(&view, &name);
             let Some(held) = HeldTopic::take(&self.table, &topic) else {
-                // The timer of a topic in use starts when its actor ends. Any other is still held
-                // for an earlier attempt.
+                // The idle timer of a loaded topic restarts when its actor ends. An unloaded topic
+                // is still held by an earlier attempt to delete it, so restart its timer here.
                 if topic.partitions.iter().all(|one| self.if_loaded(one.topic).is_none()) {
                     checked.push(name);
                 }
@@ -175,7 +175,8 @@ impl Topics {
                 return false;
             }
             for (kind, companion) in view.companions(queue.id) {
-                // The last step of a task is followed by an event in the history.
+                // The steps topic needs no check, because a task's last step is followed by an
+                // event in the history.
                 if kind == Companion::Steps || companion.owner != self.deps.catalog.node() {
                     continue;
                 }
@@ -221,7 +222,8 @@ struct HeldTopic {
 }
 
 impl HeldTopic {
-    /// Holds a topic if it exists and is neither in use nor held.
+    /// Blocks the loading of a topic's partitions, if the topic exists and is neither in use nor
+    /// already blocked.
     fn take(table: &Table<TopicHandle>, topic: &UnusedTopic) -> Option<HeldTopic> {
         let mut held = HeldTopic { table: table.clone(), partitions: Vec::new() };
         for partition in &topic.partitions {

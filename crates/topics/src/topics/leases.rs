@@ -16,7 +16,8 @@ pub struct LeaseIssuer {
 }
 
 impl LeaseIssuer {
-    /// Returns `None` once either has been deleted, even if its name is in use again.
+    /// Returns `None` once the receipt's topic or subscription has been deleted, even if its name
+    /// is in use again.
     pub fn of(view: &Catalog, receipt: LeaseReceipt) -> Option<LeaseIssuer> {
         let (name, topic) = view.topic_by_id(receipt.topic)?;
         let (subscription, _) =

@@ -1,6 +1,7 @@
 //! Frees the names of tasks that have been finished for `keep_finished`.
 //!
-//! It reads the queue's log, so an idle queue is loaded only when an entry changes.
+//! The sweep reads the queue's log directly, so an idle queue is loaded only when an entry of its
+//! name table changes.
 
 use super::Topics;
 use super::step_sweep::{DueQueue, next_review};
@@ -59,7 +60,8 @@ impl Topics {
             let Some((last, _)) = slice.last() else { return Ok(()) };
             after = Bound::Excluded(*last);
             let changes = changes(due, &slice);
-            // A change pays for its own visit, so that a busy queue frees its names in time.
+            // Changed entries do not count towards the sweep's rate limit, so that a busy queue
+            // frees its names in time.
             next.scanned += (slice.len() - changes.len()) as u64;
             next.repeat_by(next_review(due.kept_ms));
             if let Some(first_end) = slice.iter().filter_map(|(_, entry)| entry.ended_at).min() {
@@ -68,7 +70,7 @@ impl Topics {
             if !changes.is_empty()
                 && let Some(queue) = self.get_by_id(due.topic.id).await?
             {
-                // A change is skipped if another write has claimed its entry.
+                // Sweep again, because a change is skipped if another write has locked its entry.
                 next.repeat();
                 queue.change_entries(changes).await?;
             }

@@ -12,14 +12,14 @@ use danube_store::TopicLog;
 use danube_wire::task_log::LogRecord;
 use danube_wire::unary::Message;
 
-/// The size at which a record of a copy takes no further entry. A reader that has caught up reads
-/// the last one whenever it asks.
+/// The size at which a record of copied output takes no further entry. A reader that has caught up
+/// reads the last record on every request.
 const RECORD_BYTES: usize = 64 << 10;
 /// How often a copy tries to catch up with a task that keeps emitting.
 const ROUNDS: usize = 16;
 
 impl Topics {
-    /// Writes `copy`, and gives it to its task. `log` is that of the queue.
+    /// Writes a `copy` of a task's output, and switches the task to it. `log` is the queue's log.
     pub(super) async fn copy_output(
         &self,
         queue: &TopicHandle,

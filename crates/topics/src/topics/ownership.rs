@@ -1,7 +1,7 @@
 //! The checks, before a client gets a topic's state, that no other broker can have taken over the
 //! topic.
 //!
-//! The broker's lease does not prove that: a broker behind a firewall that rejects connections
+//! The broker's lease does not prove ownership: a broker behind a firewall that rejects connections
 //! looks like one that has exited, and is declared dead before its lease expires.
 
 use super::Topics;
@@ -16,9 +16,10 @@ use tokio::time::{sleep, timeout};
 /// How long a read waits for the leader, and how long if this broker has just heard from one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT_WITH_LEASE: Duration = Duration::from_secs(5);
-/// How long a producer waits for the leader before an upload is tried too.
+/// How long a producer waits for the leader before the broker also tries to prove its ownership by
+/// an upload.
 const UPLOAD_DELAY: Duration = Duration::from_millis(100);
-/// How long a producer waits for that upload.
+/// How long a producer waits for the upload that proves this broker's ownership.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Topics {
@@ -81,7 +82,8 @@ impl Topics {
         let identity = topic.identity();
         let uploaded = timeout(UPLOAD_TIMEOUT, topic.upload_empty_write()).await;
         uploaded.map_err(|_| may_have_failed_over(&identity.name))??;
-        // After a fence, uploads work again once the view shows which topics have failed over.
+        // Check the epoch too: a fenced broker uploads again once its catalog shows which topics
+        // have failed over.
         let view = self.deps.catalog.view();
         match view.topic_by_id(identity.id) {
             Some((_, current)) if current.epoch == identity.epoch => Ok(()),

@@ -1,5 +1,5 @@
-//! Looks after the spawns that outlive their tasks: copies their entries forward, and makes the
-//! deletion of their queue wait for them.
+//! Handles spawns that are still pending after their tasks have ended: copies their entries to the
+//! end of the steps topic, and makes the deletion of their queue wait for them.
 
 use super::Topics;
 use crate::spawn_board;
@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 const DRAIN_TIME: Duration = Duration::from_secs(8);
 const OBSTRUCTED_DRAIN_TIME: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a queue refuses new spawns for a deletion. One that takes longer renews it.
+/// How long a queue refuses new spawns during a deletion. A deletion that takes longer renews the
+/// refusal.
 const REFUSAL_MS: u64 = 15_000;
 
 /// A pending spawn or a deferral whose entry is in the log of no unfinished task.
@@ -76,8 +77,8 @@ impl Topics {
     }
 
     /// Returns the tasks whose children are still to be published or cancelled, in one subscription
-    /// or in all. They may have finished. The first one waits behind no other, so cancelling it
-    /// drops its spawns at once.
+    /// or in all. They may have finished. The first task's spawns wait behind no others, so
+    /// cancelling that task drops them at once.
     pub(super) fn owing_tasks(&self, topic: &Topic, only: Option<SubscriptionId>) -> Vec<Offset> {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let mut tasks = Vec::new();
@@ -146,7 +147,8 @@ impl Topics {
             return None;
         }
         let began = Instant::now();
-        // An actor that cannot journal this, as on a full disk, accepts no spawn either.
+        // Ignore a failure: an actor that cannot write to the journal, as on a full disk, accepts
+        // no spawn either.
         let refuse =
             |for_ms| async move { self.get(name).await?.refuse_spawns(only, for_ms).await };
         let _ = timeout(DRAIN_TIME, refuse(REFUSAL_MS)).await;

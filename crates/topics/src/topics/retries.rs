@@ -54,7 +54,8 @@ impl Topics {
     /// links in its history, with the principal `by`. The records were stored from the offset
     /// `first` on. An error is only logged, because the caller would publish them again.
     ///
-    /// The retries also get their steps. Returns whether those of any have expired.
+    /// The retries also inherit the steps of the failed tasks. Returns whether the steps of any of
+    /// those tasks have expired.
     pub(super) async fn record_retries(
         &self,
         topic: &TopicHandle,
@@ -84,7 +85,8 @@ impl Topics {
             return has_expired_steps;
         }
         let has_history = view.runs_tasks(name);
-        // An open history gets the link in the write that the call waits for.
+        // Open the history topic first, so that the link to the retry is part of the write that
+        // this call waits for.
         if has_history
             && let Err(fault) = self.serve_companion(topic.identity().id, Companion::History).await
         {

@@ -2,11 +2,13 @@
 //! step log in [`Companion::DeadSteps`], and the retries and ends of its children in
 //! [`Companion::Retries`].
 //!
-//! The link to a child's retry is archived with its publish, and a dead parent has its open
-//! children marked as awaited. The sweep adds the end of each such task from the history, and only
-//! then finishes the link or the mark, so a crash loses no outcome.
+//! The *link* from a dead child to its retry is archived when the retry is published. A dead
+//! parent's unfinished and failed children get a *mark* that says they are awaited. The sweep
+//! copies the final events of each such task from the history, and only then records the link or
+//! mark as done, so a crash loses no outcome.
 //!
-//! Invariant: the history of a queue with such an archive deletes only what a sweep has passed.
+//! Invariant: the history of a queue with a retry archive deletes only the records that a sweep has
+//! processed.
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +41,8 @@ fn may_be_joined(view: &Catalog, task: &Record) -> bool {
     queue.is_some_and(|queue| view.companion(queue.id, Companion::Steps).is_some())
 }
 
-/// Returns the task whose end a record of the archive asks for, if it is a link or a mark.
+/// Returns the task whose final events must be archived, if `event` is a link to a retry or an
+/// `AWAITED` marker.
 fn awaited_task(event: &TaskEvent) -> Option<TaskKey> {
     let task = event.retry_offset.or((event.state == AWAITED).then_some(event.offset))?;
     Some((Offset(task), SubscriptionId(event.subscription)))
@@ -55,8 +58,8 @@ fn mark((task, subscription): TaskKey, state: &str) -> TaskEvent {
     }
 }
 
-/// Returns the marks that await a task in each subscription. Without any, one mark stands for those
-/// to come.
+/// Returns an `AWAITED` marker for the task in each subscription. If the queue has no subscription,
+/// one marker stands for the future ones.
 fn await_everywhere(queue: &Topic, task: Offset) -> impl Iterator<Item = TaskEvent> {
     let subscriptions = queue.subscriptions.values().map(|record| record.id);
     let unclaimed = queue.subscriptions.is_empty().then_some(DELETED_SUBSCRIPTION);
@@ -88,7 +91,7 @@ fn ending(
     events
 }
 
-/// Returns a record that leads from a task that has continued to the last link of its chain.
+/// Returns a record that points from a task with successors to the last of them.
 fn last_handover(queue: &TopicLog, task: Offset, history: &TaskHistory) -> Option<HandoverRecord> {
     let recorded = history.handover.as_ref().filter(|record| record.successor.is_some());
     let first_task = recorded.map_or(task.0, |record| record.first_task);
@@ -104,7 +107,7 @@ impl Topics {
         self.settled_companion(&view, queue, Companion::DeadSteps).map(ArchiveBacklog::new)
     }
 
-    /// Has the ends of these tasks of a partition archived, whenever they come.
+    /// Requests that the outcomes of these tasks of a partition be archived when the tasks end.
     ///
     /// # Errors
     /// `NotFound` if the partition was deleted, or the error of the write.
@@ -139,7 +142,8 @@ impl Topics {
         if events.is_empty() {
             return Ok(());
         }
-        // The events are not in the order of their queue, so none may end a search.
+        // Archived events are not in the queue's order, so set `queue_end` to a value that never
+        // stops a search early.
         let encode = |event| task_event::encode(&TaskEvent { queue_end: u64::MAX, ..event });
         let target = self.companion_handle(queue, Companion::Retries).await?;
         let records = events.into_iter().map(encode).collect();
@@ -148,7 +152,8 @@ impl Topics {
         stored
     }
 
-    /// Holds back the retention of a queue's history for the sweep, if its archive needs that.
+    /// Keeps a queue's history from deleting records until the sweep releases them, if the queue
+    /// has a retry archive.
     pub(super) fn hold_history(&self, view: &Catalog, queue: TopicId) {
         if view.companion(queue, Companion::Retries).is_some()
             && let Some(history) = view.companion(queue, Companion::History)
@@ -177,7 +182,8 @@ impl Topics {
         archived
     }
 
-    /// Archives the awaited ends, and lets the history delete the records that it had before.
+    /// Archives the outcomes of the awaited tasks, and then lets the history delete the records
+    /// that it had before this call.
     async fn archive_and_release(&self, view: &Catalog, queue: &DueQueue<'_>) -> Result<(), Fault> {
         let companion = |kind| self.settled_companion(view, queue.topic.id, kind);
         let Some(archive) = companion(Companion::Retries) else { return Ok(()) };
@@ -214,8 +220,8 @@ impl Topics {
         record(log, Vec::from_iter((log.bounds().start < cursor).then_some(purge))).await
     }
 
-    /// Archives the ends of the awaited tasks that have finished since the last sweep. Returns the
-    /// number of marks that this has added, which need another pass.
+    /// Archives the outcomes of the awaited tasks that have finished since the last sweep. Returns
+    /// the number of `AWAITED` markers that this has added, which need another pass.
     async fn archive_ends(&self, queue: &DueQueue<'_>, log: TopicLog) -> Result<usize, Fault> {
         let mut added = 0;
         let mut backlog = ArchiveBacklog::new(log);
@@ -246,8 +252,9 @@ impl Topics {
         Ok(added)
     }
 
-    /// Copies the ends of these finished tasks, and awaits the originals of duplicates and the
-    /// last successors of chains. Returns the number of those.
+    /// Copies the final events of these finished tasks to the archive. Marks the original of each
+    /// duplicate, and the last successor of each chain, as awaited, and returns the number of tasks
+    /// so marked.
     async fn copy_ends(
         &self,
         queue: &DueQueue<'_>,
@@ -277,7 +284,8 @@ impl Topics {
                     read_progress(queue, subscription, read).flatten()
                 };
                 let recorded = history.events.first().and_then(|last| last.duplicate_of);
-                // Each chain ends, because it leads to ever lower offsets.
+                // Follow a duplicate only to a lower offset, so that a chain of duplicates cannot
+                // loop.
                 let original = recorded.map(Offset).or_else(remembered).filter(|one| *one < task);
                 awaited += usize::from(original.is_some());
                 ends.extend(original.map(|original| mark((original, subscription), AWAITED)));

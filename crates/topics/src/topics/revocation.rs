@@ -1,5 +1,5 @@
 //! Releases what revoked tokens still hold at this broker once their calls have ended: leases,
-//! messages that were read ahead for them, the places of their producers and consumers, and entries
+//! messages that were read ahead for them, the slots of their producers and consumers, and entries
 //! in the list of workers.
 
 use super::Topics;

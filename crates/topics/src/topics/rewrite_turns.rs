@@ -1,7 +1,8 @@
-//! Bounds the step logs that a broker holds in memory to rewrite them.
+//! Bounds the number of step logs that a broker holds in memory to rewrite them. A *turn* is the
+//! permit for one rewrite.
 //!
-//! Invariant: a namespace never has all turns, and its further requests wait in a line of their
-//! own, so that they delay no other namespace.
+//! Invariant: one namespace never holds all permits. Its further requests wait on its own
+//! semaphore, so that they delay no other namespace.
 
 use danube_core::name::NamespaceName;
 use parking_lot::Mutex;

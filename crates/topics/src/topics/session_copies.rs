@@ -1,8 +1,8 @@
 //! Publishes the copies of tasks that have a name or are successors: retries, and the tasks that a
 //! former owner republishes.
 //!
-//! Invariant: such a copy takes its entries of the name table, loses its session's attributes, or
-//! is refused.
+//! Invariant: a copy of a session's task either takes over the task's entries in the name table,
+//! loses its session attributes, or is refused.
 
 use super::Topics;
 use crate::topic::sessions::{Start, Starter};
@@ -18,11 +18,11 @@ use danube_wire::retry_options::RetryOptions;
 
 /// What becomes of a copy that is not refused.
 pub(super) enum Placement {
-    /// Its session is in another partition, so it becomes a plain task.
+    /// The session is in another partition, so the copy becomes a plain task.
     Outside,
-    /// It continues its session after this finished task.
+    /// The copy continues its session after this finished task.
     After(Option<NameHolder>),
-    /// An earlier attempt has stored it.
+    /// An earlier attempt has already stored the copy at this offset.
     Stored(Offset),
 }
 
@@ -61,7 +61,8 @@ async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>
             return Err(changed_hands());
         }
     }
-    // The first task of a chain stands in for its entry only until it ends.
+    // A chain without an entry in the name table is occupied by its first task only until that task
+    // ends.
     let is_free = is_finished && name.is_none() && first == Some(task);
     Ok((!is_free).then_some(NameHolder { task, is_finished, request }))
 }
@@ -134,7 +135,8 @@ impl Topics {
     ) -> Result<Offset, Fault> {
         let mut message = copy.to_message(&queue.identity().name, "", Offset(0), None);
         let mut placement = self.place_copy(queue, copy, kind).await?;
-        // A branch has the named tasks of its source without the mark, and may have grown.
+        // A branch has the named tasks of its source but not its `has_names` flag, so it may have
+        // gained partitions.
         if let (Placement::After(_), Some(name)) = (&placement, name_of(copy))
             && !self.fix_partition(queue, &name).await?
         {

@@ -23,7 +23,7 @@ use danube_wire::task_log::StoredStep;
 /// What has become of the steps that a message was to inherit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inheritance {
-    /// It has them, or there are none.
+    /// The task has inherited its steps, or there were none to inherit.
     Complete,
     Expired,
 }
@@ -165,8 +165,8 @@ impl Topics {
         Ok(if is_complete { Inheritance::Complete } else { Inheritance::Expired })
     }
 
-    /// Cuts the step log of a blocked task as for a retry, and returns what then runs again. Does
-    /// nothing where the task is not blocked.
+    /// Drops from a blocked task's step log the entries that a retry would drop, and returns what
+    /// then runs again. Does nothing in subscriptions where the task is not blocked.
     ///
     /// # Errors
     /// `Precondition` if the retry is refused, the task waits to become a dead letter or its steps
@@ -263,7 +263,8 @@ impl Topics {
         for (kind, head) in dead.heads() {
             match self.read_log_in(queue, kind, head).await {
                 Ok(None) => {}
-                // Starting over is the way out of a damaged log.
+                // Ignore a permanent read error with `--from-start`, which is how an operator
+                // recovers from a damaged step log.
                 Err(fault)
                     if options.from_start
                         && !matches!(fault.kind, FaultKind::Retry | FaultKind::Exhausted) => {}
@@ -273,7 +274,8 @@ impl Topics {
         Ok(None)
     }
 
-    /// Tells from its first page whether a log that another call has copied was still kept.
+    /// Returns whether the step log that another call has copied for a retry had expired, judged by
+    /// its first page.
     async fn past_inheritance(&self, queue: TopicId, dead: DeadLog) -> Result<Inheritance, Fault> {
         for (kind, head) in dead.heads() {
             if let Some(log) = self.companion_log(queue, kind).await?

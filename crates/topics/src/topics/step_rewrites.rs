@@ -1,4 +1,5 @@
-//! Makes a new step log from an old one: for a dead letter, or to copy it forward.
+//! Makes a new step log from an old one: for a dead letter, or at the end of the steps topic so
+//! that older records can be deleted.
 
 use super::Topics;
 use crate::open_children::OpenChildren;
@@ -12,7 +13,8 @@ use danube_wire::peer::Copies;
 use danube_wire::task_log::StoredStep;
 use std::collections::BTreeMap;
 
-/// Returns the tasks whose logs have more unconfirmed spawns than are pending, with their heads.
+/// Returns the tasks whose step logs have more unconfirmed spawns than the subscription lists as
+/// pending, each with the end of its log.
 fn lacking_spawns(logs: &LogTable) -> Vec<(Offset, LogHead)> {
     let mut pending: BTreeMap<Offset, u32> = BTreeMap::new();
     for (_, spawn) in logs.spawns().filter(|(_, spawn)| !spawn.is_detached) {

@@ -1,8 +1,8 @@
 //! Deletes the steps and the output that no task needs any longer, by the rules of
 //! [`crate::step_hold`].
 //!
-//! The sweep reads the logs of a queue and of its companions, so an idle queue stays unloaded
-//! until the log of a task is worth copying. It also tends the queue's
+//! The sweep directly reads the logs of a queue and of its internal topics, so an idle queue stays
+//! unloaded until the log of a task is worth copying. It also maintains the queue's
 //! [archives](super::retry_archive). [`crate::sweep_agenda`] says which queues need a sweep.
 
 use super::{Topics, pending_spawns};
@@ -25,18 +25,21 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
-/// A queue has a turn at least once in this many ticks, and more often if it keeps little.
+/// The longest interval between the sweeps of a queue that needs them, in ticks. A short retention
+/// period shortens it.
 const TICKS_BETWEEN_SWEEPS: u64 = 60;
-/// How long a sweep begins further copies for one queue, so that the others get their turn.
+/// For how long a sweep keeps starting copies of one queue's task logs, so that other queues are
+/// not starved.
 const COPY_TIME: Duration = Duration::from_secs(10);
 /// How long one queue may hold up the sweep, for example while its uploads fail.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for copies of output, which may have to read 100,000 records for one task.
+/// How long one queue may hold up the sweep that copies output, which may have to read 100,000
+/// records for one task.
 const OUTPUT_COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The size of a record without its entries, roughly.
 const RECORD_OVERHEAD: u64 = 64;
 
-/// A queue whose turn has come.
+/// A queue that is due for a sweep.
 pub(super) struct DueQueue<'a> {
     pub(super) name: &'a TopicName,
     pub(super) topic: &'a Topic,
@@ -49,7 +52,7 @@ pub(super) fn next_review(kept_ms: u64) -> WallMs {
     WallMs(Clock::wall().0.saturating_add(kept_ms / MARKS_PER_PERIOD))
 }
 
-/// Journals the sweep's own progress in a companion, if there is any.
+/// Journals the sweep's own progress, if there is any, in one of a queue's internal topics.
 pub(super) async fn record(log: &TopicLog, changes: Vec<ProgressRecord>) -> Result<(), Fault> {
     if changes.is_empty() {
         return Ok(());
@@ -144,9 +147,9 @@ async fn run_limited(
 }
 
 impl Topics {
-    /// Tells the sweeps of a topic that is new here or has changed in the catalog, and keeps its
-    /// retention policy from deleting what is theirs to release. Call this before its log gets that
-    /// policy.
+    /// Notifies the sweeps of a topic that is new on this broker or has changed in the catalog, and
+    /// keeps its retention policy from deleting records that only a sweep may release. Call this
+    /// before its log gets that policy.
     pub(super) fn announce_to_sweeps(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
         let Some((kind, queue)) = Companion::of(name) else {
             return self.deps.sweeps.on_settings(topic.id);
@@ -176,7 +179,7 @@ impl Topics {
         }
     }
 
-    /// Sweeps the queues that need it and whose turn is `tick`.
+    /// Sweeps the queues that are due at `tick`.
     pub(super) async fn sweep(&self, sweep: Sweep, tick: u64) {
         let agenda = self.deps.sweeps.of(sweep);
         let queues = agenda.lock().take_due(tick, Clock::wall());
@@ -208,7 +211,8 @@ impl Topics {
         }
     }
 
-    /// Does the work for which tasks may be waiting. It does not visit all of them.
+    /// Does the part of a sweep for which tasks may be waiting: sessions, archives and the expiry
+    /// of parents. It does not visit every task.
     async fn tend_tasks(
         &self,
         view: &Catalog,
@@ -222,7 +226,8 @@ impl Topics {
         self.expire_parents(due, next).await.and(archived)
     }
 
-    /// Releases the records of a steps or output topic, and copies the logs that hold them back.
+    /// Releases the unneeded records of a steps or output topic for deletion, and copies old task
+    /// logs that prevent deletion to the topic's end.
     async fn trim(
         &self,
         view: &Catalog,
@@ -251,14 +256,15 @@ impl Topics {
         Ok(())
     }
 
-    /// Returns whether this broker has all that a topic has stored, and keeps it.
+    /// Returns whether this broker owns the topic, and no move or failover of it is in progress.
     fn is_settled_here(&self, topic: &Topic) -> bool {
         topic.owner == self.deps.catalog.node()
             && topic.moving_to.is_none()
             && topic.failover.is_none()
     }
 
-    /// Returns the log of a companion of `queue`, if that exists and is not on its way elsewhere.
+    /// Returns the log of an internal topic of `queue`, if this broker owns that topic and it is
+    /// not moving or failing over.
     pub(super) fn settled_companion(
         &self,
         view: &Catalog,
@@ -269,8 +275,8 @@ impl Topics {
         self.log_of(&kind.topic(queue), topic).ok()
     }
 
-    /// Returns a queue if its turn has come, and this broker has all that it has stored. Otherwise
-    /// it is due again at its turn, or at its next catalog change.
+    /// Returns the queue if `tick` is one of its sweep ticks, and this broker has all of its data.
+    /// Otherwise the queue is due again at its next sweep tick, or at its next catalog change.
     fn due_queue<'a>(
         &self,
         view: &'a Catalog,
@@ -297,8 +303,8 @@ impl Topics {
         Some(DueQueue { name, topic, log, kept_ms })
     }
 
-    /// Gives the queue's actor a turn if a parent of deferred tasks has reached `expire_after`. An
-    /// idle queue has no timer for that.
+    /// Runs the queue's actor if a parent of deferred tasks has reached `expire_after`. An idle
+    /// queue has no timer for that.
     async fn expire_parents(&self, due: &DueQueue<'_>, next: &mut FollowUp) -> Result<(), Fault> {
         let policy = QueuePolicy::parse(&due.topic.overrides.queue).unwrap_or_default();
         for (name, record) in &due.topic.subscriptions {
@@ -326,7 +332,8 @@ impl Topics {
             before.advance(Mark { at: Clock::wall(), floor }, swept.kept_ms)
         };
         let mut after = advance();
-        // An actor may be about to journal a head for records that it has written long ago.
+        // Fence the queue's actor before deleting, because it may be about to commit records that
+        // it wrote long ago.
         if after.start > before.start && self.table.contains(swept.topic.id) {
             let changing = || Fault::retry("the queue is being loaded or unloaded");
             let queue = self.if_loaded(swept.topic.id).ok_or_else(changing)?;

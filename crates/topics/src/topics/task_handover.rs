@@ -21,9 +21,11 @@ use danube_wire::session::first_task;
 use danube_wire::task_log::StoredStep;
 use std::collections::BTreeSet;
 
-/// The size of a log from which its handover takes turns with the other copies of whole logs.
+/// A handover whose step log is larger than this counts against the broker's limit on concurrent
+/// log rewrites.
 const LARGE_LOG_BYTES: usize = 256 << 10;
-/// How many replaced duplicates a forwarded signal passes before it counts as untaken.
+/// Maximum number of hops from a duplicate task to its replacement that a forwarded signal makes
+/// before it counts as untaken.
 const FORWARDING_HOPS: usize = 16_384;
 
 fn log_lost() -> Fault {
@@ -48,7 +50,8 @@ impl Topics {
     ) -> Result<HandoverRecord, Fault> {
         let gone = || Fault::retry("the queue or the subscription has changed");
         let queue = self.get_by_id(queue).await?.ok_or_else(gone)?;
-        // The next task must not outlast the end of this one.
+        // Wait until this task's end is durable, so that a crash cannot lose it and keep the next
+        // task.
         queue.barrier().await?;
         self.serve_companion(queue.identity().id, Companion::History).await?;
         let handover = queue.handover_of(of).ok_or_else(gone)?;
@@ -62,7 +65,8 @@ impl Topics {
         Job { topics: self, queue: &queue, of, handover, summary: &summary }.run().await
     }
 
-    /// Ends a handover whose log was lost with a disk. It would hold its name for ever.
+    /// Ends a handover whose step log was lost with a disk. It would otherwise block the task's
+    /// name for ever.
     fn give_up_handover(
         &self,
         queue: &TopicHandle,
@@ -78,7 +82,7 @@ impl Topics {
             topic = %queue.identity().name, offset = %of.task,
             "the step log of a finished task is lost, with its signals and any successor"
         );
-        // Neither their names nor their number are known.
+        // The names and the number of the lost signals are unknown, so report one without a name.
         let untaken_signals = [(String::new(), 1)].into();
         Ok(HandoverRecord { untaken_signals, ..HandoverRecord::default() })
     }
@@ -177,7 +181,8 @@ impl Job<'_> {
         let id = TaskId { topic: self.queue.identity().name.clone(), offset: self.of.task };
         let name = message.attributes.get(TASK_NAME).and_then(|name| TaskName::parse(name).ok());
         let entry = name.and_then(|name| self.queue.name_entry(&name));
-        // A task that a branch shares with its source has the attribute, but no entry.
+        // A task that a branch shares with its source has the name attribute, but no entry in the
+        // name table.
         let has_name = entry
             .map_or(!message.attributes.contains_key(TASK_NAME), |entry| entry.task == id.offset);
         let is_runner = self.queue.runner().is_some_and(|(_, id)| id == self.of.subscription);

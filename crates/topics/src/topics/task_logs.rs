@@ -1,4 +1,4 @@
-//! Finds where the logs of a task end, and reads them from its queue's companions.
+//! Finds where the logs of a task end, and reads them from its queue's steps and output topics.
 
 use super::Topics;
 use crate::history_search::{DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory};
@@ -16,8 +16,8 @@ use danube_wire::task_log::{StoredStep, heads_of};
 use danube_wire::unary::Message;
 
 impl Topics {
-    /// Returns the durable heads of a task's logs: from the actor, or from the history once the
-    /// task has finished.
+    /// Returns the durable ends of a task's step log and output: from the actor, or from the
+    /// history once the task has finished.
     ///
     /// # Errors
     /// `NotFound` for an unknown task or subscription, or the error of the actor or of a read.
@@ -52,7 +52,7 @@ impl Topics {
             let wanted = wanted.map(|wanted| wanted.to_string()).unwrap_or_default();
             return Err(Fault::not_found(format!("topic `{name}` has no subscription `{wanted}`")));
         };
-        // The subscription may be newer than the first view.
+        // Read the catalog again, because the subscription may have been created during this call.
         let view = self.deps.catalog.view();
         let subscription =
             subscription.and_then(|found| Some(view.topic(name)?.subscriptions.get(&found)?.id));
@@ -120,7 +120,8 @@ impl Topics {
         position: u32,
         budget: &ReadBudget,
     ) -> Result<Option<Offset>, Fault> {
-        // A follower gets the head of a copy before that is durable, since it adds no entry.
+        // A reader that follows the output can learn of its copy before the copy is durable,
+        // because a copy adds no entry.
         queue.barrier().await?;
         let id = queue.identity().id;
         let epoch = self.companion_epoch(id, Companion::Output);
@@ -134,8 +135,8 @@ impl Topics {
         self.deps.catalog.view().companion(queue, kind).map(|topic| topic.epoch)
     }
 
-    /// Fails if a companion no longer has `epoch`. A topic that moves away is deleted here, which
-    /// must not look like a loss.
+    /// Fails if a queue's internal topic no longer has the ownership `epoch`. A topic that moves
+    /// away is deleted here, which must not look like data loss.
     fn check_not_moved(
         &self,
         queue: TopicId,

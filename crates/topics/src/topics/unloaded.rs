@@ -23,7 +23,8 @@ impl Topics {
         self.deps.store.has_topic(id)
     }
 
-    /// Does what must precede both the use of an owned topic's log and its retention policy.
+    /// Sets the first offset of an owned topic's log, and registers the topic with the sweeps. Call
+    /// it before the log is used or gets its retention policy.
     pub(crate) fn prepare_log(&self, view: &Catalog, name: &TopicName, topic: &Topic) {
         self.begin_log(topic);
         if topic.first_offset > Offset(0) {
@@ -51,7 +52,8 @@ impl Topics {
             let entry = current.topic_by_id(topic.id).filter(|(_, now)| now.epoch == topic.epoch);
             let Some((name, topic)) = entry else { return };
             let log = self.deps.store.topic(topic.id, topic.epoch);
-            // A policy that the log already has must change before the last subscription leaves.
+            // If the log already has a retention policy, that must be updated before its last
+            // subscription is removed.
             if log.is_recorded() {
                 self.configure_log(&current, name, topic);
             }
@@ -97,8 +99,8 @@ impl Topics {
                 || sessions::has_work(&self.deps.store.topic(id, topic.epoch)))
     }
 
-    /// Tells this broker's queues in `namespace` that `tasks` were cancelled. An unloaded queue
-    /// finds that out when it is loaded, which only deferred tasks cannot wait for.
+    /// Notifies this broker's queues in `namespace` that `tasks` were cancelled. An unloaded queue
+    /// learns of it at its next load, which is requested now only if the queue has deferred tasks.
     pub(crate) async fn cancel_descendants(
         &self,
         view: &Catalog,
@@ -107,7 +109,8 @@ impl Topics {
     ) {
         let prefix = format!("/{namespace}/");
         let is_inside = |name: &TopicName| name.as_str().starts_with(&prefix);
-        // In this order, because a queue notes its deferrals before it leaves the table.
+        // List the loaded queues first, so that none is missed: an unloading queue is added to
+        // `deferring_queues` before it leaves the table.
         let loaded = self.table.ids_where(|handle| is_inside(&handle.identity().name));
         let mut candidates = self.deps.spawn_board.deferring_queues();
         candidates.extend(loaded);

@@ -1,7 +1,8 @@
 //! Counts a published batch against the shares of the consumers in whose queues it waits.
 //!
-//! Queues share the batch's memory, and one message keeps all of it. Each holder therefore pays for
-//! the whole batch once, however many of its consumers get a part.
+//! Consumer queues share a batch's buffer, and one queued message keeps all of it alive. Each
+//! `Holder` of a memory share is therefore charged once for the whole batch, however many of its
+//! consumers get a part.
 
 use super::super::stream::ConsumerQueue;
 use crate::Few;
@@ -10,17 +11,18 @@ use danube_core::delivery::SHORT_MEMORY_BYTES;
 use danube_wire::stream::Delivered;
 use std::sync::Arc;
 
-/// The charges for one batch.
+/// The memory charges for one published batch, by account.
 pub(super) struct BatchMemory {
     bytes: u64,
-    /// `None` for a holder that has been refused.
+    /// The reservation in each memory account, or `None` if the batch did not fit in that account.
     grants: Few<(Account, Option<Grant>)>,
 }
 
-/// Allows one holder's consumers to queue a batch.
+/// A memory reservation that lets the consumers of one account queue a batch.
 struct Grant {
     permit: Arc<Permit>,
-    /// Whether backlogs must shrink, to leave memory for the holder's other consumers.
+    /// Whether consumer queues must shrink, to leave memory for the other consumers of the same
+    /// account.
     is_short: bool,
 }
 
@@ -33,7 +35,7 @@ impl Grant {
 
 /// The result of [`BatchMemory::enqueue`].
 pub(super) struct Enqueued {
-    /// `false` if the batch does not fit in the holder's share.
+    /// `false` if the batch does not fit in the consumer's memory share.
     pub(super) is_queued: bool,
     /// The number of messages lost, whether older ones or the new ones.
     pub(super) dropped: u64,

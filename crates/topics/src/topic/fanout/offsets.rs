@@ -14,7 +14,8 @@ pub(crate) struct VolatileOffsets {
 }
 
 impl VolatileOffsets {
-    /// A range has 2^40 offsets, or at least half as many after a restore.
+    /// The range of each broker start or change of owner has 2^40 offsets, or at least half as many
+    /// after a restore.
     const START_BITS: u32 = 40;
 
     pub(crate) fn starting(started: Incarnation, epoch: Epoch, view: &Catalog) -> VolatileOffsets {

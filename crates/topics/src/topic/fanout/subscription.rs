@@ -33,7 +33,7 @@ const OPENING_MAX_MS: u64 = 10_000;
 
 struct Consumer {
     queue: ConsumerQueue,
-    /// Pays for the messages in `queue`.
+    /// The memory account that is charged for the messages in `queue`.
     account: Account,
     opened: bool,
     attached_at: Tick,

@@ -34,11 +34,13 @@ pub(super) struct MessageBodies {
 struct Waiting {
     /// The bodies that have buffers of their own.
     copies: BodyMap,
-    /// The offset after the newest body that was seen and not copied.
+    /// The offset after the newest body that the last `copy_waiting` saw and did not copy.
     seen_end: Offset,
-    /// The ticket after the newest queued delivery that was seen.
+    /// The ticket (delivery sequence number) after the newest queued delivery that the last
+    /// `copy_waiting` saw.
     seen_tickets_end: u64,
-    /// Queued deliveries with lower tickets have buffers of their own.
+    /// Queued deliveries whose sequence numbers are below this have been copied into buffers of
+    /// their own.
     copied_tickets_end: u64,
 }
 
@@ -70,8 +72,8 @@ impl MessageBodies {
         self.shrink_if_empty();
     }
 
-    /// Copies the bodies, and the deliveries in `queues`, that the previous call has seen too.
-    /// Returns whether any are left for the next call.
+    /// Copies into their own buffers the bodies, and the deliveries in `queues`, that were already
+    /// there at the previous call. Returns whether any are left for the next call.
     pub(super) fn copy_waiting<'a>(
         &mut self,
         queues: impl Iterator<Item = &'a ConsumerQueue>,

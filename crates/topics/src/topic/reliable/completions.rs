@@ -65,7 +65,8 @@ pub(super) enum Completion {
         log: Box<DyingLog>,
         result: Result<DeadCopy, Fault>,
     },
-    /// The job of a handover has ended.
+    /// The background job that passes on a finished task's signals and publishes its successor has
+    /// ended.
     HandedOver(Box<HandoverResult>),
     /// The messages of a pull have not reached its client.
     PullAbandoned {

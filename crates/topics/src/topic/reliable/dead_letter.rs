@@ -50,9 +50,9 @@ pub(super) struct PendingDeadLetter {
     pub(super) body: Record,
     pub(super) saved: Option<SavedTaskState>,
     pub(super) log: Option<Box<TaskLog>>,
-    /// The copy of its step log, once that is made.
+    /// The copy of the task's step log, once that copy is made.
     pub(super) steps_copy: Option<DeadCopy>,
-    /// The number of deferred tasks that its failure releases.
+    /// The number of deferred tasks that are published because this task has failed.
     pub(super) deferred: u32,
 }
 
@@ -60,7 +60,8 @@ impl PendingDeadLetter {
     /// Returns the head of the step log that a retry would continue.
     pub(super) fn steps(&self) -> Option<LogHead> {
         let head = self.log.as_ref()?.heads().steps;
-        // What a consumer of dead letters has recorded is no progress of the task.
+        // If the message is itself a dead letter, the steps that its consumer has recorded are not
+        // the original task's.
         head.filter(|_| self.body.attribute(header::POISON_POLICY).is_none())
     }
 
@@ -207,7 +208,8 @@ impl PendingDeadLetter {
             retry::keep_steps(&mut message, log.map(|log| log.location(topic.original_id)));
             let may_be_workflow = match self.steps_copy {
                 Some(copy) => copy.is_workflow,
-                // Only the log says whose it is, and it could not be copied.
+                // Only the step log says whether the task is a workflow. It could not be copied, so
+                // assume that the task may be one.
                 None => log.is_some() && deps.catalog.check_workflows().is_ok(),
             };
             if may_be_workflow {
@@ -219,7 +221,8 @@ impl PendingDeadLetter {
             let seed = KeySeed::new(topic.original_id, record.created_at);
             seed.pass_on(self.offset, &self.body, attributes);
         }
-        // What a consumer of dead letters has deferred does not undo the task.
+        // If the message is itself a dead letter, the tasks that its consumer has deferred do not
+        // undo the original task, so the header stays.
         if !attributes.contains_key(header::POISON_POLICY) {
             attributes.remove(header::ORIGINAL_DEFERRED);
             if self.deferred > 0 {
@@ -275,8 +278,8 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     }
 }
 
-/// Rejects an audit log or a companion as the target of dead letters or replays. A catalog
-/// written by an earlier version may name one as a dead-letter topic.
+/// Rejects an audit log or a queue's internal topic as the target of dead letters or replays. A
+/// catalog written by an earlier version may name one as a dead-letter topic.
 pub fn check_target(name: &TopicName) -> Result<(), Fault> {
     if is_companion_topic(name) {
         return Err(Fault::precondition(format!(

@@ -54,8 +54,8 @@ impl Dispatch for ReliableTopic {
         };
         let log = self.log.clone();
         self.log.open_producer(id, move |result| match result {
-            // A producer may take the last sequence number to confirm its messages, as an edge
-            // does.
+            // A producer, such as an edge broker, may treat the last sequence number as an ack of
+            // its messages, so they must be durable first.
             Ok(opened) if opened.last_sequence > 0 => {
                 log.confirm(sync, move |confirmed| respond(confirmed.map(|()| opened)));
             }
@@ -335,7 +335,7 @@ impl Dispatch for ReliableTopic {
     }
 
     fn flush(&mut self, now: Tick) {
-        // A turn that only delivers has nothing to write.
+        // An iteration of the actor that has only delivered messages has nothing to write.
         if self.progress.is_idle() && !self.history.is_kept() && self.dead_letters.is_empty() {
             return;
         }
@@ -404,7 +404,8 @@ impl Dispatch for ReliableTopic {
         self.with_each(now, |sub, turn| {
             read_bytes += read_ahead_bytes(&sub.engine);
             if sub.engine.is_held_by_state_limit() {
-                // The next turn checks the share again, which other topics may have freed.
+                // Wake the actor to check the namespace's memory share again, because other topics
+                // may have freed some of it.
                 turn.signals.wake();
             }
             sub.release_memory(turn);

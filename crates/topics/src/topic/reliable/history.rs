@@ -27,20 +27,22 @@ pub(super) const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of replies that wait for events to be written.
 const HELD_REPLIES_MAX: usize = 16_384;
 
-/// The size at which events that need no progress in their frame get frames of their own.
+/// The size at which history events that need not be atomic with the queue's progress are written
+/// in journal frames of their own.
 const ROUND_BYTES: usize = 1 << 20;
-/// The size beyond which a kept event loses its details, once the unwritten ones are too many.
+/// Once the buffer of unwritten events is full, a `Need::Kept` event above this size loses its
+/// details.
 const BRIEF_EVENT_BYTES: usize = 256;
 
 /// What becomes of an event that cannot be written at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
-    /// It is dropped.
+    /// The event is dropped.
     Optional,
-    /// It waits for its write, and the queue goes on. It has the heads of a task's logs, so the
-    /// limit on saved state bounds the number of such events.
+    /// The event waits in memory, and the queue goes on. It has the location of a task's logs, so
+    /// the limit on saved state bounds the number of such events.
     Kept,
-    /// The queue's progress waits for it.
+    /// The queue's progress is not journaled until the event can be written with it.
     Required,
 }
 
@@ -49,13 +51,14 @@ pub(super) struct SettleRequest {
     pub(super) subscription: SubscriptionName,
     pub(super) settlements: Vec<ClientSettlement>,
     pub(super) done: SettleCallback,
-    /// Set once the entries among the settlements are drafted.
+    /// The request's step and output entries, once they are checked and encoded.
     pub(super) staged: Option<Box<StagedEntries>>,
 }
 
 impl ReliableTopic {
-    /// Returns whether any of the settlements may get a required event: it has a result or an
-    /// error, or it can end a task with logs. `is_staged` says that the request has entries.
+    /// Returns whether any of the settlements may require a history event: it has a result or an
+    /// error, or it can end a task with logs. `is_staged` says that the request has step or output
+    /// entries.
     #[inline]
     pub(super) fn needs_history(
         &self,
@@ -122,7 +125,8 @@ struct PendingEvent {
 
 enum EventForm {
     Plain(Box<TaskEvent>),
-    /// A tenth of the size, for when one purge or cancellation ends a million tasks.
+    /// The encoded event, which takes a tenth of the memory. That matters when one purge or
+    /// cancellation ends a million tasks.
     Encoded(Vec<u8>),
 }
 
@@ -188,8 +192,9 @@ impl Unwritten {
         self.queued.iter().any(|number| self.events[number].need == Need::Required)
     }
 
-    /// Takes the queued events that are to be written ahead of the progress, in rounds that each
-    /// fit into a frame. One purge or cancellation can end more tasks than that.
+    /// Takes the queued events that are to be written ahead of the progress, in groups that each
+    /// fit into a journal frame. One purge or cancellation can produce more events than a frame
+    /// holds.
     fn take_rounds(&mut self) -> Vec<Vec<u64>> {
         let mut rounds = Vec::new();
         if self.bytes < ROUND_BYTES {
@@ -229,7 +234,7 @@ impl Unwritten {
     }
 }
 
-/// Keeps only how and when a task has ended, and the heads of its logs.
+/// Reduces an event to how and when its task ended, and the location of the task's logs.
 fn brief(event: &TaskEvent) -> TaskEvent {
     let mut brief = TaskEvent {
         offset: event.offset,
@@ -273,7 +278,8 @@ impl HistoryLink<'_> {
         let token = self.topic.writes.token();
         let sync = self.topic.wal_sync_mode().max(WalSyncMode::OsCacheFlush);
         target.write_copies(Copies { records, ..Copies::default() }, None, sync, move |result| {
-            // This also delays the next attempt.
+            // Reporting this as a failed progress write also delays the next attempt to write the
+            // events.
             if result.is_err() {
                 completions.send(Completion::ProgressWriteFailed);
             }
@@ -328,8 +334,8 @@ impl HistoryWriter {
         self.0.is_some()
     }
 
-    /// Has the history topic opened ahead of an event that is not required, so that the event goes
-    /// into the same frame as its progress.
+    /// Requests that the history topic be opened now, so that a later optional event goes into the
+    /// same journal frame as its progress.
     pub(super) fn prepare(&mut self) {
         self.0.get_or_insert_default().is_wanted = true;
     }

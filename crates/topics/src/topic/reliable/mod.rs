@@ -62,7 +62,7 @@ pub(super) struct ReliableTopic {
     tail: Offset,
     progress: ProgressJournal,
     history: HistoryWriter,
-    /// Created by the first step, output or signal.
+    /// The state for appending to task logs. Created by the first step, output or signal.
     logs: Option<Box<LogStaging>>,
     watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
@@ -145,7 +145,8 @@ impl ReliableTopic {
     /// Passes the subscriptions and the retention settings to the log, so that it keeps
     /// unacknowledged messages.
     fn sync_log_subscriptions(&self) {
-        // The policy must change before the last subscription leaves, and after the first arrives.
+        // Update retention before and after the subscriptions: it must change before the last
+        // subscription leaves, and after the first arrives.
         self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
@@ -190,7 +191,8 @@ impl ReliableTopic {
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
         let state_limit = self.state_limit;
-        // The call that cancels a task may be the one that loads its topic.
+        // Count the revoked deliveries here too, because the call that cancels a task may be the
+        // one that loads its topic.
         let mut interrupted = Vec::new();
         self.with_subscription(now, name, |sub, turn| {
             if state_limit != StateLimit::None {
@@ -317,8 +319,9 @@ impl ReliableTopic {
         }
     }
 
-    /// Writes the pending dead letters in order, up to the first whose error or copy of its steps
-    /// is not yet durable. A dead letter finishes its task, so the next owner would record neither.
+    /// Writes the pending dead letters in order, up to the first whose history event or copied step
+    /// log is not yet durable. A dead letter finishes its task, so the topic's next owner would
+    /// write neither.
     fn send_dead_letters(&mut self) {
         // A purge, an expiry or a cancellation may have overtaken a dead letter that had to wait.
         self.dead_letters.retain(|pending| {
@@ -344,7 +347,7 @@ impl ReliableTopic {
         self.apply_settlements(now, &subscription, settlements, staged, done);
     }
 
-    /// Applies a request whose entries, if it has any, are `staged`.
+    /// Applies a settlement request. `staged` has its step and output entries, if there are any.
     fn apply_settlements(
         &mut self,
         now: Tick,
@@ -364,7 +367,8 @@ impl ReliableTopic {
             self.history.admit(&link, subscription, settlements, needs_history, &mut staged, done);
         let Some((settlements, done)) = admitted else { return };
         if !recorded_acks {
-            // A stale result sets the mark too, but has no progress with which it would be written.
+            // Journal a new `ResultsMark` explicitly. A stale result sets it too, but produces no
+            // progress with which it would be written.
             self.progress.steps.extend(self.history.unwritten_mark(&self.log));
         }
         // First record which deliveries the clients have received, since a settlement refers to one

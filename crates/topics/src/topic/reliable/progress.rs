@@ -42,7 +42,7 @@ pub(super) struct ProgressJournal {
     /// Responses to send once `steps` are durable.
     pub(super) waiting: Few<JournalWaiter>,
     journaled: ProgressJournalState,
-    /// Alive until the log has completed the last write of a rewrite.
+    /// Can be upgraded until the log has completed the latest write of a rewrite of all progress.
     rewrite: Weak<()>,
 }
 
@@ -84,7 +84,8 @@ impl ProgressJournal {
             return;
         }
         self.journaled = ProgressJournalState::RestateAt(now.after_ms(RESTATE_DELAY_MS));
-        // What a large rewrite needs depends on what the previous one has stored.
+        // Wait for the previous write, because the records of a large rewrite depend on what that
+        // write has stored.
         if self.rewrite.strong_count() > 0 {
             return;
         }
@@ -205,13 +206,13 @@ fn end_run(
 struct PendingWrite {
     topic: Arc<TopicIdentity>,
     completions: Completions,
-    /// The number of the history events that go with it.
+    /// Identifies the `HistoryWrite` whose events are written with this progress.
     history_write: Option<u64>,
     _token: TaskTrackerToken,
 }
 
 impl PendingWrite {
-    /// Tells the actor of a failure and of the history events.
+    /// Notifies the actor if the write has failed, and reports the result for its history events.
     fn report(&self, is_durable: bool) {
         if !is_durable {
             self.topic.is_progress_unwritten.store(true, Ordering::Release);

@@ -8,14 +8,15 @@ use super::ReliableTopic;
 use danube_core::Offset;
 use danube_store::{FRAME_PAYLOAD_MAX, progress_record_len};
 
-/// The size of the tasks' records up to which a purge is not divided. The rest of the frame is for
-/// outcomes and history events.
+/// A purge is not divided if its tasks' progress records have at most this size. The rest of the
+/// journal frame is for outcomes and history events.
 const WHOLE_BYTES_MAX: usize = FRAME_PAYLOAD_MAX - (1 << 20);
-/// The size of the tasks' records in one part.
+/// The size of the tasks' progress records in one part of a divided purge.
 const PART_BYTES: usize = FRAME_PAYLOAD_MAX / 2;
 
 impl ReliableTopic {
-    /// Returns where the next part of a purge up to `to` ends. Both are above the log's `start`.
+    /// Returns the offset at which the next part of a purge up to `to` ends. That offset and `to`
+    /// are above the log's `start`.
     pub(super) fn purge_part_end(&self, start: Offset, to: Offset) -> Offset {
         let steps = self.subscriptions.all().iter().flat_map(|sub| sub.engine.left_by_purge(to));
         let sizes = steps.map(|(task, step)| (task, progress_record_len(step.into())));

@@ -7,8 +7,9 @@ use danube_core::task::answer;
 use danube_core::{Fault, SubscriptionName};
 
 impl ReliableTopic {
-    /// Refuses an answer or a default answer to a yes-or-no question that is neither, and any
-    /// answer for a task that waits for its step log.
+    /// Refuses an answer or a default answer to a yes-or-no question that is neither yes nor no.
+    /// Also refuses any answer for a task that is held, or that waits for a signal, its children or
+    /// a time.
     pub(super) fn check_answer(
         &self,
         subscription: &SubscriptionName,
@@ -54,8 +55,8 @@ impl ReliableTopic {
         })
     }
 
-    /// Returns the size of the notes of all other subscriptions, or `None` if `settlements` get no
-    /// notes.
+    /// Returns the size of the `TaskNote`s (park, answer and unblock events) of all other
+    /// subscriptions, or `None` if `settlements` add no such event.
     pub(super) fn note_bytes_elsewhere(
         &self,
         subscription: &SubscriptionName,

@@ -8,7 +8,8 @@ use danube_core::{Fault, Reason, TopicName};
 /// Maximum total size of the checkpoints, resume answers, park reasons and heads of logs of a
 /// partition's unfinished tasks, in bytes.
 const SAVED_BYTES_MAX: usize = 512 << 20;
-/// The same while a broker of an earlier release may get that state, in one journal frame.
+/// The limit on a partition's saved task state while a broker of an earlier release may have to
+/// receive that state in one journal frame.
 const UNFINALIZED_SAVED_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of the saved state of those tasks that have a checkpoint or an answer, in bytes.
 const VALUE_BYTES_MAX: usize = 16 << 20;
@@ -31,7 +32,8 @@ fn allows_large_state(deps: &TopicDeps) -> bool {
     deps.catalog.view().accepts_level(WORKFLOWS_LEVEL)
 }
 
-/// Returns the engine's setting of this name.
+/// Returns `EngineConfig::many_waits`: the number of waiting tasks from which a restart does not
+/// read their messages first. It is `None` until the cluster's format level allows that.
 pub(super) fn many_waits(deps: &TopicDeps) -> Option<u32> {
     allows_large_state(deps).then_some(MANY_WAITS)
 }

@@ -108,7 +108,8 @@ pub(super) struct ReliableSubscription {
     bodies: MessageBodies,
     /// The encoded [`summaries`] of tasks whose bodies are not in memory.
     summaries: LazyBox<summaries::Summaries>,
-    /// Set after the load, until the messages of the started tasks have been read.
+    /// Set from the topic's load until the messages of the tasks that had started have been read
+    /// again.
     reload: Option<Box<reload::Reload>>,
     pub(super) memory: memory::MemoryCharge,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
@@ -137,7 +138,7 @@ pub(super) struct ReliableSubscription {
     expiry: Option<Box<expiry::Expiry>>,
     /// Set while pulled leases have known workers or tokens.
     lease_workers: Option<Box<workers::LeaseWorkers>>,
-    /// Set once a queue has a consumer.
+    /// Measures the wait and run times of tasks. Set once a task queue has a consumer.
     timer: Option<Box<TaskTimer>>,
 }
 
@@ -369,7 +370,8 @@ impl ReliableSubscription {
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
         }
-        // A task that ends again must not depend on when its last summary was dropped.
+        // Drop the summaries of finished tasks now, so that the history event of a task that ends
+        // again does not depend on when they were last pruned.
         if let Some(summaries) = self.summaries.allocated_mut() {
             summaries.prune(self.engine.progress());
         }

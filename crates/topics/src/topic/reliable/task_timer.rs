@@ -1,8 +1,8 @@
 //! Measures the wait time, run time and failures of the attempts of one queue's subscription.
 //!
-//! A task is ready from its storage or delivery time, the end of its backoff or park, or a seek.
-//! Only the first two are stored. If a task has failed or parked before the topic was loaded, its
-//! next wait is therefore left out.
+//! A task is ready from its storage time, its delivery time, the end of its backoff or park, or a
+//! seek. Only the storage and delivery times are persisted. If a task has failed or parked before
+//! the topic was loaded, its next wait is therefore not measured.
 
 use super::bodies::OffsetHasher;
 use danube_broker_telemetry::metrics::QueueMetrics;
@@ -17,14 +17,15 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasherDefault;
 
-/// The recent attempts are two buckets. One is full once it has this age and [`BUCKET_ATTEMPTS`].
+/// Recent attempts are summed in two buckets. A bucket is full once it has this age and
+/// [`BUCKET_ATTEMPTS`] attempts.
 const BUCKET_MS: u64 = 60_000;
 const BUCKET_ATTEMPTS: u64 = 10;
 
 pub(super) struct TaskTimer {
     metrics: QueueMetrics,
-    /// When each task became ready, or will, that is on its way to a worker or has been with one.
-    /// It has no more entries than the engine has for these tasks, apart from finished ones.
+    /// When each task that has been dispatched to a worker became ready, or will. Apart from
+    /// finished tasks, the map has no more entries than the engine has for these tasks.
     ready_at: HashMap<Offset, WallMs, BuildHasherDefault<OffsetHasher>>,
     /// The size of `ready_at` after finished tasks were last removed from it.
     pruned_len: usize,

@@ -392,7 +392,7 @@ impl ReliableTopic {
                 _ => empty + len + status_text.map_or(0, str::len),
             };
             added_bytes += growth;
-            // A wait for the step log stores no default answer.
+            // A park that waits for a signal or for children stores no default answer.
             if len > 0 && !settlement.uses_logs() {
                 added_value_bytes += growth;
             }

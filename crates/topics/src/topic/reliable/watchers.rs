@@ -21,7 +21,8 @@ pub(super) enum WakeOn {
 
 #[derive(Default)]
 pub(super) struct TaskWatchers {
-    /// By the task, the reason to wake, and the address of the call's notifier.
+    /// The waiting calls, keyed by the task, the reason to wake, and the address of the call's
+    /// notifier.
     calls: LazyBox<BTreeMap<(Offset, WakeOn, usize), Weak<Notify>>>,
     len_after_sweep: usize,
 }

@@ -1,4 +1,5 @@
-//! Lets one write at a time change each entry of a name table.
+//! Locks entries of the name table, which maps task names to their latest tasks, so that one write
+//! at a time changes each entry. Such a lock is a *claim*.
 
 use danube_core::Offset;
 use danube_core::task::KeyHash;
@@ -15,13 +16,14 @@ pub(in crate::topic) struct SessionState {
     /// The requests in progress bound their number.
     claimed: Mutex<BTreeMap<KeyHash, Option<Offset>>>,
     released: Notify,
-    /// Notified when the end of a handover is journaled.
+    /// Notified when the journal records that a finished task has handed over its signals and
+    /// published any successor.
     pub(in crate::topic) handed_over: Notify,
     /// Whether the refusal of a second subscription has been logged.
     pub(super) has_warned: AtomicBool,
 }
 
-/// The right to change some entries. Keep it until the log has completed the write.
+/// A lock on some entries of the name table. Keep it until the log has completed the write.
 pub(super) struct Claim {
     state: Arc<SessionState>,
     keys: Vec<KeyHash>,

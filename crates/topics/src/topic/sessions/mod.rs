@@ -1,8 +1,9 @@
-//! The name table of a queue, and the publishing of tasks that have a name, a predecessor or a
-//! first log. See `docs/design/sessions.md`.
+//! The *name table* of a queue, which maps each task name and each chain of successors to its
+//! latest task, and the publishing of tasks that have a name, a predecessor or an initial step log.
+//! See `docs/design/sessions.md`.
 //!
-//! Invariant: the queue's log is the only owner of the table. An entry is written under a
-//! [claim](claims) on its key, and only together with the task to which it leads.
+//! Invariant: the name table is stored only in the queue's log. An entry is written under a
+//! [lock](claims) on its key, and only together with the task to which it points.
 
 mod claims;
 mod seeks;

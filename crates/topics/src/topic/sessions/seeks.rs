@@ -1,8 +1,8 @@
-//! Keeps a seek from reviving the finished tasks of sessions, and from erasing the signals of the
-//! others.
+//! Keeps a seek from reviving the finished tasks of sessions, and from erasing the signals of
+//! unfinished tasks.
 //!
-//! The table has only the latest task of a name or a chain, and forgets even that. So on a queue
-//! with sessions, any task counts as one of theirs.
+//! The name table has only the latest task of a name or a chain, and eventually forgets that too.
+//! So on a queue with sessions, every task is treated as part of a session.
 
 use danube_catalog::Topic;
 use danube_core::delivery::Progress;

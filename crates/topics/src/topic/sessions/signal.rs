@@ -45,7 +45,8 @@ impl Signal {
         signal_hash(&self.0.entry).is_some_and(|id| recent.contains(&id))
     }
 
-    /// Returns its entry in the task that it starts. It can start no other.
+    /// Returns the signal's entry for the step log of the task that it starts. The entry omits the
+    /// start message, so it cannot start another task.
     pub fn starting_entry(&self) -> StoredStep {
         StoredStep::of(StepEntry { at: Clock::wall().0, ..self.0.entry.clone() })
     }
@@ -63,7 +64,8 @@ impl TopicHandle {
         subscription: Option<SubscriptionName>,
         signal: Signal,
     ) -> Result<bool, Fault> {
-        // Like a publish, a signal stops at the disk's watermark. Its bytes are admitted later.
+        // Like a publish, a signal is refused above the disk's watermark. Its size is charged
+        // later, when it is written.
         self.0.deps.storage.space().admit_publish(0)?;
         if !signal.0.entry.id.is_empty() && signal.is_among(&self.inherited_ids(task).await?) {
             return Ok(true);
@@ -71,7 +73,8 @@ impl TopicHandle {
         self.append_outside(OutsideEntries::Signal { subscription, task, signal: signal.0 }).await
     }
 
-    /// Returns the ids in the `origin` entry of an unfinished task.
+    /// Returns the hashed ids of the signals that an unfinished task's predecessors have taken,
+    /// from its `origin` entry.
     async fn inherited_ids(&self, task: Offset) -> Result<Vec<u64>, Fault> {
         let Some(queue) = &self.0.log else { return Ok(Vec::new()) };
         let mut first_record = None;

@@ -1,4 +1,5 @@
-//! Publishes a task in one journal frame with its entries of the name table and its first log.
+//! Publishes a task in one journal frame with its entries of the name table and its initial step
+//! log.
 
 use super::claims::Claim;
 use super::table::entry;
@@ -33,21 +34,23 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// On whose behalf a task is published.
 #[derive(Clone, Copy)]
 pub enum Starter<'a> {
-    /// All limits of a publish apply.
+    /// A client's request, to which all limits of a publish apply.
     Client(&'a Holder),
-    /// The task was admitted with its entry, and cannot be refused any longer.
+    /// A finished predecessor. The new task was admitted when it was recorded in that predecessor's
+    /// step log, and can no longer be refused.
     Handover(Predecessor),
 }
 
 /// A task that has a name, or belongs to a chain. Its attributes say which.
 pub struct Start<'a> {
     pub by: Starter<'a>,
-    /// The topic's message rules must have admitted it. Its reserved attributes are stored.
+    /// The task's message, which the topic's message rules must have admitted. Its reserved
+    /// attributes are stored.
     pub message: StreamMessage,
-    /// The task to which the entry of the name must still lead. The caller has seen it finished,
-    /// and has then [awaited its handover](TopicHandle::await_handover) or is that handover.
+    /// The task to which the name must still point. The caller has seen that task finished, and has
+    /// then [awaited its handover](TopicHandle::await_handover) or is carrying it out.
     pub replaces: Option<Offset>,
-    /// As in [`NameEntry`].
+    /// A hash of the id of the request that has started the task or its chain, as in [`NameEntry`].
     pub request: Option<u64>,
     /// The entries with which its step log begins.
     pub log: Vec<StoredStep>,
@@ -66,7 +69,8 @@ fn placed(keys: Vec<KeyHash>, request: Option<u64>, first: Option<FirstLog>) -> 
 
 impl TopicHandle {
     /// Publishes a task, and returns its offset. Returns `None`, and publishes nothing, if its name
-    /// has passed to another task meanwhile, or if its handover has published one.
+    /// has passed to another task meanwhile, or if its predecessor's next task is already
+    /// published.
     ///
     /// # Errors
     /// Those of a publish, or `Exhausted` if the table or the saved task state is full.
@@ -77,7 +81,8 @@ impl TopicHandle {
         let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
         let chain = first_task(&message.attributes).map(chain_key);
         let keys: Vec<_> = name.into_iter().chain(chain).collect();
-        // The sweep that frees names visits the queues that have a steps topic.
+        // Always create the steps topic, because the sweep that frees names visits the queues that
+        // have one.
         let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;
         let claim = topic.sessions().claim(&keys, steps.0.log.as_ref().map(TopicLog::end));
         let claim = timeout(CLAIM_TIMEOUT, claim).await.map_err(|_| {
@@ -117,7 +122,8 @@ impl TopicHandle {
 
     fn check_room(&self, log: &TopicLog, keys: &[KeyHash], has_log: bool) -> Result<(), Fault> {
         let topic = &self.0.topic;
-        // The first log is written before its task is admitted, and may pass the watermark.
+        // Check the disk's watermark now: the initial step log is written before its task is
+        // admitted, and that write ignores the watermark.
         self.0.deps.storage.space().admit_publish(0)?;
         let new_keys = keys.iter().filter(|key| entry(log, **key).is_none()).count();
         let len = log.read_entries(SubscriptionId::NAMES, |all| all.len());
@@ -135,7 +141,8 @@ impl TopicHandle {
             check_saved_bytes(&self.0.deps, &topic.name, bytes)?;
             added_bytes += FirstLog::SMALLEST_BYTES;
         }
-        // Nothing would release a reservation that follows the topic's deletion.
+        // Fail if the topic is stopping: memory that is reserved after its deletion would never be
+        // released.
         let _write = self.write_token()?;
         self.0.deps.reserve_state(topic, added_bytes)
     }
@@ -161,7 +168,8 @@ impl TopicHandle {
         let handle = self.clone();
         let respond = move |result: Result<Appended, Fault>| {
             drop(claim);
-            // Without a subscription, an append does not wake the actor, which adopts first logs.
+            // The actor must take over the task's initial step log, but an append does not wake it
+            // if the topic has no subscription.
             handle.0.signals.wake();
             drop(reply.send(result.map(|appended| appended.first)));
         };

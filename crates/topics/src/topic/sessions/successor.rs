@@ -66,7 +66,7 @@ impl TopicHandle {
     }
 
     async fn complete_entry(&self, task: Offset, step: &mut StoredStep) -> Result<(), Fault> {
-        // Without its message the task has ended, and the actor refuses its entries.
+        // If the task's message is gone, the task has ended, and the actor will refuse its entries.
         let Some(record) = self.read_message(task).await? else { return Ok(()) };
         if record.attribute(DEDUP_KEY).is_some() {
             return Err(Fault::precondition(
@@ -86,7 +86,8 @@ impl TopicHandle {
             }
             *encoded = message.encode_to_vec().into();
         }
-        // A seek ends a task's log, but leaves its deferrals armed.
+        // A seek discards a task's step log but keeps its deferred tasks, so collect those for the
+        // successor.
         let mut detached = Vec::new();
         if let Some((log, (_, runner))) = self.0.log.as_ref().zip(self.runner()) {
             log.visit_subscriptions(|id, progress| {

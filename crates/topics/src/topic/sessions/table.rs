@@ -1,4 +1,5 @@
-//! Reads the name table, the first logs and the pending handovers from a queue's log.
+//! Reads the state of sessions from a queue's log: the name table, the initial step logs of new
+//! tasks, and the pending handovers from finished tasks to their successors.
 
 use crate::topic::TopicHandle;
 use crate::topic::publish::append_fault;
@@ -16,9 +17,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// How long a request waits for a handover.
+/// How long a request waits for a finished task to hand over to the next task of its session.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A rewrite of the queue's progress, or the next actor, ends a handover without a notification.
+/// How often a waiting request checks whether a handover has ended. It gets no notification if a
+/// rewrite of the queue's progress, or the topic's next actor, ends the handover.
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn entry(log: &TopicLog, key: KeyHash) -> Option<NameEntry> {
@@ -47,14 +49,16 @@ pub fn has_names(log: &TopicLog) -> bool {
     log.read_entries(SubscriptionId::NAMES, |all| !all.is_empty())
 }
 
-/// Returns the first logs of the tasks from `first` on that are not journaled as adopted.
+/// Returns the initial step logs of the tasks from `first` on that the subscriptions have not yet
+/// journaled as their own.
 pub(crate) fn first_logs(log: &TopicLog, first: Offset) -> Vec<(Offset, FirstLog)> {
     log.read_logs(SubscriptionId::NAMES, |logs| {
         logs.first_logs(first).map(|(task, first)| (task, first.clone())).collect()
     })
 }
 
-/// Returns whether the queue has a handover or a first log, for which it needs its actor.
+/// Returns whether the queue needs its actor, to carry out a finished task's handover or to apply a
+/// new task's initial step log.
 pub(crate) fn has_work(log: &TopicLog) -> bool {
     let mut has_any = !first_logs(log, Offset(0)).is_empty();
     log.visit_subscriptions(|_, progress| has_any |= progress.tasks().logs.has_handovers());
@@ -93,7 +97,7 @@ impl TopicHandle {
         subscription: &SubscriptionName,
     ) -> Result<(), Fault> {
         if self.runner().is_some_and(|(runner, _)| runner != *subscription) {
-            // It may have just been deleted through another broker.
+            // The existing subscription may have just been deleted through another broker.
             self.0.deps.catalog.catch_up().await;
         }
         let view = self.0.deps.catalog.view();
@@ -105,7 +109,8 @@ impl TopicHandle {
         })
     }
 
-    /// Has the catalog fix the queue's partitions, and limit it to one subscription.
+    /// Records in the catalog that the queue has sessions, which freezes its number of partitions
+    /// and limits it to one subscription.
     ///
     /// # Errors
     /// `Precondition` if it has several.
@@ -124,7 +129,8 @@ impl TopicHandle {
         Ok(())
     }
 
-    /// Returns the journaled handover of a task. Of several subscriptions, one that continues wins.
+    /// Returns the journaled handover of a finished task. If several subscriptions have one, it
+    /// prefers one that publishes a successor.
     pub fn pending_handover(&self, task: Offset) -> Option<Handover> {
         let mut found = Vec::new();
         self.0.log.as_ref()?.visit_subscriptions(|_, progress| {
@@ -133,11 +139,12 @@ impl TopicHandle {
         found.into_iter().max_by_key(|handover| handover.kind as u8)
     }
 
-    /// Returns a journaled handover, with the task that it has published even if that is not
-    /// adopted yet.
+    /// Returns a finished task's journaled handover, with the next task if that is published, even
+    /// if the actor has not seen it yet.
     pub(crate) fn handover_of(&self, predecessor: Predecessor) -> Option<Handover> {
         let log = self.0.log.as_ref()?;
-        // An adoption moves the task from here to the handover, so this is read first.
+        // Read the initial step logs first, because the actor concurrently moves the next task's
+        // offset from there into the handover.
         let unadopted = log.read_logs(SubscriptionId::NAMES, |logs| {
             let mut all = logs.first_logs(Offset(0));
             all.find(|(_, first)| first.predecessor == Some(predecessor)).map(|(task, _)| task)

@@ -1,4 +1,5 @@
-//! Journals the heads that lead to the records of a batch, with the other effects of its requests.
+//! Commits a written batch of steps and output: journals each task's new *head*, the pointer to its
+//! log's newest record, with the other effects of the batch's requests.
 //!
 //! Invariant: if the entries of a delivery are refused or stale, nothing else in their request has
 //! an effect on that delivery. Otherwise all of it is in one journal frame.
@@ -94,7 +95,8 @@ impl StagedEntries {
     }
 }
 
-/// Tells a draft where its records are, given the end of each write of its batch.
+/// Gives a task's uncommitted entries the offsets of their records, from the results of the batch's
+/// writes.
 fn place(draft: &mut Draft, written: &[Option<Result<Offset, Fault>>; 2]) -> Result<(), Fault> {
     for kind in LogKind::ALL {
         let Some(index) = draft.record_indexes[kind as usize] else { continue };
@@ -138,8 +140,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Commits a request's drafts, and then applies its other settlements. Returns `None` if the
-    /// subscription does not exist.
+    /// Commits a request's step and output entries, and then applies its other settlements. Returns
+    /// `None` if the subscription does not exist.
     pub(in crate::topic::reliable) fn settle_staged(
         &mut self,
         now: Tick,
@@ -172,7 +174,8 @@ impl ReliableTopic {
         refusals.any(|(only, until)| only.is_none_or(|only| only == subscription) && now < *until)
     }
 
-    /// Returns whether any of the drafts was committed. Their task may have ended meanwhile.
+    /// Commits entries that do not come from the task's worker, such as signals. Returns whether
+    /// any was committed, because the task may have ended meanwhile.
     fn commit_outside(&mut self, now: Tick, drafts: Vec<Draft>) -> Result<bool, Fault> {
         let outcomes: Vec<_> = drafts.into_iter().map(|one| self.commit_draft(now, one)).collect();
         if outcomes.contains(&EventOutcome::Unchanged) {
@@ -196,7 +199,8 @@ impl ReliableTopic {
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
         let outcome = outcome.unwrap_or(EventOutcome::Stale);
-        // The task has ended during the write, and the supervisor does not confirm a spawn twice.
+        // The task has ended during the write. End its pending spawn anyway, because the supervisor
+        // of its children does not confirm a spawn twice.
         if let Some(id) = confirmed.filter(|_| outcome == EventOutcome::Stale) {
             let progress = self.progress_of(subscription);
             match progress.and_then(|progress| progress.tasks().logs.spawn(id).copied()) {
@@ -214,7 +218,7 @@ impl ReliableTopic {
         self.with_id(now, subscription, |sub, turn| sub.step(turn, EngineEvent::SpawnEnded(id)));
     }
 
-    /// Returns whether a record has waited for its head for so long that it may be deleted.
+    /// Returns whether a record has stayed uncommitted for so long that retention may delete it.
     pub(super) fn is_fenced(&self, kind: LogKind, record: Option<Offset>) -> bool {
         self.logs
             .as_ref()

@@ -25,13 +25,14 @@ enum CopyState {
     Impossible,
 }
 
-/// The copy of each task's log, and the head of that log. The in-flight windows bound their number.
+/// For each task that is being dead-lettered, the end of its step log and the state of that log's
+/// copy. The in-flight windows bound the number of entries.
 #[derive(Default)]
 pub(super) struct DeadCopies(BTreeMap<(SubscriptionId, Offset), (LogHead, CopyState)>);
 
 impl ReliableTopic {
-    /// Begins the copies that the pending dead letters lack. Returns how many of those dead
-    /// letters, from the first on, wait for none.
+    /// Starts copying the step logs of the pending dead letters. Returns how many dead letters at
+    /// the front of the list wait for no copy.
     pub(in crate::topic::reliable) fn copy_dead_logs(&mut self) -> usize {
         if let Some(staging) = &mut self.logs {
             staging.dead.0.retain(|(subscription, task), _| {
@@ -67,7 +68,8 @@ impl ReliableTopic {
         ready
     }
 
-    /// Takes the result of a copy. A transient error fails the dead letter, which is tried again.
+    /// Handles the result of copying a step log. A transient error fails the dead letter, which is
+    /// tried again.
     pub(in crate::topic::reliable) fn on_dead_log_copied(
         &mut self,
         DyingLog { subscription, task, head }: DyingLog,

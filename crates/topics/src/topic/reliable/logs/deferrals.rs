@@ -1,5 +1,6 @@
-//! Gives the deferred tasks of parents that have ended their sequence numbers, and keeps a failed
-//! journal write from disarming those of the others.
+//! Assigns sequence numbers to the deferred tasks of parents that have ended, and keeps a failed
+//! journal write from losing those of unfinished parents. A *deferral* is one step log entry with
+//! deferred tasks. It is *armed* while it waits for its parent's end.
 
 use crate::Few;
 use crate::topic::reliable::ReliableTopic;
@@ -12,23 +13,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How many deferrals become pending spawns in one turn, which bounds its journal frame.
+/// How many entries with deferred tasks are queued for publishing in one iteration of the actor,
+/// which bounds its journal frame.
 const NUMBERED_PER_TURN: usize = 1_024;
-/// Sets the producer of deferred tasks apart from that of children. A spawn that is being written
-/// has its numbers already, and its producer must not publish later ones before it.
+/// The bit that gives deferred tasks a different producer id than children. A spawn that is being
+/// written already has its sequence numbers, and its producer must not publish later ones before
+/// it.
 const DEFERRED_PRODUCER: u64 = 1 << 43;
 
-/// New deferrals, until their frame is known to be durable.
+/// Newly registered deferred tasks, until their journal frame is known to be durable.
 pub(super) struct UnconfirmedDeferrals {
     subscription: SubscriptionId,
     ids: Vec<DeferralId>,
     is_durable: Arc<AtomicBool>,
-    /// Whether their own frame has been submitted.
+    /// Whether the journal frame that first registers these deferred tasks has been submitted.
     is_submitted: bool,
 }
 
 impl ReliableTopic {
-    /// Makes deferrals that are due pending spawns, in the frame of this turn.
+    /// Assigns sequence numbers to the deferred tasks that are due, which turns them into pending
+    /// spawns in the actor's next journal frame.
     pub(in crate::topic::reliable) fn number_deferrals(&mut self, now: Tick) {
         let mut due = Vec::new();
         for sub in self.subscriptions.all().iter().filter(|sub| !sub.engine.deferrals().is_empty())
@@ -49,7 +53,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Notes the deferrals that the frame of this turn may arm.
+    /// Tracks the deferred tasks that the actor's next journal frame may register, until that frame
+    /// is durable.
     pub(super) fn track_deferrals(&mut self, subscription: SubscriptionId, ids: Vec<DeferralId>) {
         if ids.is_empty() {
             return;
@@ -62,8 +67,9 @@ impl ReliableTopic {
         self.staging().unconfirmed_deferrals.push(new);
     }
 
-    /// Journals unconfirmed deferrals again with each later head of their log. Otherwise a failed
-    /// write and a crash could leave a log with an entry that is not armed.
+    /// Journals the deferred tasks that are not known to be durable again with each later append to
+    /// their parent's log. Otherwise a failed write and a crash could leave a log entry whose tasks
+    /// are never published.
     pub(in crate::topic::reliable) fn repeat_unconfirmed_deferrals(&mut self) {
         let Some(staging) = &mut self.logs else { return };
         if staging.unconfirmed_deferrals.is_empty() {

@@ -1,7 +1,8 @@
-//! Gives new tasks their first logs, starts the jobs that carry out handovers, and journals their
-//! ends. See `docs/design/sessions.md`.
+//! Gives new tasks their *first logs*, the step logs with which they are published. Also starts the
+//! jobs that carry out *handovers*, and journals their ends. A handover publishes a finished task's
+//! successor, and passes on or reports its untaken signals. See `docs/design/sessions.md`.
 //!
-//! Invariant: a subscription has the first log of a task before its engine has the task.
+//! Invariant: a subscription has a task's initial step log before its engine sees the task.
 
 use crate::Few;
 use crate::topic::PendingHandover;
@@ -29,9 +30,10 @@ const WARNING_INTERVAL_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Handovers {
     running: BTreeSet<Predecessor>,
-    /// The one among them that forwards the signals of a duplicate. Those keep their order.
+    /// The running handover that forwards the signals of a duplicate task. Only one runs at a time,
+    /// to keep the signals in order.
     forwarding: Option<Predecessor>,
-    /// The first logs of the tasks below this are adopted.
+    /// The subscriptions have been given the initial step logs of all tasks below this offset.
     adopted_below: Offset,
     /// The last errors of the jobs that keep failing.
     obstacles: BTreeMap<Predecessor, String>,
@@ -51,7 +53,8 @@ fn adoption(task: Offset) -> ProgressRecord {
 }
 
 impl super::LogStaging {
-    /// Returns the records of the adoptions that the log lacks, for a rewrite of all progress.
+    /// Returns the records, missing from `log`, which say that the subscriptions have been given
+    /// the initial step logs of tasks. A rewrite of all progress needs them.
     pub(in crate::topic::reliable) fn restate_adoptions(
         &self,
         log: &TopicLog,
@@ -62,7 +65,8 @@ impl super::LogStaging {
 }
 
 impl ReliableSubscription {
-    /// Adopts the first logs of the tasks that a read has found before the actor has seen them.
+    /// Gives this subscription the initial step logs of the tasks that a read has found before the
+    /// actor has seen their publish.
     pub(in crate::topic::reliable) fn adopt_ahead(&mut self, turn: &mut Turn<'_>) {
         if turn.topic.sessions.get().is_some() {
             for (task, first) in first_logs(turn.log, self.engine.tail()) {
@@ -79,7 +83,8 @@ impl ReliableSubscription {
 }
 
 impl ReliableTopic {
-    /// Makes the first logs that were published since the last call those of the subscriptions.
+    /// Gives the subscriptions the initial step logs of the tasks that were published since the
+    /// last call.
     pub(in crate::topic::reliable) fn adopt_first_logs(&mut self, now: Tick) {
         let from = self.logs.as_ref().map_or(Offset(0), |staging| staging.handovers.adopted_below);
         for (task, first) in first_logs(&self.log, from) {
@@ -131,7 +136,8 @@ impl ReliableTopic {
             return;
         }
         let Some(tasks) = self.progress_of(subscription).map(|found| found.tasks()) else { return };
-        // The job of a duplicate may wait for the handover of a later task, which must get a turn.
+        // Select at most one duplicate task. Its job may wait for the handover of a later task,
+        // which must be able to start.
         let mut has_duplicate = false;
         let oldest: Vec<_> = tasks
             .logs
@@ -194,7 +200,8 @@ impl ReliableTopic {
     }
 
     fn end_handover(&mut self, now: Tick, of: Predecessor, head: LogHead, record: HandoverRecord) {
-        // A finished task ignores its first log once the handover that has published it is over.
+        // Apply the successor's initial step log now. If the successor has already finished, that
+        // log is ignored once this handover is over.
         self.adopt_first_logs(now);
         let Predecessor { subscription, task } = of;
         if subscription == SubscriptionId::SIGNALS {
@@ -208,7 +215,8 @@ impl ReliableTopic {
         }
         self.metrics.untaken_signals(record.untaken_signals.values().sum());
         if record.successor.is_some() {
-            // Otherwise the task would look like a plain success once its history has expired.
+            // Without recorded acks, a task with a successor would look like a plain success once
+            // its history has expired.
             self.history.begin_recording_acks(&self.deps, &self.topic);
         }
         if record.successor.is_some() || !record.untaken_signals.is_empty() {

@@ -1,6 +1,7 @@
-//! Appends to the step logs and the output of a queue's tasks, in three stages: [`plan`] drafts the
-//! entries of a batch of requests, their records are written to the queue's companions, and
-//! [`commit`] journals the new heads with the requests' other effects. See `docs/design/steps.md`.
+//! Appends to the step logs and the output of a queue's tasks, in three stages. [`plan`] checks and
+//! encodes the entries of a batch of requests as *drafts*. Their records are written to the queue's
+//! steps and output topics. [`commit`] then journals each log's new *head*, which points to its
+//! newest record, with the requests' other effects. See `docs/design/steps.md`.
 //!
 //! Invariant: requests are applied in the order of their arrival. One batch is written at a time,
 //! and it has at most one request for each task, because a record links to the one before it.
@@ -69,7 +70,7 @@ impl Request {
     }
 }
 
-/// A request whose entries are drafted.
+/// A request whose entries are checked and encoded, but not committed.
 enum Planned {
     Settle(SettleRequest),
     Append { drafts: Vec<plan::Draft>, reply: Reply<bool> },
@@ -79,19 +80,20 @@ enum Planned {
 #[derive(Default)]
 struct Batch {
     requests: Vec<Planned>,
-    /// The tasks that have a draft.
+    /// The tasks that have entries in this batch.
     tasks: BTreeSet<Offset>,
     /// The records that are still to be submitted, by [`LogKind`].
     records: [Vec<Bytes>; 2],
     record_bytes: usize,
-    /// How much the drafts add to the topic's saved task state.
+    /// How many bytes this batch adds to the topic's saved task state.
     state_bytes: usize,
     /// The offset of the first record, by [`LogKind`], once their write has ended.
     written: [Option<Result<Offset, Fault>>; 2],
     writes_in_flight: usize,
 }
 
-/// What a queue needs once one of its tasks has used a log.
+/// A queue's state for appending steps, output and signals. It is allocated when a task first uses
+/// a log.
 #[derive(Default)]
 pub(super) struct LogStaging {
     /// The requests behind the batch, each with its size.
@@ -103,13 +105,16 @@ pub(super) struct LogStaging {
     /// The progress of [`SubscriptionId::SIGNALS`].
     unclaimed: Progress,
     has_had_unclaimed: bool,
-    /// No new head may lead to a record below this, by [`LogKind`].
+    /// Records below this offset are to be deleted, and may no longer be committed to a task's log.
+    /// Indexed by [`LogKind`].
     fences: [Offset; 2],
-    /// Until when a subscription that is being deleted takes no spawns. `None` stands for all.
+    /// Until when a subscription that is being deleted refuses new spawns. The key `None` stands
+    /// for all subscriptions.
     refuses_spawns: BTreeMap<Option<SubscriptionId>, Tick>,
     dead: dead::DeadCopies,
     handovers: handovers::Handovers,
-    /// The saved state of the topic limits their number.
+    /// The deferred tasks that are not yet known to be durable. The limit on the topic's saved
+    /// state bounds their number.
     unconfirmed_deferrals: Vec<deferrals::UnconfirmedDeferrals>,
 }
 
@@ -132,7 +137,7 @@ impl ReliableTopic {
         self.logs.get_or_insert_default()
     }
 
-    /// Queues a request that has entries, or that must not overtake one that has.
+    /// Queues a request that has step or output entries, or that must not overtake such a request.
     pub(super) fn stage_settlements(&mut self, request: SettleRequest) {
         self.stage(Request::Settle(request));
     }
@@ -212,7 +217,8 @@ impl ReliableTopic {
                 has_committed = true;
             } else if staging.batch.is_some()
                 || staging.waiting.is_empty()
-                // A deferred request may have drafts, on which the next ones would build.
+                // A request that waits for the history topic may have uncommitted entries, to which
+                // the next batch would have to link.
                 || self.history.has_deferred()
             {
                 break;
@@ -227,7 +233,8 @@ impl ReliableTopic {
         has_committed
     }
 
-    /// Drafts the entries of the longest run of waiting requests that have no task in common.
+    /// Builds the next batch from the longest prefix of the waiting requests that have no task in
+    /// common.
     fn plan_batch(&mut self, now: Tick) -> Batch {
         let mut batch = Batch::default();
         while batch.record_bytes < BATCH_BYTES
@@ -267,7 +274,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Returns the progress that has the logs of a subscription, or of the unclaimed signals.
+    /// Returns the progress that holds a subscription's task logs. For `SubscriptionId::SIGNALS`,
+    /// these are the signals sent while the topic had no subscription.
     fn progress_of(&self, subscription: SubscriptionId) -> Option<&Progress> {
         match subscription {
             SubscriptionId::SIGNALS => self.logs.as_ref().map(|staging| &staging.unclaimed),

@@ -1,4 +1,5 @@
-//! Drafts the entries of a request, and encodes their records. This changes no task.
+//! Checks the step, output and signal entries of a request, and encodes their records. The result
+//! is a *draft*, which changes no task until it is committed.
 
 use super::commit::{Delivery, Exclusion, StagedEntries};
 use super::{Batch, Planned, Request};
@@ -28,13 +29,13 @@ const SIGNAL_COPIES_BYTES_MAX: usize = 16 << 20;
 const NOT_FINALIZED: &str = "the cluster cannot store steps or output yet; once all brokers run \
                              this version, run: danube ctl cluster finalize-upgrade";
 
-/// The new entries of one task in one subscription.
+/// The new, uncommitted log entries of one task in one subscription.
 pub(super) struct Draft {
     pub(super) subscription: SubscriptionId,
     pub(super) log: Box<LogDraft>,
     /// The encoded entries by [`LogKind`], until they are in their records.
     entries: [Vec<Bytes>; 2],
-    /// The index of each of those records in its batch.
+    /// The index in the batch of the record with these entries, for each `LogKind`.
     pub(super) record_indexes: [Option<u64>; 2],
 }
 
@@ -79,8 +80,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds an outcome. If the log has no room for it, a failure takes its place, unless that is
-    /// no smaller.
+    /// Adds a child's outcome. If it does not fit in the step log, a `StepLogFull` failure replaces
+    /// it, unless that is no smaller.
     fn add_outcome(&mut self, entry: StepEntry) -> Result<(), LogRefusal> {
         let mut step = StoredStep::of(StepEntry { at: Clock::wall().0, ..entry });
         if !self.log.has_room(LogKind::Steps, step.encoded_len() as u32) {
@@ -127,7 +128,7 @@ fn encode(entry: &impl Message) -> (Bytes, u32) {
 }
 
 impl Batch {
-    /// Takes the records of a draft.
+    /// Encodes one task's new entries as records, and adds them to the batch.
     fn add(&mut self, draft: &mut Draft) {
         let task = draft.log.task();
         self.tasks.insert(task);
@@ -150,7 +151,7 @@ impl Batch {
 }
 
 impl ReliableTopic {
-    /// Returns whether a request has entries for a task that has a draft in `batch`.
+    /// Returns whether a request has entries for a task that already has entries in `batch`.
     pub(super) fn shares_task(&self, request: &Request, batch: &Batch) -> bool {
         let task = match request {
             Request::Settle(request) => {
@@ -237,7 +238,8 @@ impl ReliableTopic {
         self.check_saved_room(batch.state_bytes, added_bytes)
     }
 
-    /// Adds a settlement's entry, if it has one, to the draft of its delivery.
+    /// Adds a settlement's step or output entry, if it has one, to the uncommitted entries of its
+    /// delivery.
     fn draft_entry(
         &mut self,
         subscription: &SubscriptionName,
@@ -296,8 +298,8 @@ impl ReliableTopic {
         }
     }
 
-    /// Takes sequence numbers for `children`. Each actor is a producer of its own, so that it need
-    /// not know the numbers of the one before it.
+    /// Reserves sequence numbers for `children`. Each actor uses a new producer id, so that it need
+    /// not know the numbers that the topic's previous actor has used.
     pub(super) fn next_spawn_id(&mut self, children: u32) -> SpawnId {
         let epoch = u64::from(self.topic.epoch.0);
         let first = || SpawnId { producer: (epoch << 44) | Clock::wall().0, first_sequence: 1 };
@@ -318,7 +320,7 @@ impl ReliableTopic {
         }
         match entries {
             OutsideEntries::Signal { subscription, task, mut signal } => {
-                // The task may have been published since the turn began.
+                // The task may have been published since the actor last read the end of the log.
                 self.on_tail(now);
                 signal.entry.at = Clock::wall().0;
                 let drafts = self.plan_signal(subscription.as_ref(), task, &signal)?;
@@ -407,7 +409,8 @@ impl ReliableTopic {
         Ok(Some(draft))
     }
 
-    /// Begins a draft of outcomes. Returns `None` if the task has ended.
+    /// Begins appending the outcomes of children to a task's step log. Returns `None` if the task
+    /// has ended.
     fn draft_outcomes(
         &self,
         subscription: SubscriptionId,
@@ -415,7 +418,8 @@ impl ReliableTopic {
     ) -> Result<Option<Draft>, Fault> {
         let Some(sub) = self.subscriptions.get_by_id(subscription) else { return Ok(None) };
         match sub.engine.draft_log(task, None) {
-            // The task continues if its copy fails and its policy changes.
+            // The task has not ended yet: it continues if its dead-letter copy fails and its
+            // failure policy changes.
             Err(NoDraft::DeadLettering) => Err(Fault::retry("the task is being dead-lettered")),
             log => Ok(log.ok().map(|log| Draft::new(subscription, log))),
         }

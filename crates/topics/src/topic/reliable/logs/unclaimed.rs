@@ -1,4 +1,5 @@
-//! Keeps the signals of tasks whose topic has no subscription yet, and hands them to the first.
+//! Keeps *unclaimed* signals, which are sent to tasks whose topic has no subscription yet, and
+//! hands them to the first subscription.
 //!
 //! Invariant: there are unclaimed signals only while no subscription could have taken them.
 
@@ -63,7 +64,8 @@ impl ReliableTopic {
         self.progress.steps.push(record(step));
     }
 
-    /// Begins a draft for a task that no subscription has, unless the next one would not get it.
+    /// Begins an append to the step log of a task on a topic without subscriptions. Returns `None`
+    /// if the next subscription would not get the task.
     pub(super) fn draft_unclaimed(&mut self, task: Offset) -> Option<LogDraft> {
         let missing = self.missing_offsets();
         let kept_from = missing.log_start.max(missing.unsubscribed_from);
@@ -112,7 +114,7 @@ impl ReliableTopic {
         }
         self.record_unclaimed(ProgressStep::Moved { cursor: Offset(0) });
         handovers.into_iter().for_each(|step| self.record_unclaimed(step.into()));
-        // While the topic loads, nothing else leads to the turn that journals this.
+        // While the topic loads, nothing else wakes the actor to journal these changes.
         self.signals.wake();
     }
 }

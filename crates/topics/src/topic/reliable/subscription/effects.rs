@@ -21,7 +21,8 @@ impl ReliableSubscription {
     pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
         if !effects.is_empty() {
             let mut wall = None;
-            // A purge or a seek releases a body before it reports the end of its task.
+            // Release message bodies last. A purge or a seek emits the release before it reports
+            // the task's end, which still needs the body.
             let is_release = |effect: &EngineEffect| matches!(effect, EngineEffect::Release { .. });
             for effect in effects.extract_if(.., |effect| !is_release(effect)) {
                 self.perform(turn, effect, &mut wall);
@@ -44,8 +45,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Pushes a consumer's staged deliveries to its stream. If they are leases, they stay there
-    /// until the result is released.
+    /// Pushes a consumer's staged deliveries to its stream. Leased deliveries are not sent until
+    /// the returned `PendingGrant` is released.
     fn push_staged(&mut self, consumer: ConsumerId) -> Option<PendingGrant> {
         let queue = self.streams.get_mut(&consumer)?;
         let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
@@ -130,7 +131,8 @@ impl ReliableSubscription {
         }
         let continued = body.is_retry().then(|| {
             let continued = body.continued_in(&self.name, saved);
-            // The worker's first read gives the task the steps that it has yet to inherit.
+            // Report one step for a retry that has yet to inherit its steps. The worker then reads
+            // the step log, and that read copies them.
             let awaits_steps = inherited_log(body, turn.topic.original_id, &self.name).is_some()
                 && self.engine.task_log(offset).is_none_or(TaskLog::may_inherit);
             if awaits_steps { continued.with_steps(1) } else { continued }

@@ -52,7 +52,8 @@ impl ReliableSubscription {
             ),
             (Ending::Unacked(_), _) => (None, None, None, false),
         };
-        // The acks and failures of plain consumers never begin a history.
+        // The acks and failures of consumers without leases never cause a history topic to be
+        // created.
         let begins_history = is_reported
             || !heads.is_empty()
             || (lease.is_some() && number.is_some())
@@ -92,7 +93,8 @@ impl ReliableSubscription {
             ..self.summary(offset)
         };
         task_log::set_heads(&mut event, heads);
-        // The heads are a finished task's only way to its logs.
+        // Only this event says where a finished task's logs are, so it must not be dropped if the
+        // task has any.
         let need = match state {
             TaskState::Retrying => Need::Optional,
             _ if is_reported => Need::Required,

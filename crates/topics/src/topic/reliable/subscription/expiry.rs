@@ -1,8 +1,9 @@
 //! Drops the messages of a subscription that are older than its queue setting `expire_after`.
 //!
-//! The log knows when each message was stored, so the expired ones are a prefix of it. The search
-//! for its end has no timer: it runs when the topic is active anyway, so that an idle topic can be
-//! unloaded. While the last result is outdated, whatever could concern an expired message waits.
+//! The log knows when each message was stored, so the expired messages are a prefix of the log. The
+//! search for the end of that prefix has no timer: it runs when the topic is active anyway, so that
+//! an idle topic can be unloaded. While the last result is outdated, any work that could involve an
+//! expired message waits.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::reliable::Completion;
@@ -12,7 +13,8 @@ use danube_core::delivery::EngineEvent;
 use danube_core::{Offset, Tick, WallMs};
 use danube_store::ReadError;
 
-/// The number of searches in the lifetime of a message, within the two bounds below.
+/// The number of searches for expired messages per `expire_after`. Their interval stays between
+/// `SHORTEST_INTERVAL_MS` and `LONGEST_INTERVAL_MS`.
 const SEARCHES_PER_AGE: u64 = 120;
 const SHORTEST_INTERVAL_MS: u64 = 100;
 const LONGEST_INTERVAL_MS: u64 = 30_000;
@@ -23,9 +25,10 @@ pub(super) struct Expiry {
     is_searching: bool,
     /// Whether the subscription waits for the search in progress.
     is_holding: bool,
-    /// The first offset and the length of a fetch that waits.
+    /// The first offset and the length of a fetch that waits for the search for expired messages.
     held_fetch: Option<(Offset, u32)>,
-    /// The broker's limit on concurrent requests bounds these.
+    /// The depth requests that wait for the search for expired messages. The broker's limit on
+    /// concurrent requests bounds them.
     held_counts: Vec<DepthCall>,
 }
 
@@ -33,7 +36,8 @@ pub(super) struct Expiry {
 enum ExpiryState {
     /// Any message may have expired.
     Unknown,
-    /// The backlog was empty. An append wakes the actor, so a message that it has now is new.
+    /// The backlog was empty at the last check. An append wakes the actor, so any message in the
+    /// backlog now is new.
     Drained,
     /// No message had expired at this time.
     Checked(Tick),
@@ -50,7 +54,8 @@ impl Expiry {
         }
     }
 
-    /// A busy subscription has a newer result before this holds, and so never waits.
+    /// Returns whether the last search for expired messages is too old to rely on. A busy
+    /// subscription searches again before that, and so never waits.
     fn is_outdated(&self, now: Tick) -> bool {
         self.is_older_than(2, now)
     }
@@ -92,7 +97,7 @@ impl ReliableSubscription {
         self.expiry.as_ref().is_some_and(|expiry| expiry.is_holding)
     }
 
-    /// Replies with the depth, once it has no expired messages.
+    /// Replies with the subscription's depth, once its expired messages have been dropped.
     pub(in crate::topic::reliable) fn count(&mut self, now: Tick, call: DepthCall) {
         match self.expiry.as_deref_mut().filter(|expiry| expiry.is_outdated(now)) {
             Some(expiry) => expiry.held_counts.push(call),

@@ -1,4 +1,5 @@
-//! Counts the messages that a subscription holds in memory against a share of the broker's.
+//! Charges the messages that a subscription holds in memory to a caller's share of the broker's
+//! memory.
 //!
 //! The consumer or pull that came last pays for the whole subscription. Once two thirds of its
 //! share are used, its subscriptions read and queue only a little at a time, so that slow consumers
@@ -14,9 +15,10 @@ use danube_core::delivery::{EngineEvent, SHORT_MEMORY_BYTES};
 use danube_store::ReadBatch;
 
 pub(in crate::topic::reliable) struct MemoryCharge {
-    /// Grows with a read and shrinks about once a second, so a steady flow rarely locks the pool.
+    /// The reserved memory. It grows with a read and shrinks about once a second, so a steady flow
+    /// rarely locks the pool.
     permit: Permit,
-    /// The token with which the payer has last attached or pulled.
+    /// The token with which the caller that is charged has last attached or pulled.
     token: Option<TokenRef>,
     /// Why the last read was discarded.
     pub(super) refusal: Option<Box<Fault>>,
@@ -72,7 +74,8 @@ impl ReliableSubscription {
         (self.engine.held_bytes() + bytes as u64).saturating_sub(self.memory.permit.amount())
     }
 
-    /// Lets `namespace` pay instead of a token that `view` has revoked.
+    /// Charges the subscription's memory to `namespace` if the token of the caller that was charged
+    /// is revoked in `view`.
     pub(super) fn replace_revoked_payer(
         &mut self,
         turn: &mut Turn<'_>,
@@ -84,7 +87,8 @@ impl ReliableSubscription {
         }
         self.memory = MemoryCharge::new(namespace);
         self.step(turn, EngineEvent::BodiesReclaimed);
-        // If the send queues do not fit, the next read is charged for them.
+        // If the queued deliveries do not fit in the namespace's share, the next read is charged
+        // for them.
         if let Some(permit) = namespace.take_if_free(self.engine.held_bytes()) {
             self.memory.permit = permit;
         }
@@ -97,7 +101,8 @@ impl ReliableSubscription {
         }
         self.memory.permit.shrink_to(self.engine.held_bytes());
         if self.bodies.copy_waiting(self.streams.values()) {
-            // A turn leads to another call, even if the topic is otherwise idle.
+            // Waking the actor schedules another call of this method, even if the topic is
+            // otherwise idle.
             turn.signals.wake();
         }
     }

@@ -1,4 +1,5 @@
-//! Notes who has parked, answered or unblocked a task, in the same journal frame as the change.
+//! Records who has parked, answered or unblocked a task as a *note*, in the same journal frame as
+//! the change. Clients see notes as the task's events.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::{ClientDisposition, ClientSettlement, SettlementOutcome};
@@ -15,8 +16,9 @@ use std::sync::Arc;
 const SHOWN_ANSWER_LEN_MAX: usize = 1_024;
 
 impl ReliableSubscription {
-    /// Like [`settle`](Self::settle), and notes the settlement if it is one of the task's events.
-    /// `bytes_elsewhere` is `None` if nothing is to be noted.
+    /// Like [`settle`](Self::settle), and also records a park, an answer or an unblock as a
+    /// `TaskNote`. `bytes_elsewhere` is the size of the other subscriptions' notes, or `None` if
+    /// nothing is to be recorded.
     #[inline]
     pub(in crate::topic::reliable) fn settle_noted(
         &mut self,
@@ -44,7 +46,8 @@ impl ReliableSubscription {
         let was_waiting = self.engine.is_waiting(offset);
         let hold_before = self.engine.hold(offset).cloned();
         let outcome = self.settle(turn, settlement);
-        // Rechecks would displace all other events.
+        // A held task is redelivered and parked again periodically. Recording that each time would
+        // displace all its other events.
         let is_still_held =
             hold_before.is_some() && hold_before.as_ref() == self.engine.hold(offset);
         if !outcome.stale.is_empty() || is_still_held {
@@ -55,7 +58,8 @@ impl ReliableSubscription {
         }
         let timeout = self.timeout_note(offset).filter(|_| note.kind == NoteKind::Parked);
         if let Some(timeout) = &timeout {
-            // The timeout counts from the start of the turn, and events are sorted by their times.
+            // The timeout counts from the start of the actor's iteration. Events are sorted by
+            // time, so the park must not be dated after its timeout.
             note.at = note.at.min(timeout.at);
         }
         // A wait is over at once if what it waits for has happened.
@@ -73,7 +77,8 @@ impl ReliableSubscription {
         outcome
     }
 
-    /// Builds the note of a settlement from the state that the settlement is about to end.
+    /// Builds the task event for a settlement, from the task's state before the settlement is
+    /// applied.
     fn begin_note(&self, settlement: &ClientSettlement) -> TaskNote {
         let offset = settlement.first;
         let principal = settlement.principal().cloned().unwrap_or_default();
@@ -114,7 +119,8 @@ impl ReliableSubscription {
     /// Returns the task's answer as text, or while it is parked its default answer.
     fn shown_answer(&self, offset: Offset) -> Arc<str> {
         let saved = self.engine.progress().tasks().saved.get(&offset);
-        // The answer of a waiting task is that of an earlier park.
+        // If the task is in a wait, such as for a signal, any stored answer belongs to an earlier
+        // park.
         let saved = saved.filter(|_| !self.engine.is_waiting(offset));
         let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = &saved else {
             return Arc::default();

@@ -1,5 +1,6 @@
-//! Posts the engine's [lease offer](danube_core::delivery::LeaseOffer) for the next publish, and
-//! tells the engine what has become of it.
+//! Makes the engine's [lease offer](danube_core::delivery::LeaseOffer), the lease that a waiting
+//! worker would get on the next message, available for the next publish to journal. Then tells the
+//! engine whether that lease was written.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::posted_offer::{OfferState, PostedOffer};
@@ -9,10 +10,11 @@ use danube_core::delivery::{EngineEvent, LeaseOffer, LeaseToken, TakenOffer, Wai
 use danube_core::{ConsumerId, Offset, WalSyncMode};
 use std::sync::Arc;
 
-/// A posted offer whose outcome the engine does not know.
+/// A lease that was offered to the next publish, until the engine learns whether it was written.
 pub(super) struct PendingOffer {
     posted: Arc<PostedOffer>,
-    /// The first offset and the length of the fetch that waits for the outcome.
+    /// The first offset and the length of the fetch that waits until the offered lease is written
+    /// or withdrawn.
     pub(super) held_fetch: Option<(Offset, u32)>,
 }
 
@@ -49,7 +51,8 @@ impl ReliableSubscription {
         let Some(offer) = self.lease_offer(turn).filter(|offer| offer.offset == tail) else {
             return;
         };
-        // An `async` publish completes before its write, and a lease waits for none.
+        // Offer no lease in `async` mode: a publish completes before its write there, and a lease
+        // does not wait for a write anyway.
         if turn.topic.wal_sync_mode() == WalSyncMode::Async || turn.signals.offer.has_open_offer() {
             return;
         }
@@ -60,9 +63,9 @@ impl ReliableSubscription {
         self.offer = Some(Box::new(PendingOffer { posted, held_fetch: None }));
     }
 
-    /// Passes the outcome of the posted offer to the engine, and ends an offer that is outdated or
-    /// not `is_allowed`. Call it once the cached reads and the pulls have been served, and serve
-    /// those again if it returns true.
+    /// Tells the engine whether a publish has journaled the offered lease, and withdraws an offer
+    /// that is outdated or not `is_allowed`. Call it once the cached reads and the pulls have been
+    /// served, and serve those again if it returns true.
     pub(in crate::topic::reliable) fn resolve_offer(
         &mut self,
         turn: &mut Turn<'_>,
@@ -84,7 +87,8 @@ impl ReliableSubscription {
             // The frame has been rolled back, and a further write would probably fail too.
             OfferState::Failed if turn.log.end() <= offer.offset => None,
             OfferState::Durable(since) if is_current => {
-                // The publish may have completed after this turn has looked at the log's end.
+                // The publish may have completed after the actor last read the log's end, so wait
+                // until the engine fetches the message.
                 if pending.held_fetch.is_none() {
                     return false;
                 }
@@ -102,7 +106,8 @@ impl ReliableSubscription {
         true
     }
 
-    /// Ends the journaled lease of an offer before `call` could get it with another pull's token.
+    /// Ends a lease that a publish has journaled in advance with another pull's token, before
+    /// `call` could receive it.
     pub(super) fn end_offer_of_other_token(&mut self, turn: &mut Turn<'_>, call: &PullCall) {
         if let Some(&LeaseOffer { offset, token, .. }) = self.engine.written_offer()
             && call.demand.messages > 0

@@ -7,7 +7,7 @@ use danube_core::Offset;
 use danube_core::delivery::{EngineEvent, OutcomeRecords, ProgressRecord, ProgressStep};
 use std::ops::Range;
 
-/// Returns how much the subscriptions of `topic` may journal now.
+/// Returns how much the subscriptions of `topic` may now journal about how their messages end.
 pub(in crate::topic::reliable) fn outcome_records(
     deps: &TopicDeps,
     topic: &TopicIdentity,
@@ -37,12 +37,12 @@ impl ReliableSubscription {
         }
     }
 
-    /// Journals the gaps that the engine was loaded with as finished. It would never do so itself,
-    /// and the stored cursor would stay before them.
+    /// Journals as finished the gaps in the log's offsets that existed when the engine was loaded.
+    /// The engine would never do so, and the stored cursor would stay before them.
     pub(in crate::topic::reliable) fn journal_gaps(&self, turn: &mut Turn<'_>) {
         let from = self.engine.first_covered(self.start);
         for Range { start: first, end } in turn.log.unfinished_gaps(self.id, from) {
-            // A gap that has arisen since is reported with the next message.
+            // A gap that has arisen since the engine was loaded is reported with the next message.
             if self.engine.progress().is_finished(first) {
                 let step = ProgressStep::Finished { first, end };
                 turn.steps.push(ProgressRecord { subscription: self.id, step });

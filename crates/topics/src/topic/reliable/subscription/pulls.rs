@@ -40,7 +40,7 @@ pub(super) struct Pulls {
 struct Presence {
     /// Until when the worker counts as a consumer.
     until: Tick,
-    /// The token of its last pull.
+    /// The token of the worker's last pull.
     token: Option<TokenRef>,
 }
 
@@ -109,7 +109,8 @@ impl ReliableSubscription {
         calls.push_back(call);
     }
 
-    /// Raises the in-flight limit to `window_min`, unless it is explicit or keeps the order.
+    /// Raises the in-flight limit to `window_min`, unless the limit was set explicitly or the
+    /// subscription delivers in order.
     fn widen_window(&mut self, turn: &mut Turn<'_>, window_min: u32) {
         if self.window_max < window_min
             && self.native_window.is_some()
@@ -143,7 +144,8 @@ impl ReliableSubscription {
         let workers = pulls.present.len();
         pulls.present.retain(|_, presence| !is_revoked(view, presence.token.as_ref()));
         if pulls.present.len() < workers {
-            // These name no token. The callers that are still authorized ask again.
+            // Pulls that only watch for messages carry no token, so drop them all. Callers that are
+            // still authorized ask again.
             pulls.watching.clear();
             self.detach_if_unused(turn);
         }
@@ -217,7 +219,8 @@ impl ReliableSubscription {
                 };
                 let batch = PulledBatch { messages, release: Some(Box::new(release)) };
                 let response = JournalWaiter::Pulled(call.reply, Box::new(batch));
-                // Only a lease that was journaled with its message needs no new record.
+                // If the pull has added no progress, its lease was journaled with the message, so
+                // respond at once.
                 if turn.steps.len() == steps_before {
                     response.complete(Ok(()));
                 } else {
@@ -235,7 +238,8 @@ impl ReliableSubscription {
 
     fn pull(&mut self, turn: &mut Turn<'_>, demand: PullDemand) -> Vec<PulledMessage> {
         self.pulls().detach_at = Some(turn.now.after_ms(DETACH_AFTER_MS));
-        // The read-ahead grows with the window, so that grows only as the leases need it.
+        // The read-ahead grows with the in-flight window, so widen the window only as far as the
+        // leases need.
         let leases = self.engine.progress().tasks().leases.len();
         self.widen_window(turn, (2 * leases).min(demand.leases_max as usize) as u32);
         self.step(turn, EngineEvent::Pulled(demand));

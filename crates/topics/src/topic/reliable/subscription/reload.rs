@@ -20,20 +20,21 @@ const READ_SPAN: u64 = 256;
 const READ_BYTES: usize = 256 << 10;
 /// The number of tasks that are taken from the progress at a time.
 const LISTED_TASKS: usize = 1_024;
-/// With more tasks to read than this, requests wait only for the leased ones.
+/// If more tasks than this must be read after a load, requests wait only until the leased tasks are
+/// read.
 const AWAITED_TASKS: usize = 65_536;
 
 /// The started tasks whose messages are still to be read.
 #[derive(Default)]
 pub(super) struct Reload {
-    /// These come first, because their workers are about to settle them.
+    /// The leased tasks. They are read first, because their workers are about to settle them.
     leased: BTreeSet<Offset>,
     others: BTreeSet<Offset>,
-    /// Added since the current read began.
+    /// The tasks that were added since the current read began.
     added: BTreeSet<Offset>,
     /// The offsets whose tasks have yet to be added to `others`.
     unlisted: Range<Offset>,
-    /// Whether that includes the delayed tasks that the engine passes over, for their ancestors.
+    /// Whether to also read the delayed tasks that the engine skips, to learn their ancestors.
     lists_delayed: bool,
     is_in_background: bool,
     is_reading: bool,
@@ -65,7 +66,8 @@ impl Reload {
 }
 
 impl ReliableSubscription {
-    /// Call this for a new engine, before it gets its queue policy.
+    /// Determines which started tasks must be read again. Call this for a new engine, before it
+    /// gets its queue policy.
     pub(in crate::topic::reliable) fn begin_reload(&mut self, turn: &Turn<'_>) {
         let progress = self.engine.progress();
         let tasks = progress.tasks();
@@ -136,7 +138,7 @@ impl ReliableSubscription {
         match result {
             // The next update of the gauges tries again. The segment may be in remote storage.
             Err(ReadError::Busy | ReadError::Io { .. }) => return cancelled,
-            // Delivery reports a log that cannot be read.
+            // Skip these tasks. The delivery path reports a log that cannot be read.
             Err(_) => wanted.clear(),
             Ok(ReadBatch { mut records, next, .. }) => {
                 records.retain(|(offset, _)| wanted.contains(offset));
@@ -174,7 +176,8 @@ impl ReliableSubscription {
 
     /// Returns whether a read is in progress that may change the state of a task.
     pub(in crate::topic::reliable) fn is_reloading(&self) -> bool {
-        // Those two hold a fetch back until a later turn.
+        // Replication and expiry can postpone a fetch until a later iteration of the actor, so do
+        // not wait for such a fetch.
         let is_held = self.awaits_replication || self.expiry.is_some();
         self.reload.as_ref().is_some_and(|reload| reload.holds_requests())
             || (self.engine.is_reading() && self.engine.reads_unattended() && !is_held)

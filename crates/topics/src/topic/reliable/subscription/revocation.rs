@@ -1,9 +1,11 @@
 //! Takes back what revoked tokens hold of a subscription.
 //!
-//! Their messages are released without counting an attempt, because no task has failed.
+//! The messages of a revoked token are released without counting an attempt, because no task has
+//! failed.
 //!
-//! The key filters of their consumers stay, as after any disconnection, because a consumer may
-//! return with a new token. They end early if the messages that they hold stall another consumer.
+//! The key filters of consumers with revoked tokens stay, as after any disconnection, because a
+//! consumer may return with a new token. The filters end early if the messages that they hold stall
+//! another consumer.
 
 use super::workers::is_pulled;
 use super::{ReliableSubscription, Turn};
@@ -26,7 +28,8 @@ impl ReliableSubscription {
         namespace: &Account,
     ) {
         self.remove_revoked_pulls(turn, view);
-        // An open stream is about to end, and would get its released messages again until then.
+        // An open stream is about to end. Release its messages only then, or they would be
+        // delivered to it again.
         for (_, queue) in self.streams.iter().filter(|(id, _)| consumers.contains(*id)) {
             queue.mark_clean();
         }
@@ -53,7 +56,8 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         consumer: ConsumerId,
     ) -> bool {
-        // Even one without filters keeps the messages that match no other consumer.
+        // In a `KeyShared` subscription, even an absent consumer without key filters keeps the
+        // messages that match no other consumer.
         let keeps_messages =
             self.kind == SubscriptionType::KeyShared && self.absent.contains_key(&consumer);
         if keeps_messages || self.streams.contains_key(&consumer) {

@@ -1,4 +1,5 @@
-//! Keeps what the history says about a task's message while its body is not in memory.
+//! Keeps a task's *summary*, the fields of its message that its history events need, while the
+//! message is not in memory.
 //!
 //! A message may be deleted as soon as its task has finished, so the event of that end is the last
 //! record of the task's parent, root and keys.
@@ -14,7 +15,7 @@ use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 use danube_wire::unary::Message;
 
-/// The number of summaries from which on only leased and parked tasks get one.
+/// Once a subscription has this many message summaries, only leased and parked tasks get one.
 const UNLEASED_SUMMARIES: usize = 4_096;
 /// The estimated memory of a summary, without its texts.
 const ENTRY_BYTES: usize = 48;
@@ -52,7 +53,8 @@ fn other_ancestors(body: &Record) -> String {
 /// The summaries of one subscription. Some of their tasks may have finished.
 #[derive(Default)]
 pub(super) struct Summaries {
-    /// Encoded, which makes them several times smaller.
+    /// The summary of each task as an encoded `TaskEvent`, which is several times smaller than a
+    /// decoded one.
     by_task: ChunkMap<Offset, Box<[u8]>>,
     bytes: usize,
     /// The [`Progress::finished_count`] at the last pruning.

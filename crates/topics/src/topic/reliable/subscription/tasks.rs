@@ -18,7 +18,7 @@ const STRANDED_MS: u64 = 50;
 
 /// Deliveries that are queued for busy workers.
 pub(super) struct Stranded {
-    /// Each worker with the oldest ticket in its queue.
+    /// Each busy worker, with the ticket (sequence number) of the oldest delivery in its queue.
     tickets: Vec<(ConsumerId, u64)>,
     pub(super) reassign_at: Tick,
 }
@@ -107,7 +107,8 @@ impl ReliableSubscription {
             task.is_cancelled = view.cancellation(&turn.topic.name, task.lineage()).is_some();
         }
         if self.engine.config().outcome_records == OutcomeRecords::None {
-            // A broker of an earlier release has accepted it, and could not read how it ends.
+            // Ignore the expiry time: a broker of an earlier release has accepted the task, and
+            // could not read the record of its expiry.
             task.expires_at = None;
         }
         if task.dedup_key.is_some() && record.attribute(SQS_FIFO).is_some() {
@@ -131,8 +132,9 @@ impl ReliableSubscription {
         }
     }
 
-    /// Puts the leases that wait for a worker's credit on standby. It is called with the gauges'
-    /// updates, so that a task which is sent at once costs nothing.
+    /// Puts the leases that wait for a worker's flow control credit on standby, so that losing the
+    /// worker costs their tasks no attempt. It is called with the gauges' updates, so that a task
+    /// which is sent at once costs nothing.
     pub(in crate::topic::reliable) fn protect_unsent(&mut self, turn: &mut Turn<'_>) {
         if self.engine.progress().tasks().leases.is_empty() {
             return;
@@ -142,7 +144,7 @@ impl ReliableSubscription {
             if self.engine.needs_standby(*consumer) {
                 let event = EngineEvent::AwaitsCredit { consumer: *consumer };
                 events.extend(queue.awaits_credit().then_some(event));
-                // The next turn journals the change, or leads to another check.
+                // Wake the actor, which journals the change or schedules another check.
                 turn.signals.wake();
             }
         }
