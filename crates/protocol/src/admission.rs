@@ -55,7 +55,7 @@ pub enum PresumedDead {
     StalledDisk,
     Displaced(Displacement),
     CutOff,
-    /// An operator has removed it, so all its topics have other owners.
+    /// An operator has removed this broker, so all its topics have other owners.
     Removed,
 }
 
@@ -191,7 +191,8 @@ impl Admission {
             {
                 true
             }
-            // So is a `WalShipped` publish at this lag.
+            // A `WalShipped` publish that meets a lagging upload is acknowledged only after its own
+            // upload, so a larger lag is safe while the upload advances.
             UploadPhase::Uploading { lag: Some(lag), is_advancing: true, .. } => {
                 limit = limit.max(SLOW_UPLOAD_LAG_MAX);
                 lag <= limit

@@ -1,11 +1,13 @@
 //! Decides when a topic's new owner adopts sealed segments instead of copying their messages.
 
-/// Below this fraction of a journal file, copying the messages is faster.
+/// Segments are adopted only if the messages fill at least a journal file divided by this value.
+/// Below that, copying the messages is faster.
 const JOURNAL_FILE_DIVISOR: u64 = 8;
 /// A move adopts segments only if at least this fraction of their content belongs to its topics.
 const SEGMENT_SHARE_DIVISOR: u64 = 8;
 
-/// Returns the size of messages from which adopting them, or sealing them for that, pays off.
+/// Returns the total size of messages from which it pays off to adopt their segments instead of
+/// copying them, or to seal the journal for that purpose.
 pub fn adoption_threshold(journal_file_bytes: u64) -> u64 {
     (journal_file_bytes / JOURNAL_FILE_DIVISOR).max(1)
 }

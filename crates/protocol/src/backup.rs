@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// The epoch of a topic that has never changed its owner.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
-/// Why snapshots would lack a topic's messages.
+/// The reason why the brokers' log snapshots for a backup would lack a topic's messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
     /// The topic is changing its owner. A later attempt can succeed.

@@ -6,7 +6,7 @@
 use danube_catalog::OWNER_CHANGES_MAX;
 use std::collections::VecDeque;
 
-/// The bytes that a batch of several groups may copy.
+/// Maximum number of bytes that a batch of several placement groups may copy.
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 
 /// What the logs of one or more topics hold.
@@ -14,7 +14,7 @@ const BATCH_BYTES_MAX: u64 = 2 << 20;
 pub struct LogSize {
     /// Bytes of messages in segments that another broker can adopt.
     pub adoptable: u64,
-    /// Bytes of the other messages.
+    /// Bytes of messages that are not in adoptable segments, and must be copied.
     pub unsealed: u64,
     /// Estimated bytes of subscription and producer state.
     pub state: u64,
@@ -41,7 +41,7 @@ impl std::iter::Sum for LogSize {
     }
 }
 
-/// What a group adds to a batch.
+/// The number of topics and bytes that a placement group adds to a batch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Weight {
     pub topics: usize,

@@ -1,9 +1,9 @@
 //! Decides whether remote storage belongs to a broker's cluster, and claims it.
 //!
 //! A cluster that supersedes another, after a restore or a forced recovery, has that cluster's name
-//! with a suffix. It creates its claim, fences every log, and only then reads the stored catalogs.
-//! A broker reads the claim after it has begun a log generation and before it acknowledges
-//! anything.
+//! with a suffix. It creates its claim (the object that says which cluster owns remote storage),
+//! fences every log, and only then reads the stored catalogs. A broker reads the claim after it has
+//! begun a log generation and before it acknowledges anything.
 //!
 //! Invariant: a broker of a superseded cluster either sees the new claim or has its generation
 //! fenced.
@@ -77,8 +77,8 @@ fn next_step(
     is_member: impl Fn(NodeId) -> bool,
 ) -> Step {
     let Some(own) = cluster else {
-        // Its own generation claims protect a standalone broker's log from other standalone
-        // brokers.
+        // Standalone brokers need not exclude each other here, because each protects its log by
+        // claiming a log generation.
         let is_free = claim.map_or_else(
             || logs.iter().all(NodeId::is_alone),
             |claim| claim.cluster == STANDALONE_NAME,

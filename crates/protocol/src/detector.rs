@@ -111,7 +111,8 @@ impl FailureDetector {
                     self.confirm_next()
                 }
             }
-            // A broker that has returned between two rounds keeps its topics.
+            // One catalog change fails over a limited number of topics. Repeat it only while the
+            // broker still counts as dead: one that has returned keeps its topics.
             (Event::DeclaredDead { moved }, Some(dead))
                 if moved as usize >= LOSE_TOPICS_MAX && view.is_declared_dead(dead) =>
             {

@@ -1,6 +1,7 @@
 //! Plans the moves that take topics off a broker, and decides when each one is requested.
 //!
-//! Plans list every topic. A request names one topic of each [unit](Catalog::move_unit).
+//! A plan lists every topic. A move request names only one topic of each
+//! [unit](Catalog::move_unit), which is a set of topics that move together.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -15,7 +16,8 @@ const FIXED_MOVES_MAX: usize = 64;
 /// Maximum number of topics that move at once while each needs catalog changes of its own.
 const SINGLE_MOVES_MAX: usize = 1_024;
 
-/// How many topics move at the same time. A unit is never split to keep within that number.
+/// How many topics move at the same time. Topics that must move together are never split up to keep
+/// within that number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
     Fixed(usize),
@@ -30,7 +32,8 @@ fn accepts_topics(view: &Catalog, node: NodeId) -> bool {
     view.broker(node).is_some_and(Broker::accepts_topics)
 }
 
-/// Returns the name by which a filter selects a topic: for a companion, that of its `group`.
+/// Returns the name by which a filter selects a topic. A companion (an internal topic of a task
+/// queue) is selected by the name of its placement `group`.
 fn listed_as<'a>(name: &'a TopicName, group: &'a TopicName) -> &'a TopicName {
     if is_companion_topic(name) { group } else { name }
 }
@@ -65,7 +68,8 @@ pub fn plan(
         if !members.iter().any(selects) {
             continue;
         }
-        // Another target would discard what has been copied.
+        // Keep the target of a move that is under way. Choosing another would discard what has been
+        // copied.
         let mut targets = members.iter().filter_map(|member| member.topic.moving_to);
         match targets.find(|to| accepts_topics(view, *to)) {
             Some(to) => moves.extend(members.iter().map(|member| assign(member.topic, to))),
@@ -116,7 +120,7 @@ pub fn changes(view: &Catalog, moves: &[AssignTopic]) -> Vec<Change> {
     changes
 }
 
-/// A unit whose move has been requested.
+/// A requested move of a set of topics that move together.
 #[derive(Debug)]
 struct RunningMove {
     request: AssignTopic,
@@ -129,7 +133,8 @@ impl RunningMove {
     }
 }
 
-/// Requests the moves of a plan at a pace, each once, and follows them until they end.
+/// Requests each move of a drain plan once, a limited number at a time, and tracks the moves until
+/// they end.
 #[derive(Debug)]
 pub struct PacedMoves {
     /// The number of topics that may move at the same time.
@@ -155,7 +160,8 @@ impl PacedMoves {
     /// Returns the moves to request now. `view` must show the outcome of all earlier requests.
     pub fn advance(&mut self, view: &Catalog) -> Vec<AssignTopic> {
         if self.waiting.is_empty() {
-            // Only the end matters now, so one pending move is enough to look at.
+            // All moves are requested, so it only matters whether any is still pending. Stop at the
+            // first one that is.
             while self.running.pop_if(|last| !last.is_pending(view)).is_some() {}
             return Vec::new();
         }

@@ -19,8 +19,8 @@ use std::time::Duration;
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks for which uploads must fail, or work again, before the broker acts.
 const CHECKS_BEFORE_ACTING: u32 = 10;
-/// How many checks one counts for while a broker is cut off from its replicas, until its topics
-/// fail over. That leaves time for followers that have failed to be declared dead.
+/// While a broker is cut off from its replicas, each upload check counts this many times, until its
+/// topics fail over. The shortened wait still leaves time for failed followers to be declared dead.
 const STRANDED_WEIGHT: u32 = 3;
 /// The checks of a round during which the remaining topics fail over. The broker's other topics are
 /// unavailable meanwhile, so a failover that is stuck must not last.
@@ -111,7 +111,8 @@ impl Evacuation {
         if std::mem::replace(&mut self.last, observation) != observation {
             self.checks = 0;
         }
-        // No step may be skipped.
+        // Count faster while this broker is cut off from its replicas, but do not jump over a count
+        // at which a phase of the evacuation begins.
         let steps = [CHECKS_BEFORE_ACTING, CHECKS_BEFORE_ACTING + FAILOVER_CHECKS.start];
         self.checks = match steps.into_iter().find(|step| is_stranded && self.checks < *step) {
             Some(step) => step.min(self.checks + STRANDED_WEIGHT),

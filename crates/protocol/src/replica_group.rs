@@ -20,7 +20,8 @@ use danube_catalog::{Catalog, ReplicaSet};
 use danube_core::{NodeId, WallMs};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many terms a majority skips that may have forgotten some.
+/// How many Raft terms a majority skips if its members may have forgotten terms, because their
+/// files may be older copies.
 const FORGOTTEN_TERMS: u64 = 1 << 10;
 
 /// A Raft term and its candidate, in openraft's order.
@@ -54,13 +55,15 @@ pub struct Report {
     pub membership_at: Option<Position>,
     /// Whether it has just started, so that its files may be an older copy.
     pub may_be_outdated: bool,
-    /// Size of the blobs that it still has to fetch for the entries that it has applied.
+    /// Size of the blobs (parts of large objects) that the replica still has to fetch for the Raft
+    /// entries that it has applied.
     pub missing_bytes: u64,
-    /// Whether it has the content of every object that exists after its last entry, applied or not.
-    /// Release e7afb8c6 does not say.
+    /// Whether the replica has the content of every object that exists after its last Raft entry,
+    /// applied or not. `None` from release 0.2.0, which does not report it.
     pub has_all_content: Option<bool>,
     pub disk_bytes: u64,
-    /// Whether it gets responses from a majority of the voters. Release 829d86ec does not say.
+    /// Whether the replica gets responses from a majority of the voters. `None` from releases
+    /// before 0.2.0, which do not report it.
     pub reaches_majority: Option<bool>,
 }
 
@@ -90,9 +93,11 @@ pub fn is_majority<T>(all: impl IntoIterator<Item = T>, condition: impl Fn(T) ->
 /// What a replica has on its disk when it is opened.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StoredState {
-    /// Zero if the replica is new or was reset, until it has joined or founded a group.
+    /// The incarnation of the replica's Raft group. Zero if the replica is new or was reset, until
+    /// it has joined or founded (bootstrapped) a group.
     pub epoch: u64,
-    /// Whether it has stored a vote. In epoch zero, only an interrupted founding leaves one.
+    /// Whether the replica has stored a Raft vote. In epoch zero, that means that it was
+    /// interrupted while bootstrapping a group.
     pub has_voted: bool,
 }
 
@@ -104,15 +109,16 @@ pub enum Start {
     Join {
         epoch: u64,
     },
-    /// Commit the change and, only if that call succeeds, become the sole voter. No epoch is then
-    /// founded twice, even from an older copy of the disk. A replica in epoch zero must store a
-    /// vote before the commit.
+    /// Bootstrap the Raft group: commit the catalog change and, only if that call succeeds, become
+    /// the sole voter. No epoch is then bootstrapped twice, even from an older copy of the disk. A
+    /// replica in epoch zero must store a vote before the commit.
     Found {
         epoch: u64,
         change: UpdateReplication,
     },
-    /// Commit the change, which clears the group's founder, and then join as a new replica. This
-    /// member was the founder but has lost its Raft log, and a learner may have a copy.
+    /// Commit the catalog change, which clears the group's founder (the member that bootstraps it),
+    /// and then join as a new replica. This member was the founder but has lost its Raft log, and a
+    /// learner may have a copy.
     Resign {
         epoch: u64,
         change: UpdateReplication,
@@ -135,7 +141,8 @@ pub fn start(
     if !is_new && before.founder != Some(node) {
         return Start::Join { epoch: before.epoch };
     }
-    // An interrupted founding is repeated instead, because no learner has copied anything yet.
+    // A stored vote in epoch zero means an interrupted bootstrap, not a lost log. The bootstrap is
+    // then repeated, because no learner has copied anything yet.
     let has_lost_log = stored.epoch == 0 && !stored.has_voted;
     if !is_new && before.is_incomplete && has_lost_log {
         let epoch = before.epoch;
@@ -151,8 +158,8 @@ pub fn start(
     Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
 }
 
-/// Returns the members whose copies are not abandoned. They must stay listed while the leader may
-/// lack blobs, because a broker deletes its replica when it leaves.
+/// Returns the members whose copies of the log no operator has given up. They must stay listed
+/// while the leader may lack blobs, because a broker deletes its replica when it leaves the group.
 fn members_with_copies(
     view: &Catalog,
     owner: NodeId,
@@ -165,7 +172,7 @@ fn members_with_copies(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     Campaign,
-    /// Ask this replica to take over.
+    /// Transfer the Raft leadership to the replica with this id.
     TransferLeadership(u64),
     AddLearners(BTreeMap<u64, NodeId>),
     RemoveLearners(BTreeSet<u64>),
@@ -236,8 +243,9 @@ impl<'a> Poll<'a> {
             || self.report(broker).is_some_and(|report| report.reaches_majority == Some(false))
     }
 
-    /// Returns whether the group must go on without a member as its leader. Its heartbeats may
-    /// still reach a part of the group, and would keep the rest from electing one that it can use.
+    /// Returns whether `broker` is sidelined: it is dead or cut off, and the group must not have it
+    /// as leader. Its heartbeats may still reach a part of the group, and would keep the rest from
+    /// electing a usable leader.
     fn is_sidelined(&self, broker: NodeId) -> bool {
         if !self.is_impaired(broker) {
             return false;
@@ -280,8 +288,8 @@ impl<'a> Poll<'a> {
         complete.max_by_key(|(_, report)| report.last).map_or(best_broker, |(broker, _)| broker)
     }
 
-    /// Returns the member that leads, unless it is sidelined or one of its followers has seen a
-    /// later election.
+    /// Returns the Raft leader, unless the group ignores it as dead or cut off, or one of its
+    /// followers has seen a later election.
     pub fn leader(&self) -> Option<NodeId> {
         let (broker, leader) = self
             .reports()
@@ -300,7 +308,8 @@ impl<'a> Poll<'a> {
         let has_stepped_down = self
             .report(broker)
             .is_some_and(|report| report.replica != ballot.replica || !report.is_leader);
-        // The poll may be older than the ballot.
+        // Require that the polled status shows this very Raft vote, because the poll may be older
+        // than the vote.
         ballot == self.own.ballot
             && ballot.replica != self.own.replica
             && self.leader().is_none()
@@ -323,8 +332,8 @@ impl<'a> Poll<'a> {
         leader.applied.filter(|applied| applied.ballot == leader.ballot)
     }
 
-    /// Returns a ballot that this replica must store: one that it may have forgotten, or one that
-    /// its next campaign must exceed.
+    /// Returns a ballot (a Raft term and candidate) that this replica must store: one that it may
+    /// have forgotten, or one that its next campaign must exceed.
     pub fn ballot_to_adopt(&self, has_caught_up: bool) -> Option<Ballot> {
         let highest = self.reports().map(|(_, report)| report.ballot).max();
         highest.filter(|highest| {
@@ -332,9 +341,10 @@ impl<'a> Poll<'a> {
         })
     }
 
-    /// Returns a ballot above any that a silent member can have, if the others are about to elect a
-    /// leader without it. A replica that has not caught up since its start must store it once. If
-    /// it is an older copy, the silent member's log then gives way, and not the majority's.
+    /// Returns a ballot (a Raft term and candidate) above any that an unresponsive member can have,
+    /// if the others are about to elect a leader without that member. A replica that has not caught
+    /// up since its start must store it once. If that replica's files are an older copy, the
+    /// unresponsive member's log then gives way, and not the majority's.
     pub fn ballot_above_silent_members(&self) -> Option<Ballot> {
         let has_silent_member =
             self.set.members.iter().any(|member| self.report(*member).is_none());
@@ -388,7 +398,8 @@ impl<'a> Poll<'a> {
             && !self.must_wait_for_all()
     }
 
-    /// Gives the leadership to an owner that has caught up, because its writes are then fastest.
+    /// Transfers the Raft leadership to the broker that owns the log once its replica has caught
+    /// up, because its writes are then fastest.
     fn transfer_to_owner(&self) -> Option<Action> {
         let owner = self.report(self.owner).filter(|_| self.node != self.owner)?;
         let is_ready = !self.view.is_declared_dead(self.owner)
@@ -409,8 +420,9 @@ impl<'a> Poll<'a> {
         if !(is_owner || (best_broker == self.node && accepts_loss(self.view, self.owner))) {
             return false;
         }
-        // The best replica may still be catching up, and have only an earlier membership. A silent
-        // member can have a majority in a later one, whatever its role in this one.
+        // The most up-to-date replica that responds may still be catching up, and know only an
+        // earlier membership. An unresponsive member can have a majority in a later membership,
+        // whatever its role in this one.
         self.awaited_members().is_empty()
             && !best.has_quorum(|replica| {
                 self.responds(replica)
@@ -418,15 +430,17 @@ impl<'a> Poll<'a> {
             })
     }
 
-    /// Returns the silent members without which the group is not formed again.
+    /// Returns the unresponsive members that the Raft group must wait for instead of being
+    /// re-formed without them.
     fn awaited_members(&self) -> Vec<NodeId> {
         self.set.members.iter().copied().filter(|member| self.may_return(*member)).collect()
     }
 
     fn may_return(&self, broker: NodeId) -> bool {
         // A dead broker may have the only intact copy, since the owner's own log can be damaged or
-        // offloaded. The owner replaces it only if its replica has every write of its own. It may
-        // lack a successor's fence, but the next log generation cancels that failover.
+        // offloaded. The owner replaces that broker only if the owner's replica has all of the
+        // owner's writes. That replica may lack the fence of a failover, but the next log
+        // generation cancels that failover.
         let has_every_write = self.own.is_leader && self.own.has_complete_copy();
         let can_form_majority = is_majority(&self.wanted, |broker| self.report(*broker).is_some());
         let is_dispensable = self.node != self.owner

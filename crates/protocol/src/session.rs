@@ -12,7 +12,8 @@ use std::time::Duration;
 
 /// Delay before a failed upload is restarted.
 const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The same for an upload to replicas. Its requests are free, and have already waited for a leader.
+/// Delay before a failed upload to replicas is restarted. It is short, because such requests cost
+/// no money, and have already waited for a leader.
 const REPLICAS_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay between attempts to reach the catalog leader.
 const REJOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -106,8 +107,8 @@ impl UploadSession {
         (UploadSession { node, step: Step::Open }, vec![Effect::Open])
     }
 
-    /// Returns a session that replaces one whose broker reaches neither its replicas nor the
-    /// catalog leader. It cannot see a fence then, so it must assume one.
+    /// Returns a new upload session for a broker that reaches neither its replicas nor the catalog
+    /// leader. That broker cannot see whether its log was fenced, so it must assume so.
     pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadSession, Vec<Effect>) {
         let mut session = UploadSession { node, step: Step::CatchUp };
         let effects =

@@ -12,74 +12,75 @@ const FILES_PER_DISK: u64 = 64;
 const FILE_BYTES_MIN: u64 = 256 << 10;
 /// Files are this many times smaller while space is low, so that it is freed in small steps.
 const LOW_FILE_DIVISOR: u64 = 16;
-/// The thresholds are multiples of a step, which is a quarter of the largest journal file, within
-/// these bounds.
+/// Bounds of a step, the unit in which the free-space thresholds are defined. Within them, a step
+/// is a quarter of the largest journal file.
 const STEP_BYTES_LARGEST: u64 = 16 << 20;
 const DATA_STEP_BYTES_MIN: u64 = 2 << 20;
 const LOG_STEP_BYTES_MIN: u64 = 256 << 10;
-/// The room below which a disk is low, in journal files. It is for the publishes in flight, for
-/// compaction and for a failover.
+/// The usable free space below which a disk counts as low, in journal files. This margin is for the
+/// publishes in flight, for compaction and for a failover.
 const MARGIN_FILES: u64 = 4;
 const MARGIN_STEPS_MIN: u64 = 4;
-/// The size of the reserve in steps, without the part for what is owed.
+/// The size of the emergency reserve file in steps (nominally quarters of a journal file), without
+/// the space for WAL chunks that must still be rewritten as segments.
 const RESERVE_STEPS: u64 = 3;
-/// How long the reserve keeps its size after less has become enough.
+/// How long the emergency reserve file keeps its size after a smaller one would suffice.
 const RESERVE_HOLD: Duration = Duration::from_secs(10);
-/// One log may use this fraction of the room before the next measurement. Three logs write to a
-/// disk, each message goes there as a WAL chunk and again in a segment, and the owner has a third
-/// copy.
+/// Until the next measurement, one log may use the usable free space divided by this value. Three
+/// logs write to a disk, each message goes there as a WAL chunk and again in a segment, and the
+/// owner has a third copy.
 const SHARES: u64 = 8;
 /// How many times one message is written to its owner's disk.
 const OWNER_COPIES: u64 = 3;
-/// How long a write may take to show in a follower's report.
+/// How long a write may take to show in the free space that a follower reports.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 /// How long admitted bytes count as in flight while the upload makes no progress.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a file system holds.
+/// Which of the broker's data a file system holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskRole {
-    /// The replicas and the catalog, and normally the log too.
+    /// The file system holds the replicas and the catalog, and normally the broker's log too.
     Data,
-    /// Only the log.
+    /// The file system holds only the broker's log.
     Log,
 }
 
 /// One measurement of a file system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// The free bytes, including those of the reserve.
+    /// The free bytes, including those that the emergency reserve file occupies.
     pub available: u64,
-    /// The approximate size of this broker's messages on it.
+    /// The approximate size of this broker's messages on the file system.
     pub stored: u64,
-    /// The size of the WAL chunks in its replicas. They are written once more, as segments, before
-    /// they can be deleted.
+    /// The size of the WAL chunks in the replicas on this file system. They are written once more,
+    /// as segments, before they can be deleted.
     pub owed: u64,
-    /// The part of `owed` that belongs to this broker's own log.
+    /// The size of the WAL chunks in `owed` that belong to this broker's own log.
     pub own_owed: u64,
 }
 
-/// What a disk can still take.
+/// The usable free space of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
     /// The bytes that new data may use.
     pub bytes: u64,
-    /// Whether the disk is past its watermark.
+    /// Whether the disk's free space has fallen below the low-space threshold.
     pub is_low: bool,
 }
 
 impl Room {
-    /// The room of a disk that cannot be measured.
+    /// The free space that is assumed for a disk that cannot be measured.
     pub const UNLIMITED: Room = Room { bytes: u64::MAX, is_low: false };
 
-    /// Returns the room for data that goes to both disks.
+    /// Returns the usable free space for data that is written to both disks.
     #[must_use]
     pub fn min(self, other: Room) -> Room {
         Room { bytes: self.bytes.min(other.bytes), is_low: self.is_low || other.is_low }
     }
 
-    /// Returns the room of the followers that an owner needs for a majority of `members` replicas.
-    /// `followers` has those that respond.
+    /// Returns the usable free space on the followers that a log's owner needs for a majority of
+    /// `members` replicas. `followers` has the space of those that respond.
     pub fn of_majority(members: usize, followers: impl Iterator<Item = Room>) -> Room {
         let mut followers = Vec::from_iter(followers);
         followers.sort_by_key(|room| (room.is_low, std::cmp::Reverse(room.bytes)));
@@ -92,7 +93,7 @@ impl Room {
 pub struct ReplicaWrite {
     pub bytes: u64,
     pub is_blob: bool,
-    /// Whether it belongs to this broker's own log.
+    /// Whether the data belongs to this broker's own log.
     pub is_own: bool,
 }
 
@@ -102,7 +103,7 @@ pub fn file_bytes_max(capacity: u64) -> u64 {
     1 << (capacity / FILES_PER_DISK).max(FILE_BYTES_MIN).ilog2()
 }
 
-/// What follows from the last measurement of a file system.
+/// The space limits that are derived from the last measurement of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskState {
     pub usage: DiskUsage,
@@ -128,14 +129,16 @@ impl DiskState {
         left.is_some()
     }
 
-    /// Returns the size limit of journal files, for a log that has `room` on all its disks.
+    /// Returns the size limit of journal files, for a log whose disks all have the free space
+    /// `room`.
     pub fn file_bytes_max(&self, room: Room) -> u64 {
         let bytes = file_bytes_max(self.usage.available.saturating_add(self.usage.stored));
         if room.is_low { bytes.min(4 * self.step) / LOW_FILE_DIVISOR } else { bytes }
     }
 
-    /// Returns how much such a log may compact before its next remote checkpoint. On a low disk
-    /// only compactions that free space run, and they may use more of the room.
+    /// Returns how many bytes a log with the free space `room` may compact before its next remote
+    /// checkpoint. On a nearly full disk only compactions that free space run, and they may use
+    /// more of what is left.
     pub fn compaction_bytes_max(&self, room: Room) -> u64 {
         if room.is_low { (room.bytes / 2).max(self.step / 4) } else { room.bytes / SHARES }
     }
@@ -147,12 +150,14 @@ impl DiskState {
     }
 }
 
-/// Follows the measurements of one file system.
+/// Decides from successive measurements whether a file system is low on space, and how much space
+/// to reserve on it.
 #[derive(Debug)]
 pub struct Watermark {
     role: DiskRole,
     is_low: bool,
-    /// The largest recent size that the reserve needed, and when it last did.
+    /// The largest size that the emergency reserve file has needed recently, and when it last
+    /// needed that size.
     reserve_peak: u64,
     reserve_peak_at: Duration,
 }
@@ -183,7 +188,8 @@ impl Watermark {
             self.reserve_peak = needed;
             self.reserve_peak_at = now;
         }
-        // One step stays free, since not every writer can release the reserve.
+        // Leave `step` bytes free beside the reserve file, since not every writer can delete that
+        // file when the disk is full.
         let reserve_bytes = self.reserve_peak.min(usage.available.saturating_sub(step));
         DiskState {
             usage,
@@ -204,7 +210,7 @@ pub struct Allowance {
     pub write_bytes: u64,
 }
 
-/// Keeps a burst from overrunning the room between two measurements.
+/// Keeps a burst of writes from exceeding the free disk space between two measurements.
 #[derive(Debug, Default)]
 pub struct Pacer {
     /// The total of the admitted bytes at recent times, oldest first.
@@ -234,8 +240,8 @@ impl Pacer {
     }
 }
 
-/// Returns whether a follower with `room` could take over all of a log of `log_bytes`, beside the
-/// replica of it that it has.
+/// Returns whether a follower with the free space `room` could take over a whole log of `log_bytes`
+/// in a failover, in addition to its replica of that log.
 pub fn can_take_over(room: Room, log_bytes: u64) -> bool {
     !room.is_low && room.bytes / SHARES >= log_bytes
 }

@@ -47,7 +47,8 @@ pub struct Evidence {
     pub recorded_start: Incarnation,
     /// The end of the log that the catalog records, as a log sequence number.
     pub recorded_end: u64,
-    /// Whether the recorded start wrote the frames before that end: see [`has_local_writes`].
+    /// Whether the broker start that the catalog records wrote the frames before `recorded_end`
+    /// itself: see [`has_local_writes`].
     pub has_local_writes: bool,
     /// Whether the catalog expects messages of this broker: see [`holds_messages`].
     pub holds_messages: bool,
@@ -58,23 +59,26 @@ pub struct Evidence {
     pub is_remote_unreadable: bool,
     /// Whether `danube doctor --repair` has removed data that the remote log may still have.
     pub is_repaired: bool,
-    /// Whether a later start of a standalone broker wrote that log. That start may still be
-    /// running, so its log is never fenced from here.
+    /// Whether a later start of a standalone broker wrote the remote log. That process may still be
+    /// running, so this one never fences its log.
     pub is_superseded: bool,
     /// Whether the remote log is in replicas, which may be ahead: see [`has_replicas`].
     pub is_replicated: bool,
 }
 
 impl Evidence {
-    /// Returns whether a replacement of the log must reach the recorded end.
+    /// Returns whether a log that is restored in place of the local one must reach the log end that
+    /// the catalog records.
     pub fn owes_recorded_end(&self) -> bool {
         self.holds_messages && !self.accepts_loss
     }
 
-    /// Returns the earliest start that may be the last writer of a replacement of the log.
+    /// Returns the earliest broker start that is acceptable as the last writer of a log that is
+    /// restored in place of the local one.
     ///
-    /// A start from a snapshot that cannot read its remote log gives that log's sequence numbers to
-    /// other frames. The remote log can then reach the recorded end without having those frames.
+    /// A broker that starts from a disk snapshot and cannot read its remote log reuses that log's
+    /// sequence numbers for new frames. The remote log can then reach the end that the catalog
+    /// records without having those frames.
     pub fn min_last_start(&self) -> Incarnation {
         if self.has_local_writes && self.owes_recorded_end() {
             self.recorded_start
@@ -124,7 +128,7 @@ pub enum Event {
     Replaced {
         last_start: Incarnation,
     },
-    /// The remote log lacks too much.
+    /// The remote log lacks too much data to replace the local one.
     ReplaceFailed,
     /// A request to remote storage failed, so nothing is known about the remote log.
     ReplaceInterrupted,
@@ -140,9 +144,11 @@ pub enum Event {
         resumed_at: u64,
         may_lack_tail: bool,
     },
-    /// The log is closed and has the tail. It no longer counts as resumed at its earlier end.
+    /// The local log is closed, and the frames that only the replicas had are appended to it. Its
+    /// earlier `resumed_at` no longer applies.
     TailAppended,
-    /// There is no tail to append. The log is still open, and ends at `end`.
+    /// The replicas have no frames to append to the local log, which is still open and ends at
+    /// `end`.
     NoTail {
         end: u64,
     },
@@ -159,7 +165,7 @@ pub enum Refusal {
     NotReplaced,
     /// The local and the remote log each have frames that the other lacks.
     Diverged,
-    /// Neither log has the frames up to the end that the catalog records.
+    /// Neither the local nor the remote log has the frames up to the end that the catalog records.
     Behind,
     /// See [`Evidence::is_superseded`].
     Superseded,
@@ -218,7 +224,8 @@ impl Startup {
             {
                 startup.replace(0)
             }
-            // An interrupted replacement may have carried over frames that were never uploaded.
+            // Demand no minimum end when an interrupted replacement of the log is repeated: it may
+            // have carried over frames that were never uploaded.
             Some((Incarnation(0), _)) => startup.replace(0),
             _ => Effect::Refuse(Refusal::Mismatch),
         };
@@ -266,7 +273,8 @@ impl Startup {
         }
         self.has_sought_tail = true;
         let Some(remote) = evidence.remote else {
-            // Even without topics: a log that was written to first could begin no generation.
+            // Wait for the replicas even if this broker has no topics: a log that is written to
+            // before it has their frames could begin no new upload generation.
             let must_wait = evidence.is_remote_unreadable && may_lack_tail;
             return must_wait.then_some(Effect::Refuse(Refusal::TailUnchecked));
         };
@@ -276,7 +284,8 @@ impl Startup {
         (may_be_ahead && is_same_history).then_some(Effect::FetchTail { end })
     }
 
-    /// Decides about an open log, by its end and those of the remote log and the catalog's record.
+    /// Decides whether to use, replace or refuse the open local log, by comparing its end with the
+    /// remote log's and with the one that the catalog records.
     fn compare(&mut self, end: u64, resumed_at: u64) -> Effect {
         let Evidence { accepts_loss, recorded_end, remote, .. } = self.evidence;
         let ahead = remote.filter(|remote| remote.end > resumed_at);
@@ -307,8 +316,9 @@ impl Startup {
         Effect::Open { accept: self.evidence.local_start.filter(|_| self.evidence.accepts_loss) }
     }
 
-    /// `local_end` is the end of the frames that the replacement must not lose, as far as it is
-    /// known. A remote log of a later start has them all.
+    /// Returns the effect that replaces the local log with the remote one. `local_end` is the end
+    /// of the frames that must not be lost, as far as it is known. A remote log from a later broker
+    /// start has them all.
     fn replace(&mut self, local_end: u64) -> Effect {
         self.has_tried_replacing = true;
         let owed_end =

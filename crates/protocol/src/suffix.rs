@@ -1,31 +1,36 @@
 //! Decides what a former owner does with the messages that a failover has left on its disk.
 //!
-//! If every publish to a topic waited for its upload, such messages were normally never
-//! acknowledged. Their producers have sent them again, and republishing would duplicate them. They
-//! may have been acknowledged only if the remote log went back in time. The owner notices that by
-//! comparing the restored log with its own record of how far its uploads were confirmed.
+//! If every publish to a topic waited for its upload, the messages that only the former owner has
+//! were normally never acknowledged. Their producers have sent them again, and republishing would
+//! duplicate them. They may have been acknowledged only if the remote log went back in time. The
+//! owner notices that by comparing the restored log with its own record of how far its uploads were
+//! confirmed.
 //!
-//! Invariant: a suffix is republished or set aside. The owner's record can lag, so it never proves
-//! that a message was not acknowledged.
+//! Invariant: a topic's unreplicated messages (its suffix) are republished or saved to a file. The
+//! owner's record of confirmed uploads can lag, so it never proves that a message was not
+//! acknowledged.
 
 use danube_catalog::{Catalog, UnreplicatedSuffix};
 use danube_core::{NodeId, Offset};
 
-/// What to do with a topic's messages from an offset on.
+/// What a former owner does with a topic's unreplicated messages, from an offset on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposition {
-    /// Republish them: the topic acknowledges messages before their upload, or was moved by force.
+    /// Republish the unreplicated messages: the topic acknowledges messages before their upload, or
+    /// was moved by force.
     Republish(Offset),
-    /// Republish them, and report that the remote log had lost the frames from `log_end` on.
+    /// Republish the unreplicated messages, and report that the remote log had lost the frames from
+    /// `log_end` on.
     RepublishLost { from: Offset, log_end: u64 },
-    /// Keep them in a file, and report it.
+    /// Save the unreplicated messages to a file, and report that file.
     SetAside(Offset),
-    /// The failover was recorded below format level 20, without the offset at which they begin.
+    /// The failover was recorded below catalog format level 20, without the offset at which the
+    /// unreplicated messages begin.
     Unknown,
 }
 
-/// Decides about `suffix`. The owner's uploads were confirmed up to the log sequence number
-/// `confirmed_end`.
+/// Decides what to do with the unreplicated messages `suffix`. The former owner's uploads were
+/// confirmed up to the log sequence number `confirmed_end`.
 pub fn decide(suffix: UnreplicatedSuffix, confirmed_end: u64) -> Disposition {
     match (suffix.unshipped_from, suffix.restored) {
         (Some(from), _) => Disposition::Republish(from),
@@ -37,8 +42,9 @@ pub fn decide(suffix: UnreplicatedSuffix, confirmed_end: u64) -> Disposition {
     }
 }
 
-/// Returns whether `node` may record an upload that was confirmed before `view` was read. A
-/// returning owner uploads its suffixes with the rest of its log, which does not acknowledge them.
+/// Returns whether `node` may record an upload that was confirmed before `view` was read. A broker
+/// that returns after a failover uploads its unreplicated messages with the rest of its log, which
+/// must not make them count as acknowledged.
 pub fn may_record_confirmed_end(view: &Catalog, node: NodeId) -> bool {
     let mut suffixes =
         view.broker(node).into_iter().flat_map(|me| me.unreplicated_suffixes.values());

@@ -1,9 +1,9 @@
 //! Takes over the topics of a dead broker from the log that it uploaded to remote storage.
 //!
-//! The successor fences and restores that log, copies the topics (or adopts large sealed segments
-//! without reading them), uploads the result, and then claims the topics in the catalog. Placement
-//! groups are copied in concurrent batches, the smallest first, and claimed as they complete, so
-//! that a large topic does not delay the others.
+//! The successor fences and restores the dead owner's log, copies the topics (or adopts large
+//! sealed segments without reading them), uploads the result, and then claims the topics in the
+//! catalog. Placement groups are copied in concurrent batches, the smallest first, and claimed as
+//! they complete, so that a large topic does not delay the others.
 //!
 //! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
 //! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
@@ -76,15 +76,15 @@ impl Assignment {
 pub struct RestoredLog {
     /// What remote storage lacks of the log, if it may lack acknowledged messages.
     pub damage: Option<String>,
-    /// The log sequence number after its last frame.
+    /// The log sequence number after the restored log's last frame.
     pub end: u64,
-    /// The messages that were in its lost segments.
+    /// For each topic, the offsets that were in lost segments of the restored log.
     pub lost: BTreeMap<TopicId, LostOffsets>,
     /// The catalog that was stored with the log. Needed only in a restored or recovered cluster.
     pub catalog: Option<Catalog>,
     /// Size of the journal across all topics, excluding sealed segments.
     pub journal_bytes: u64,
-    /// What the successor needs of each group.
+    /// For each placement group, the size of the data that the successor must copy or adopt.
     pub sizes: Vec<LogSize>,
 }
 
@@ -98,7 +98,8 @@ pub enum Effect {
     Seal,
     /// Adopt the sealed segments of these groups, and upload a checkpoint that lists them.
     Adopt(Vec<usize>),
-    /// Copy the state of these groups, and their messages that were not adopted.
+    /// Copy the state of these placement groups, and their messages that are not in adopted
+    /// segments.
     Copy(Vec<usize>),
     /// Wait until this broker's log is uploaded. A later failover reads only that log.
     Upload,
@@ -131,7 +132,8 @@ pub struct Takeover<'a> {
     sizes: Vec<LogSize>,
     to_copy: VecDeque<(usize, Weight)>,
     copies_running: usize,
-    /// Groups that are copied and wait for a claim.
+    /// Placement groups that are copied, and wait for the catalog change that makes this broker
+    /// their owner.
     copied: VecDeque<Vec<CopiedTopic>>,
     /// The batch that is being uploaded or claimed.
     claiming: Vec<CopiedTopic>,

@@ -11,16 +11,17 @@ use danube_core::{Fault, Incarnation, NodeId, Offset, TopicId};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The topics are stopped for the final copy once a part is no larger than this many bytes. It is
-/// also the size of the first part; the size then doubles, so that a slow or lossy link still makes
-/// progress.
+/// A move sends messages in parts. The topics are stopped for the final copy once a part is no
+/// larger than this many bytes. This is also the size of the first part; the size then doubles, so
+/// that a slow or lossy link still makes progress.
 pub(super) const FINAL_PART_BYTES: usize = 256 << 10;
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of parts sent while the topics are still served. If producers outpace the copy
 /// for that long, the topics are stopped for the rest.
 const PARTS_MAX: usize = 10_000;
 
-/// What the driver must do next, for the groups that are still [moving](OutgoingMove::moving).
+/// What the broker must do next for the placement groups that are still
+/// [moving](OutgoingMove::moving).
 #[derive(Debug, Clone)]
 pub enum Effect {
     /// Announce the attempt to the target, which responds with the offsets that it needs next.
@@ -33,8 +34,9 @@ pub enum Effect {
     /// Send the subscriptions' progress and the producers' sequence numbers, as the last part.
     /// Wait first while [`OutgoingMove::needs_upload`] holds and the log is not uploaded.
     SendState,
-    /// Commit the release. If `retried` holds the last error, wait
-    /// [`RETRY_BACKOFF_MIN`](super::RETRY_BACKOFF_MIN) or for a catalog change first.
+    /// Commit the release, the catalog change that gives the topics to the target. If `retried`
+    /// holds the last error, wait [`RETRY_BACKOFF_MIN`](super::RETRY_BACKOFF_MIN) or for a catalog
+    /// change first.
     Release { release: Release, retried: Option<Fault> },
     /// Commit this change, which cancels the moves.
     Cancel(Box<Change>),
@@ -45,7 +47,8 @@ pub enum Effect {
 /// The catalog change that completes a move.
 #[derive(Debug, Clone)]
 pub enum Release {
-    /// Below the format level that moves groups.
+    /// Releases a single topic. Used while the catalog's format level is too old to move whole
+    /// placement groups.
     Topic(ReleaseTopic),
     Groups(ReleaseTopics),
 }
@@ -70,19 +73,19 @@ pub enum Event {
         results: Vec<TopicResult>,
         bytes: usize,
     },
-    /// All groups have stopped, except for those with these ids.
+    /// The topics of all placement groups have stopped serving, except for the groups in `slow`.
     TopicsStopped {
         slow: Vec<TopicId>,
     },
     StateSent(Vec<TopicResult>),
     Released(Result<(), Fault>),
     Cancelled,
-    /// The effect has failed for all groups.
+    /// The last requested action has failed for all placement groups.
     Failed(Fault),
 }
 
-/// One attempt to send groups to another broker. A group that fails is left out of the remaining
-/// steps, with all its members.
+/// One attempt to move placement groups to another broker. A group that fails is left out of the
+/// remaining steps, with all its topics.
 #[derive(Debug)]
 pub struct OutgoingMove {
     pub to: NodeId,
@@ -95,7 +98,8 @@ pub struct OutgoingMove {
     incarnation: Incarnation,
     part_bytes: usize,
     parts: usize,
-    /// The size of the smallest part that has reached the ends of all logs.
+    /// The size of the smallest transfer of messages so far that has reached the ends of all
+    /// topics' logs.
     smallest_catch_up: usize,
     is_stopped: bool,
 }
@@ -131,7 +135,7 @@ impl OutgoingMove {
         self.groups.iter().filter(|group| group.failure.is_none())
     }
 
-    /// Returns the members of those groups that have a log.
+    /// Returns the topics that have a log, from the placement groups that have not failed.
     pub fn logs(&self) -> impl Iterator<Item = &MovingTopic> {
         self.moving().flat_map(MovingGroup::logs)
     }
@@ -144,13 +148,14 @@ impl OutgoingMove {
         })
     }
 
-    /// Returns whether every broker knows the requests and changes that carry many topics.
+    /// Returns whether every broker supports the RPCs and catalog changes that move many topics at
+    /// once.
     pub fn is_batched(&self) -> bool {
         self.groups[0].is_unit
     }
 
-    /// Returns whether this broker's log must be uploaded before the state leaves, because that
-    /// state refers to records which stay here.
+    /// Returns whether this broker's log must be uploaded before the topics' state is sent to the
+    /// target, because that state refers to records which stay on this broker.
     pub fn needs_upload(&self, uploads: UploadPhase, view: &Catalog) -> bool {
         self.moving().any(|group| group.needs_upload(uploads, view))
     }
@@ -168,7 +173,8 @@ impl OutgoingMove {
             "this broker has not been able to confirm that its disk is as recent as its log in \
              remote storage",
         );
-        // Such a group would hold up the batch, which may have the very topics that it waits for.
+        // While uploads are unhealthy, leave out each group that needs one. It would hold up the
+        // batch, which may contain the very topics whose upload it waits for.
         let is_blocked = self.shares_batch() && !uploads.is_healthy();
         self.leave_out(
             |group| is_blocked && group.needs_upload(uploads, view),
@@ -227,7 +233,7 @@ impl OutgoingMove {
         }
     }
 
-    /// Makes all groups wait for another attempt.
+    /// Marks all placement groups as failed, so that they wait for another attempt.
     pub fn fail(&mut self, fault: &Fault) {
         for group in &mut self.groups {
             group.failure.get_or_insert_with(|| fault.clone());
@@ -251,7 +257,8 @@ impl OutgoingMove {
         );
     }
 
-    /// Sends large groups back to their adoption if the target has skipped or lost its result.
+    /// Fails each large placement group whose sealed segments the target has skipped or lost, so
+    /// that the segments are adopted again instead of copied.
     fn leave_out_unadopted(&mut self) {
         for group in self.groups.iter_mut().filter(|group| group.failure.is_none()) {
             if group.is_adopted
@@ -276,7 +283,8 @@ impl OutgoingMove {
         }
     }
 
-    /// Returns whether further parts would not shorten the last one, after a part of `bytes`.
+    /// Returns whether the copy has caught up after a transfer of `bytes`: further transfers would
+    /// not shorten the final one, during which the topics are stopped.
     fn has_caught_up(&mut self, bytes: usize) -> bool {
         if self.logs().any(|member| member.next < member.end_at_read) {
             return false;
@@ -325,7 +333,8 @@ impl OutgoingMove {
         Effect::Cancel(Box::new(change))
     }
 
-    /// Returns the release of the groups that `view` does not show as moved or superseded.
+    /// Returns the effect that transfers ownership of the placement groups, except for those whose
+    /// move `view` shows as complete or superseded.
     fn release(&self, retried: Option<Fault>, view: &Catalog) -> Effect {
         let pending: Vec<_> = self.moving().filter(|group| group.is_pending(view)).collect();
         let Some(first) = pending.first() else { return Effect::Finish };

@@ -55,21 +55,23 @@ impl MovingTopic {
 /// [moves groups](Catalog::moves_groups), that is a single topic.
 #[derive(Debug, Clone)]
 pub struct MovingGroup {
-    /// The queue first. Never empty.
+    /// The topics of the placement group, with the task queue first. Never empty.
     pub members: Vec<MovingTopic>,
     pub to: NodeId,
     pub size: LogSize,
     /// Why the current attempt has left the group out.
     pub failure: Option<Fault>,
     owner: NodeId,
-    /// Whether the group was formed at a format level that has batches.
+    /// Whether the catalog's format level supported batched moves of whole placement groups when
+    /// this group was formed.
     pub(super) is_unit: bool,
     /// Whether the durability of any member depends on remote storage.
     pub(super) is_remote: bool,
-    /// Adopted segments are read from remote storage at first, which a `wal` queue must not need.
+    /// Whether the target may adopt sealed segments instead of copying their messages. It reads
+    /// those from remote storage at first, on which a `wal` queue must not depend.
     pub(super) may_adopt: bool,
     pub(super) is_adopted: bool,
-    /// Whether it took so long to stop that it held up other groups.
+    /// Whether this group's topics took so long to stop that they held up the move of other groups.
     pub(super) is_slow: bool,
     pub(super) backoff: Backoff,
 }
@@ -104,8 +106,8 @@ impl MovingGroup {
         self.members.iter().filter(|member| member.has_log)
     }
 
-    /// Returns whether the catalog still schedules this very move. Once it does not, no release of
-    /// the group can take effect any more.
+    /// Returns whether the catalog still schedules this very move. Once it does not, no ownership
+    /// transfer from this move can take effect any more.
     pub fn is_pending(&self, view: &Catalog) -> bool {
         let is_unchanged = |member: &MovingTopic| {
             view.topic_by_id(member.id).map(|(_, now)| member.is_unchanged(now))
@@ -128,8 +130,9 @@ impl MovingGroup {
     /// state refers to records in other topics, such as dead letters, replays and children. A
     /// failover of those that are still here would lose what is acknowledged but not uploaded.
     ///
-    /// Groups must be able to leave a broker that cannot upload. Each then waits only for those of
-    /// its companions and dead-letter topics that do not move with it.
+    /// Placement groups must be able to leave a broker that cannot upload. Each group then waits
+    /// only for the upload of its companion (internal) and dead-letter topics that do not move with
+    /// it.
     pub(super) fn needs_upload(&self, uploads: UploadPhase, view: &Catalog) -> bool {
         if uploads == UploadPhase::Local {
             return false;
@@ -161,6 +164,7 @@ impl MovingGroup {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Backoff {
     last: Duration,
-    /// The highest sum of the members' offsets that the target has had.
+    /// The furthest that any attempt has copied the group, as the sum of its topics' offsets on the
+    /// target.
     furthest: u128,
 }

@@ -1,7 +1,7 @@
 //! Gathers the moves that the catalog has scheduled into batches, and retries those that fail.
 //!
-//! Invariant: a topic is in at most one job at a time. Each collection here has at most one entry
-//! for each moving topic.
+//! Invariant: a topic is in at most one job (a segment adoption or a move attempt) at a time. Each
+//! collection here has at most one entry for each moving topic.
 
 use super::attempt::{FINAL_PART_BYTES, OutgoingMove};
 use super::group::{MovingGroup, MovingTopic};
@@ -11,12 +11,14 @@ use danube_catalog::{Catalog, OWNER_CHANGES_MAX};
 use danube_core::{Incarnation, NodeId, Tick, TopicId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Maximum number of groups that one call examines.
+/// Maximum number of placement groups that one call of `next_jobs` examines.
 const EXAMINED_MAX: usize = 2 * OWNER_CHANGES_MAX;
-/// Maximum number of groups in one adoption, whose request lists their topics.
+/// Maximum number of placement groups in one request to adopt segments, which lists all their
+/// topics.
 const ADOPTED_GROUPS_MAX: usize = 100_000;
-/// The jobs of each kind that run at once for one target. More batches would each stay stopped for
-/// longer, and more large moves would hold more parts in memory.
+/// Maximum number of move jobs of each kind that run at once for one target broker. With more
+/// batches, the topics of each would stay stopped for longer, and more large moves would hold more
+/// messages in memory.
 const BATCHES_MAX: usize = 3;
 const SINGLE_MOVES_MAX: usize = 256;
 const LARGE_MOVES_MAX: usize = 8;
@@ -26,13 +28,14 @@ const LARGE_MOVES_MAX: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobKind {
     Adoption,
-    /// Many small groups. Those that do and do not wait for remote storage fail independently.
+    /// A move of many small placement groups. Groups that wait for remote storage get batches of
+    /// their own, so that they fail independently of the others.
     Batch {
         is_remote: bool,
     },
-    /// One small group that cannot be in a batch.
+    /// A move of one small placement group that cannot be in a batch.
     Single,
-    /// One group that takes several parts.
+    /// A move of one placement group that is too large for a single transfer.
     Large,
 }
 
@@ -47,7 +50,7 @@ impl JobKind {
         }
     }
 
-    /// Returns how many such jobs may run at once for one target.
+    /// Returns how many jobs of this kind may run at once for one target broker.
     fn limit(self) -> usize {
         match self {
             JobKind::Adoption => 1,
@@ -64,7 +67,8 @@ struct JobQueue {
     running: usize,
 }
 
-/// Work for the driver, which must hand it back to [`MoveQueue::finish`].
+/// A segment adoption or a move attempt that the broker must run, and then pass to
+/// [`MoveQueue::finish`].
 #[derive(Debug)]
 pub enum Job {
     Adopt(Adoption),
@@ -76,12 +80,13 @@ pub enum Job {
 #[derive(Debug)]
 pub struct Adoption {
     pub to: NodeId,
-    /// As [`OutgoingMove::attempt`].
+    /// Identifies this attempt to the target broker, like [`OutgoingMove::attempt`].
     pub attempt: u64,
     pub groups: Vec<MovingGroup>,
-    /// Whether the journal has so many of the messages that it is to be sealed first.
+    /// Whether so many of the topics' messages are still in the journal that it must be sealed into
+    /// segments first.
     pub seals: bool,
-    /// Set by the driver if the target has the segments.
+    /// Whether the target broker has adopted the segments. Set by the code that runs the job.
     pub has_succeeded: bool,
 }
 
@@ -91,7 +96,7 @@ struct FailedMove {
     retry_at: Tick,
 }
 
-/// The moves away from one broker.
+/// The queue of topic moves away from one broker.
 #[derive(Debug)]
 pub struct MoveQueue {
     node: NodeId,
@@ -99,9 +104,10 @@ pub struct MoveQueue {
     adoption_threshold: u64,
     attempts: u32,
     unexamined: BTreeSet<TopicId>,
-    /// The members of the groups that wait for a job or are in one.
+    /// The topics of the placement groups whose adoption or move is queued or running.
     active: BTreeSet<TopicId>,
-    /// Topics that have joined an active group, and are examined again after the next job.
+    /// Topics that joined a placement group while its move was queued or running. They are examined
+    /// again after the next job.
     late: BTreeSet<TopicId>,
     queues: BTreeMap<(NodeId, JobKind), JobQueue>,
     failed: BTreeMap<TopicId, FailedMove>,
@@ -134,7 +140,7 @@ impl MoveQueue {
         if self.unexamined.is_empty() { self.retries.first().map(|(at, _)| *at) } else { Some(now) }
     }
 
-    /// Returns the jobs to start.
+    /// Returns the segment adoptions and move attempts to start now.
     pub fn next_jobs(
         &mut self,
         now: Tick,
@@ -153,7 +159,8 @@ impl MoveQueue {
             let kind = if may_adopt { JobKind::Adoption } else { JobKind::of_move(&group) };
             self.queue(group.to, kind).waiting.push_back(group);
         }
-        // Topics share segments, so an adoption waits for all that could be part of it.
+        // Topics share segments, so start no segment adoption until all scheduled topics have been
+        // examined and can be part of it.
         let mut jobs = if self.unexamined.is_empty() { self.next_adoptions() } else { Vec::new() };
         let keys = self.queues.keys().filter(|(_, kind)| *kind != JobKind::Adoption);
         for (to, kind) in keys.copied().collect::<Vec<_>>() {
@@ -162,7 +169,7 @@ impl MoveQueue {
         jobs
     }
 
-    /// Takes back a job that has ended.
+    /// Records the end of a segment adoption or a move attempt, and queues the work that follows.
     pub fn finish(&mut self, job: Job, now: Tick, measure: impl Fn(&MovingTopic) -> LogSize) {
         match job {
             Job::Adopt(adoption) => {
@@ -203,7 +210,7 @@ impl MoveQueue {
             return None;
         }
         let Some(mut group) = MovingGroup::scheduled(view, self.node, id) else {
-            // The other members may still be moving.
+            // This topic no longer moves, but the other topics of its placement group may.
             if let Some(failed) = self.take_due_failure(id, now) {
                 self.unexamined.extend(failed.members.iter().map(|member| member.id));
             }

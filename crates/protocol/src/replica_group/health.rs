@@ -19,7 +19,7 @@ pub struct GroupHealth {
     pub wanted: usize,
     /// Why writes cannot reach a majority, if they cannot.
     pub why_no_majority: Option<String>,
-    /// The silent members that keep a group without a majority from being formed again.
+    /// The unresponsive members that keep a Raft group without a majority from being re-formed.
     pub awaited: Vec<NodeId>,
 }
 
@@ -132,7 +132,8 @@ impl HealthTracker {
             health.why_no_majority = health
                 .problem()
                 .map(|problem| format!("no majority of the replicas is available: {problem}"));
-            // Set last, because clients see the text above, and the remedy is for operators.
+            // Set `awaited` after `why_no_majority` is built. Clients see that text, and the advice
+            // about awaited members is meant for operators.
             health.awaited = poll.awaited_members();
         }
         health

@@ -64,7 +64,8 @@ impl Poll<'_> {
     /// Returns whether a replica has the log up to the last membership change, and the leader's
     /// blobs.
     fn has_copied(&self, report: &Report) -> bool {
-        // Until it has applied its log after a restart, it does not count all missing blobs.
+        // Check `has_all_content` too: until a restarted learner has applied its log, its
+        // `missing_bytes` omits some missing blobs.
         let is_learner = !self.own.has_voter(report.replica);
         let lacks_content =
             is_learner && self.own.has_complete_copy() && report.has_all_content == Some(false);
@@ -88,8 +89,8 @@ impl Poll<'_> {
         leaving.sort_by_key(|voter| !self.responds(*voter));
         leaving.truncate(self.wanted.len() - voters.len());
         voters.extend(leaving);
-        // A leader that restarted while it removed itself could neither campaign nor grant its
-        // vote. The owner removes it later.
+        // The leader keeps itself as a voter. If it restarted while removing itself, it could
+        // neither campaign nor grant its vote. The log's owner removes it later.
         voters.insert(self.own.replica);
         let has_copied = |voter: &u64| {
             self.reports().any(|(_, report)| report.replica == *voter && self.has_copied(report))
