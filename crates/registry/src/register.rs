@@ -183,7 +183,8 @@ impl Schemas {
         options: PlanOptions,
         in_use: BTreeMap<ObjectKey, String>,
     ) -> Result<Plan, Fault> {
-        // A manifest needs a cluster-wide binding, so its plan counts as administration.
+        // Planning a manifest needs a cluster-wide role binding, so its schema checks count as
+        // administrative work, not against the caller's share.
         self.work(&Caller::default(), move |compiled| {
             let mut check_schema =
                 |catalog: &Catalog, subject: &SubjectName, source: &SchemaSource, mode| {

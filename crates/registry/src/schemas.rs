@@ -62,7 +62,8 @@ impl Schemas {
         };
         let compiled = Arc::clone(&self.compiled);
         let done = tokio::task::spawn_blocking(move || {
-            // The work goes on if the caller leaves, so the thread holds the permits.
+            // The schema check goes on if the request is cancelled, so its thread holds the
+            // concurrency permits.
             let _permits = (place, turn);
             work(&compiled)
         });
