@@ -3,7 +3,8 @@
 //! Each block of a file has its own checksum, so that a range can be verified without the rest. A
 //! file that fails a check counts as missing, and the `maintenance` module fetches it again.
 //!
-//! The replica of a broker's own log replaces such files with hard links to that log's segments.
+//! In the replica of a broker's own log, blob files are replaced with hard links to that log's
+//! segments.
 
 mod linking;
 mod segment;
@@ -37,16 +38,18 @@ pub(crate) struct Blobs {
     files: Mutex<HashMap<Blob, BlobFile>>,
     /// Read-locked while a blob is stored or deleted, and write-locked while a link replaces blobs.
     changing: RwLock<()>,
-    /// Whether segments may still be linked. Locked for as long as one is being linked.
+    /// Whether blob files may still be replaced with hard links to log segments. Locked for as long
+    /// as a segment is being linked.
     may_link: Arc<tokio::sync::Mutex<bool>>,
     threads: Arc<Semaphore>,
 }
 
 /// The file that has a blob's content.
 struct BlobFile {
-    /// Whether it has passed every checksum check so far.
+    /// Whether the blob has passed every checksum check so far.
     is_intact: bool,
-    /// `None` if the blob has a file of its own.
+    /// The hard-linked log segment that holds the blob, or `None` if the blob has a file of its
+    /// own.
     segment: Option<Arc<LinkedSegment>>,
 }
 
@@ -95,7 +98,8 @@ impl Blobs {
                 Err(error) if is_damage(&error) || is_unreadable(&error) => continue,
                 loaded => Arc::new(loaded?),
             };
-            // A blob's own file takes precedence, since it may have replaced a damaged range.
+            // A blob's own file takes precedence over a linked segment, since it may have replaced
+            // a damaged range of that segment.
             let blobs = Vec::from_iter(segment.blobs().filter(|blob| !files.contains_key(blob)));
             if !blobs.is_empty() && others.remove(&segment.link_path()) {
                 others.remove(&path);

@@ -25,7 +25,7 @@ pub(crate) fn without_content(mut entry: Entry) -> Entry {
     if let EntryPayload::Normal(proposal) = &mut entry.payload {
         let data = std::mem::take(&mut proposal.data);
         if data.len() <= INLINE_BYTES_MAX {
-            // A slice would keep the whole read buffer alive.
+            // Copy the data, because a slice would keep the whole read buffer alive.
             proposal.data = Bytes::copy_from_slice(&data);
         } else {
             proposal.omitted_len = data.len();
@@ -193,7 +193,8 @@ impl ObjectIndex {
         first_entry: u64,
         has_blob: impl Fn(&Blob) -> bool,
     ) -> BTreeSet<String> {
-        // The usual case needs no pass over the many small objects.
+        // Usually no content is missing, which can be seen without a pass over the many small
+        // objects.
         if self.first_needed_entry() >= first_entry && self.blobs().all(&has_blob) {
             return BTreeSet::new();
         }

@@ -271,7 +271,8 @@ impl Supervisor {
         let nodes = BTreeMap::from([(storage.id(), BasicNode::new(self.groups.options.node))]);
         let members = members(vec![BTreeSet::from([storage.id()])], nodes);
         if storage.epoch() == 0 {
-            // Otherwise a crash after the commit would be mistaken for the loss of the log.
+            // Store a vote first. Otherwise a crash after the catalog change would be mistaken for
+            // the loss of the Raft log.
             storage.save_state(0, vote).await?;
         }
         self.commit(change).await?;

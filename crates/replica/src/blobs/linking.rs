@@ -26,7 +26,8 @@ impl Blobs {
             let link = blobs.temporary_path();
             blobs.dir.disk.link(&source, &link)?;
             let replaced = blobs.replace_with_link(&source, &link, &parts);
-            // A rename onto another link to the same file also leaves this name behind.
+            // Remove the temporary link even after a success: a rename onto another link to the
+            // same file leaves the old name behind.
             let _ = blobs.dir.disk.remove(&link);
             replaced.map(|()| true)
         })
@@ -34,7 +35,8 @@ impl Blobs {
     }
 
     fn is_linked(&self, source: &Path, parts: &[Blob]) -> io::Result<bool> {
-        // A segment that was downloaded again or copied is a new file, with one name.
+        // Check the link count too: a segment that was downloaded again or copied is a new file,
+        // which the replica has no link to.
         Ok(parts.iter().all(|blob| self.has(blob) && self.segment_of(blob).is_some())
             && self.dir.disk.open(source)?.link_count()? > 1)
     }

@@ -1,7 +1,7 @@
 //! Blobs that are stored as ranges of a hard link to a segment of this broker's own log.
 //!
-//! The log can delete its name for the file and the replica its own, without asking the other. A
-//! second file lists the blobs and their checksums, so the replica still verifies what it reads.
+//! The log and the replica can each delete their own hard link to the segment independently. A
+//! layout file lists the blobs and their checksums, so the replica still verifies what it reads.
 
 use crate::storage::record::{self, damaged, unless_missing};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ struct SegmentPart {
 /// A hard link to a segment, with its layout. Every method that takes a disk or a file blocks.
 #[derive(PartialEq)]
 pub(super) struct LinkedSegment {
-    /// The path of both files, without their extensions.
+    /// The path of the hard link and of its layout file, without their extensions.
     stem: PathBuf,
     layout: SegmentLayout,
 }
@@ -52,8 +52,8 @@ impl LinkedSegment {
         Ok(LinkedSegment { stem: path.with_extension(""), layout: record::read_file(disk, path)? })
     }
 
-    /// Checks that `file` consists of `blobs`, and returns what would be stored at `stem`. A file
-    /// that differs or cannot be read is reported as damaged.
+    /// Checks that `file` consists of `blobs`, and returns the linked segment to store under the
+    /// path `stem`. A file that differs or cannot be read is reported as damaged.
     pub(super) fn verify(
         file: &dyn DiskFile,
         blobs: &[Blob],

@@ -1,7 +1,7 @@
 //! Tracks how the entries that a replica has stored but not applied change the content it needs.
 //!
-//! After a restart, that is the whole log behind the snapshot, until a leader confirms it. A group
-//! without a majority has no leader, and must still know which of its copies are complete.
+//! After a restart, all Raft entries after the snapshot are unapplied until a leader confirms them.
+//! A group without a majority has no leader, and must still know which of its copies are complete.
 
 use crate::index::ObjectIndex;
 use crate::types::Entry;
@@ -18,7 +18,8 @@ impl UnappliedChanges {
     pub(super) fn push(&mut self, entry: &Entry) {
         let EntryPayload::Normal(proposal) = &entry.payload else { return };
         match &proposal.command.command {
-            // A WAL chunk has its content in the entry, and replaces nothing.
+            // The creation of a WAL chunk needs no tracking: its content is in the Raft entry, and
+            // it replaces no object.
             Some(Command::Put(put)) if put.is_create && put.blobs.is_empty() => {}
             Some(Command::Reserve(_)) | None => {}
             Some(command) => _ = self.0.insert(entry.log_id.index, command.clone()),
@@ -33,8 +34,9 @@ impl UnappliedChanges {
         self.0.retain(|index, _| *index >= end);
     }
 
-    /// Returns whether every object has its content once these changes are applied to `index`, in
-    /// which the objects `lacking` do not. The blobs of a put count even if it will be rejected.
+    /// Returns whether every object has its content once the unapplied changes are applied to
+    /// `index`. `lacking` names the objects of `index` whose content is missing now. The blobs of a
+    /// put count even if it will be rejected.
     pub(super) fn leave_all_content(
         &self,
         index: &ObjectIndex,
