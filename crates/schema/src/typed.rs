@@ -1,8 +1,8 @@
 //! Typed JSON, from which a client restores the values that plain JSON would turn into text or
 //! round.
 //!
-//! Such a value is an object with one key that begins with `$`. A map key that begins with `$` gets
-//! a second one.
+//! A value that plain JSON cannot represent is encoded as an object with one key that begins with
+//! `$`. A map key that begins with `$` is escaped with a second `$`.
 
 use serde_json::{Value, json};
 
