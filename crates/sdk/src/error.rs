@@ -12,8 +12,8 @@ use std::error::Error as _;
 use std::time::Duration;
 use tonic::Status;
 
-/// How the messages begin of the statuses that tonic makes up for a response that is not gRPC, such
-/// as a proxy's error page. Nothing else tells them from a broker's.
+/// Message prefixes of the statuses that tonic generates for a response that is not gRPC, such as a
+/// proxy's error page. Nothing else distinguishes them from a broker's statuses.
 const NOT_GRPC: [&str; 4] = [
     "grpc-status header missing",
     "protocol error: missing grpc-status trailer",

@@ -13,14 +13,14 @@ pub(crate) fn read(text: &str) -> Reason {
     parts.map_or(Reason::Other, |(_, code)| Reason::from_code(code))
 }
 
-/// Makes [`read`] return `reason` for this text.
+/// Appends the reason code to an error's text, unless [`read`] already returns it.
 pub(crate) fn attach(text: &mut String, reason: Reason) {
     if read(text) != reason {
         text.push_str(&format!("{BEFORE_CODE}{reason}]"));
     }
 }
 
-/// Attaches its code to the text of each error in `frame`.
+/// Appends the broker's reason code to the text of each error in `frame`.
 pub(crate) fn attach_all(frame: &mut BrokerFrame) {
     for refusal in &mut frame.refusals {
         attach_code(&mut refusal.reason, &refusal.reason_code);

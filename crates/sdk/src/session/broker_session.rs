@@ -369,7 +369,8 @@ impl BrokerSession {
             }
         }
         if !rest.acks.is_empty() {
-            // Before the receipts resolve, because their tasks publish the next message.
+            // Record the acks before the publish receipts resolve, because the tasks that await
+            // those publish the next message.
             self.state.lock().lone.acked();
         }
         let acks = self.with_recipients(rest.acks, |state, ack| state.producers.get(&ack.producer));

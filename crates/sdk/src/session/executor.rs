@@ -54,11 +54,13 @@ pub(super) fn wake_here(waker: Waker) {
     }
 }
 
-/// Collects the tasks that this thread wakes. Dropping it passes the rest to the runtime.
+/// A guard that collects the connection tasks that this thread wakes. Dropping it passes the
+/// unpolled ones to the runtime.
 struct CallerScope;
 
 impl CallerScope {
-    /// Returns `None` if the thread is in a scope already, or is ending.
+    /// Starts to collect the tasks that this thread wakes. Returns `None` if the thread does so
+    /// already, or is exiting.
     fn enter() -> Option<CallerScope> {
         let entered = WOKEN.try_with(|woken| {
             let mut woken = woken.borrow_mut();
@@ -106,7 +108,7 @@ impl SharedTask {
     }
 
     fn poll(self: &Arc<SharedTask>, slot: &mut Option<BoxFuture<'static, ()>>) -> Poll<()> {
-        // Taken out, so that a future that panics is not polled again.
+        // Take the future out of its slot, so that it is not polled again after a panic.
         let Some(mut future) = slot.take() else { return Poll::Ready(()) };
         let waker = Waker::from(Arc::clone(self));
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));

@@ -48,7 +48,7 @@ impl TaskRetry {
 pub struct Retried {
     /// The id under which the task runs again. A blocked task keeps its own.
     pub new_task: String,
-    /// The subscription in which it had failed.
+    /// The subscription in which the task had failed.
     pub subscription: String,
     /// The recorded steps that run again.
     pub repeated: Vec<String>,
@@ -60,7 +60,7 @@ pub struct Retried {
     pub deferred_again: Vec<String>,
     /// Whether the steps are no longer kept, so that they all run again.
     pub has_expired_steps: bool,
-    /// What the caller may not expect of the retry. These are also logged.
+    /// Warnings about effects of the retry that the caller may not expect. These are also logged.
     pub warnings: Vec<String>,
 }
 
@@ -68,12 +68,12 @@ pub struct Retried {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScheduleInfo {
-    /// The name that it was created with.
+    /// The name that the schedule was created with.
     pub name: String,
-    /// Its times, as text for people.
+    /// A human-readable description of when the schedule fires.
     pub when: String,
-    /// When it fires next, in milliseconds since the Unix epoch. `None` if it is suspended, or
-    /// never fires again.
+    /// When the schedule fires next, in milliseconds since the Unix epoch. `None` if it is
+    /// suspended, or never fires again.
     pub next_ms: Option<u64>,
 }
 

@@ -66,7 +66,7 @@ pub struct TaskPage {
     pub tasks: Vec<TaskInfo>,
     /// The cursor of the next page, or `None` after the last.
     pub next_cursor: Option<String>,
-    /// What the broker could not examine, and why.
+    /// Describes the parts of the listing that the broker could not examine, and why.
     pub gaps: Vec<String>,
 }
 

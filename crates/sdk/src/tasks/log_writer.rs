@@ -1,6 +1,7 @@
 //! Sends the steps and the output of one delivery of a task.
 //!
-//! Invariant: one of these commands is in flight at a time, so a refusal concerns that command.
+//! Invariant: only one command with steps or output is in flight at a time, so a refusal by the
+//! broker concerns that command.
 
 use super::signals::SeenSignals;
 use super::steps::Step;
@@ -10,9 +11,9 @@ use danube_core::delivery::task_log::{ENTRY_NAME_LEN_MAX, OUTPUT_RECORD_BYTES_MA
 use danube_wire::proto::stream as proto;
 use std::collections::BTreeSet;
 
-/// The size of the steps of one request, which keeps it below what a broker accepts.
+/// Maximum size of the steps in one request, which keeps the request below the broker's limit.
 const REQUEST_LEN: usize = 2 << 20;
-/// The same if a value may be as large as a message.
+/// Maximum size of the steps in one request if a step's value may be as large as a message.
 const LARGE_REQUEST_LEN: usize = 6 << 20;
 
 #[derive(Debug, Default)]
@@ -23,10 +24,12 @@ pub(super) struct LogWriter {
     /// The steps to store with the ack, and their size.
     with_ack: Vec<proto::Step>,
     with_ack_len: usize,
-    /// The number of records of output that the broker has confirmed, and their parts.
+    /// The number of output records that the broker has confirmed, and the names of the output
+    /// parts that they belong to.
     emitted: u32,
     begun: BTreeSet<String>,
-    /// The record in flight. If its caller is dropped, the broker may or may not have it.
+    /// The output record in flight. If the call that sends it is cancelled, the broker may or may
+    /// not have it.
     unconfirmed: Option<proto::Output>,
 }
 
@@ -62,12 +65,12 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns whether the ack will start a successor.
+    /// Returns whether the ack will start a successor, a new task that continues this one.
     pub(super) fn continues(&self) -> bool {
         self.with_ack.iter().filter_map(|step| step.spawn.as_ref()).any(|spawn| spawn.is_successor)
     }
 
-    /// Returns `command`, with the waiting steps if it is an ack.
+    /// Returns `command`. If it is an ack, adds the steps that must be stored atomically with it.
     pub(super) fn add_steps(&mut self, command: TaskCommand) -> TaskCommand {
         let result = match command {
             TaskCommand::Ack if !self.with_ack.is_empty() => None,

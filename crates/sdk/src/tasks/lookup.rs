@@ -18,13 +18,13 @@ use std::time::Duration;
 pub struct TaskInfo {
     /// The task's id, such as `/default/jobs@17`.
     pub id: String,
-    /// The subscription in which it has this state. Empty if its topic has none.
+    /// The subscription in which the task has this state. Empty if its topic has none.
     pub subscription: String,
-    /// Its fairness key, or else its routing key.
+    /// The task's fairness key, or else its routing key.
     pub key: Option<String>,
-    /// The names of the signals that it waits for.
+    /// The names of the signals that the task waits for.
     pub signals: Vec<String>,
-    /// Whether it waits for more signals than `signals` names.
+    /// Whether the task waits for more signals than `signals` names.
     pub has_unnamed_signals: bool,
     /// Unfinished: `running`, `parked`, `blocked`, `retrying`, `waiting` or `delayed`. Finished:
     /// `dead_lettered`, `dropped`, `discarded`, `cancelled`, `duplicate` or `done`.
@@ -41,7 +41,7 @@ pub struct TaskInfo {
     pub duplicate_of: Option<String>,
     /// The last 32 recorded attempts that have ended, oldest first.
     pub history: Vec<TaskAttempt>,
-    /// Its parks, answers, cancellation and retries, oldest first.
+    /// The task's parks, answers, cancellation and retries, oldest first.
     pub events: Vec<TaskEvent>,
     /// Whether the task is parked with a [yes-or-no question](crate::Park::yes_or_no).
     pub yes_or_no: bool,
@@ -52,13 +52,14 @@ pub struct TaskInfo {
     pub retried_as: Option<String>,
     /// The id of the failed task that this one continues.
     pub retry_of: Option<String>,
-    /// The [name](crate::TaskName) under which it was started.
+    /// The [name](crate::TaskName) under which the task was started.
     pub task_name: Option<String>,
-    /// The id of its [successor](crate::Step::continue_with).
+    /// The id of the [successor](crate::Step::continue_with) that continues this task.
     pub continued_as: Option<String>,
-    /// For a successor, the id of the first task of its chain.
+    /// If this task continues another, the id of the first task in that chain of continuations.
     pub first_task: Option<String>,
-    /// For a finished task, how many signals of each name it has neither taken nor passed on.
+    /// For a finished task, how many signals of each name it has neither consumed nor passed on to
+    /// a successor.
     pub untaken_signals: BTreeMap<String, u32>,
 }
 
@@ -86,14 +87,16 @@ pub struct TaskEvent {
     pub kind: String,
     /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Who did it. Empty for a timeout, and if it was not recorded.
+    /// The user or service account that caused the event. Empty for a timeout, and if it was not
+    /// recorded.
     pub principal: String,
     /// The question, the answer, the reason, or the id of the retry. An answer is empty unless the
     /// client has the permission `ReadPayload`.
     pub detail: String,
-    /// The consumer name of the worker whose run a park has ended.
+    /// The consumer name of the worker that was running the task when it was parked.
     pub worker: String,
-    /// The start of that run, or 0 if the task was not running.
+    /// When the run that ended with the task being parked had started, or 0 if the task was not
+    /// running.
     pub started_ms: u64,
 }
 

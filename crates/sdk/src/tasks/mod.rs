@@ -286,7 +286,8 @@ impl Client {
         request: R,
         call: impl Fn(TasksClient, Request<R>) -> F,
     ) -> Result<T, Error> {
-        // The largest result and the errors of its task exceed the default of 4 MiB.
+        // Raise the response limit: a task with the largest result and its errors exceeds tonic's
+        // default of 4 MiB.
         let client = |channel| TasksClient::new(channel).max_decoding_message_size(REQUEST_LEN_MAX);
         let call = move |channel, request| call(client(channel), request);
         self.call_channel_with_retry(topic, request, call).await

@@ -41,18 +41,19 @@ impl fmt::Display for TaskName {
     }
 }
 
-/// The task that has a name.
+/// The result of starting a task by name: the task that now has that name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Started {
-    /// Its id, such as `/default/chat@17`.
+    /// The task's id, such as `/default/chat@17`.
     pub task: String,
-    /// Whether this call has submitted it.
+    /// Whether this call has submitted the task, instead of finding an existing one.
     pub is_new: bool,
 }
 
 impl Client {
-    /// Submits a task under `name`, unless an unfinished or a kept task has that name.
+    /// Submits a task under `name`, unless an unfinished task has that name, or a finished one that
+    /// is still retained.
     ///
     /// # Errors
     /// Fails like [`submit`](Self::submit), if `message` has a deduplication key, or if the broker
@@ -76,8 +77,8 @@ impl Client {
     }
 
     /// [Signals](Self::signal) the unfinished task with the name `task`, or else submits `start`
-    /// with the signal in its log. If the former succeeds without [taking](crate::Step::take) the
-    /// signal, `start` is submitted then.
+    /// with the signal in its log. If the signalled task succeeds without
+    /// [taking](crate::Step::take) the signal, `start` is submitted then.
     pub async fn signal_with_start(
         &self,
         task: &TaskName,
@@ -92,7 +93,7 @@ impl Client {
 
     /// Cancels the task that has `name`, like [`cancel_task_tree`](Self::cancel_task_tree).
     pub async fn cancel_named(&self, name: &TaskName, reason: Option<&str>) -> Result<u32, Error> {
-        // By its id, because a resend must not cancel the next task of that name.
+        // Cancel the task by its id, because a resend must not cancel the next task of that name.
         let id = self.resolve(name.to_string()).await?;
         self.cancel_task_tree(&name.queue, &id.to_string(), reason).await
     }

@@ -1,4 +1,4 @@
-//! Reads the output of a task, and issues the token with which a browser can.
+//! Reads the output of a task, and issues the token with which a browser can read it.
 
 use super::named::parse_task;
 use super::proto;
@@ -15,14 +15,14 @@ const LONGEST_POLL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OutputEvent {
-    /// The text to pass as `after` in order to continue.
+    /// The event's id. Pass it as `after` to read the events that follow.
     pub id: String,
     /// `begin`: discard what you have of `part`. `chunks`: more of it. `gap`: earlier output is
     /// lost or has expired. `end`: the task is finished or blocked.
     pub kind: String,
-    /// The name of the part.
+    /// The name of the part of the task's output that the event concerns.
     pub part: String,
-    /// JSON texts.
+    /// The chunks of output, each as JSON text.
     pub chunks: Vec<String>,
     /// For `end`, the task's state.
     pub state: String,
@@ -43,7 +43,7 @@ impl OutputEvent {
 pub struct TaskToken {
     /// The `access_token` of `GET /v1/tasks/ID:output`. Empty if the broker does not authenticate.
     pub token: String,
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// When the token expires, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
 }
 

@@ -4,7 +4,7 @@
 use danube_core::task::attribute;
 use std::collections::BTreeMap;
 
-/// The state and the history of one task.
+/// The attributes that describe one task's own state and history.
 const STATE: [&str; 11] = [
     attribute::PARENT,
     attribute::ANCESTORS,
@@ -18,15 +18,19 @@ const STATE: [&str; 11] = [
     "x-replay-count",
     "x-reply-as-result",
 ];
-/// Together they make a task a request. One alone is the application's own.
+/// The attributes that together make a task a request with a reply. If a task has only one of them,
+/// that is an ordinary application attribute.
 const REPLY_ADDRESS: [&str; 2] = [attribute::REPLY_TO, attribute::CORRELATION_ID];
-/// The times of one task. A handler may also set the same values on purpose. A deduplication key is
-/// passed on, because it keeps a parent that is retried from submitting its subtask twice.
+/// The attributes with one task's delivery and expiry times. A handler may also give a subtask the
+/// same values on purpose. A deduplication key is passed on, because it keeps a parent that is
+/// retried from submitting its subtask twice.
 const TIMES: [&str; 2] = [attribute::DELIVER_AT, attribute::EXPIRES_AT];
 
-/// Removes the copies of the parent's state, and of its times if `child` has all its attributes.
+/// Removes from `child` the state attributes that were copied from `parent`. Also removes the
+/// delivery and expiry times if `child` has all of the parent's attributes.
 pub(super) fn remove_own(child: &mut Vec<(String, String)>, mut parent: BTreeMap<String, String>) {
-    // A copy has them in their sorted order. A lone expiry time is more likely meant than copied.
+    // Attributes that were copied from the parent appear in sorted order. An expiry time without
+    // other attributes is more likely set on purpose than copied.
     let mut given = child.iter();
     let has_all = parent.keys().any(|name| name != attribute::EXPIRES_AT)
         && parent.iter().all(|own| given.any(|(name, value)| (name, value) == own));
@@ -35,7 +39,8 @@ pub(super) fn remove_own(child: &mut Vec<(String, String)>, mut parent: BTreeMap
         let is_own = STATE.contains(&name.as_str())
             || (is_request && REPLY_ADDRESS.contains(&name.as_str()))
             || (has_all && TIMES.contains(&name.as_str()));
-        // Only the first is the copy. A later one was set on purpose.
+        // Only an attribute's first occurrence is the copy from the parent. A later one was set on
+        // purpose.
         let is_copy = is_own && parent.get(name) == Some(value) && parent.remove(name).is_some();
         !is_copy
     });

@@ -90,7 +90,8 @@ impl TaskResult {
     }
 
     pub(super) fn into_proto(self) -> proto::TaskResult {
-        // A cluster whose upgrade is not finalized refuses the option, even for a small value.
+        // Send `allow_large` only if it is needed. A cluster whose upgrade is not finalized refuses
+        // it, even for a small value.
         let allow_large = self.allow_large && self.payload.len() > RESULT_LEN_MAX;
         proto::TaskResult {
             payload: self.payload.into(),

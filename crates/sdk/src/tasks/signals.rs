@@ -1,4 +1,4 @@
-//! The signals in a step log, and which of them the task has taken.
+//! The signals in a task's step log, and which of them the task has taken (consumed).
 
 use super::result::TaskResult;
 use super::steps::{Step, StepLog};
@@ -7,7 +7,8 @@ use danube_wire::task_log::{kind, tag};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// The bytes of a signal's name that leave room for its number in the name of a step.
+/// Maximum number of bytes of a signal's name that go into a step's name, so that the signal's
+/// number still fits.
 const STEP_NAME_LEN: usize = 248;
 
 /// A signal that a task has received. Returned by [`StepLog::signals`].
@@ -16,11 +17,11 @@ const STEP_NAME_LEN: usize = 248;
 pub struct Signal {
     /// The signal's name.
     pub name: String,
-    /// Its number among the task's signals of that name, from 1.
+    /// The signal's number among the task's signals of that name, from 1.
     pub number: u32,
-    /// Its value.
+    /// The signal's value.
     pub value: TaskResult,
-    /// Whether the log has a step that [takes](Step::take) it.
+    /// Whether the step log has a step that [takes](Step::take) (consumes) this signal.
     pub is_taken: bool,
 }
 
@@ -31,7 +32,7 @@ struct SignalKey {
 }
 
 impl SignalKey {
-    /// Returns the signal that a step with this tag and value takes.
+    /// Returns the signal that a step with this tag and value consumes, if any.
     fn taken_by(step_tag: &str, value: &[u8]) -> Option<SignalKey> {
         if step_tag != tag::WAIT {
             return None;
@@ -84,8 +85,8 @@ impl StepLog {
 }
 
 impl Step {
-    /// Creates the step that takes `signal`. A signal that no step takes goes to the task's
-    /// [successor](Step::continue_with), or is [reported](crate::TaskInfo::untaken_signals).
+    /// Creates the step that takes (consumes) `signal`. A signal that no step takes goes to the
+    /// task's [successor](Step::continue_with), or is [reported](crate::TaskInfo::untaken_signals).
     pub fn take(signal: &Signal) -> Step {
         let Signal { name, number, .. } = signal;
         let value = json!({"signal": name, "number": number}).to_string();

@@ -17,24 +17,25 @@ use std::time::Duration;
 /// An upper bound of what the encoding adds to a step or a message, in bytes.
 const OVERHEAD: usize = 48;
 
-/// How a task can end. Each end is exactly one of the first three. See [`Step::defer`].
+/// How a task can end. Each end is exactly one of `Done`, `Failed` and `Cancelled`. See
+/// [`Step::defer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskEnd {
-    /// It was acknowledged.
+    /// The task was acknowledged.
     Done,
-    /// It was dead-lettered, dropped or lost, or has expired.
+    /// The task was dead-lettered, dropped or lost, or has expired.
     Failed,
-    /// It was cancelled, purged, skipped by a seek, or replaced by a duplicate.
+    /// The task was cancelled, purged, skipped by a seek, or replaced by a duplicate.
     Cancelled,
-    /// The part of `Failed` in which it has expired.
+    /// The task has expired. This is a special case of `Failed`.
     Expired,
-    /// The part of `Cancelled` in which its queue was purged.
+    /// The task's queue was purged. This is a special case of `Cancelled`.
     Purged,
 }
 
 impl TaskEnd {
-    /// Covers every end.
+    /// Covers every way in which a task can end.
     pub const ANY: [TaskEnd; 3] = [TaskEnd::Done, TaskEnd::Failed, TaskEnd::Cancelled];
 
     fn as_str(self) -> &'static str {
@@ -48,13 +49,13 @@ impl TaskEnd {
     }
 }
 
-/// The end for which a deferred task was published.
+/// How the parent of a deferred task has ended, which made the broker publish the deferred task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ParentEnd<'a> {
-    /// The id of the task that has deferred it.
+    /// The id of the parent, the task that has deferred this one.
     pub task: &'a str,
-    /// That task's state, such as `done`, `dead_lettered` or `cancelled`.
+    /// The parent task's final state, such as `done`, `dead_lettered` or `cancelled`.
     pub state: &'a str,
 }
 
@@ -92,8 +93,8 @@ impl Step {
     /// Creates a step that defers `task`: the broker publishes it to `topic` once, when the
     /// recording task ends in one of the ways in `on`. With an empty `on`, that is never.
     ///
-    /// Record it before the effect that it undoes. It is outside the recording task's tree, and
-    /// has a [`parent_end`](crate::Task::parent_end).
+    /// Record this step before the effect that the deferred task undoes. The deferred task is
+    /// outside the recording task's tree, and has a [`parent_end`](crate::Task::parent_end).
     pub fn defer(name: impl Into<String>, topic: &str, task: NewMessage, on: &[TaskEnd]) -> Step {
         let spawn = (!on.is_empty()).then(|| stream::Spawn {
             topic: qualified(topic).into_owned(),
@@ -121,7 +122,7 @@ impl Step {
         Step(stream::Step { is_failure: true, ..self.0 })
     }
 
-    /// Says what is recorded, such as `sleep`, in at most 32 bytes.
+    /// Labels the step with what it records, such as `sleep`, in at most 32 bytes.
     #[must_use]
     pub fn tag(self, tag: impl Into<String>) -> Step {
         Step(stream::Step { tag: tag.into(), ..self.0 })
@@ -177,7 +178,8 @@ pub(super) fn wire_message(mut message: NewMessage) -> stream::Message {
 pub struct StepLog {
     /// All entries, oldest first.
     pub entries: Vec<StepEntry>,
-    /// The time at which the log was read, by the clock that stamps its entries and ends parks.
+    /// The time at which the log was read, by the broker's clock, which also timestamps the entries
+    /// and resumes parked tasks.
     pub now_ms: u64,
 }
 
@@ -210,7 +212,8 @@ pub struct StepEntry {
     /// From a worker: `step` or `spawn`. From a client: `signal`. From the broker: `spawned`, when
     /// it has published the children of a spawn, and one `outcome` for each of them.
     pub kind: String,
-    /// The name. That of a `spawned` or an `outcome` is the name of its spawn.
+    /// The entry's name. A `spawned` or an `outcome` entry has the name of the step that spawned
+    /// the children.
     pub name: String,
     /// The index of a step or a spawn, or of the spawn that the entry belongs to.
     pub index: u32,
@@ -218,11 +221,12 @@ pub struct StepEntry {
     pub at_ms: u64,
     /// The value of a step or a signal, or the result of a child.
     pub value: TaskResult,
-    /// Whether it is a [failure](Step::failure), or the outcome of a child that is not `done`.
+    /// Whether the entry is a [failure](Step::failure), or the outcome of a child that is not
+    /// `done`.
     pub is_failure: bool,
-    /// See [`Step::tag`].
+    /// The label of what the step records, such as `sleep`. See [`Step::tag`].
     pub tag: String,
-    /// See [`Step::ran`].
+    /// How long the step has run, in milliseconds. See [`Step::ran`].
     pub ran_ms: u64,
     /// The id of a signal. Ignore a signal with the name and the id of an earlier one.
     pub id: String,
@@ -230,17 +234,19 @@ pub struct StepEntry {
     pub principal: String,
     /// The number of children of a spawn.
     pub count: u32,
-    /// For a step that [defers](Step::defer) a task, the ends at which that is published.
+    /// For a step that [defers](Step::defer) a task, the outcomes of the recording task on which
+    /// the deferred task is published.
     pub on: Vec<String>,
     /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
     pub children: Vec<String>,
-    /// The number of an outcome's child in its spawn, from 0.
+    /// For an `outcome`, the child's position among the children that were spawned together, from
+    /// 0.
     pub child: u32,
-    /// The id of that child.
+    /// For an `outcome`, the id of the child task.
     pub task: String,
-    /// Its finished state, or `refused`.
+    /// For an `outcome`, the child's final state, or `refused`.
     pub state: String,
-    /// Why it has not succeeded.
+    /// For an `outcome`, why the child has not succeeded.
     pub error: Option<TaskError>,
 }
 
@@ -334,7 +340,7 @@ impl Client {
     }
 }
 
-/// Returns a signal without its task.
+/// Builds a signal request that does not name its target task yet.
 pub(super) fn signal_request(
     name: &str,
     value: TaskResult,
@@ -351,10 +357,11 @@ pub(super) fn signal_request(
     }
 }
 
-/// Returns the reason of a park for signals. The broker reads the names as JSON, so those that do
-/// not fit are left out whole, and counted.
+/// Returns the reason text for a task that is parked to wait for the signals `names`. The broker
+/// reads the names as JSON, so those that do not fit are left out whole, and counted.
 pub(super) fn signals_reason(names: &[&str]) -> String {
-    /// Leaves room for the count within the 1,024 bytes that the broker keeps.
+    /// Leaves space for the count of omitted names within the 1,024 bytes of a reason that the
+    /// broker keeps.
     const NAMES_END: usize = 1_000;
     let mut text = SIGNAL_REASON.to_owned();
     let mut separator = "";

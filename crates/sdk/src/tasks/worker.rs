@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::sync::RwLock;
 use tracing::Instrument;
 
-/// How long a silent broker can delay a suspect.
+/// How long an unresponsive broker can delay a task that waits to run alone in this process.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(10);
 /// How long a closing worker waits for its brokers after the grace period.
 const CLOSE_TIME: Duration = Duration::from_secs(5);
@@ -198,7 +198,8 @@ impl Task {
             return Ok(StepLog::default());
         }
         let log = self.client.read_steps(self.id(), &self.state.subscription).await?;
-        // Outside sessions, a handler may act on its signals without taking them.
+        // Track unconsumed signals only for named or continued tasks. Any other handler may act on
+        // its signals without recording that it took them.
         if self.task_name().is_some() || self.attribute(header::FIRST_TASK).is_some() {
             self.state.writer.lock().await.signals.read(&log);
         }
@@ -285,7 +286,8 @@ impl Task {
         if has_ancestors {
             let listed = child.clone().attribute(attribute::ANCESTORS, ancestors);
             match self.client.submit(topic, listed).await {
-                // The list may have made it too large. A cancellation also finds it by its parent.
+                // The list of ancestors may have made the message too large, so retry without it. A
+                // cancellation also finds the child by its parent.
                 Err(Error::Refused { kind: FaultKind::Invalid, .. }) => {}
                 submitted => return submitted,
             }
@@ -313,7 +315,7 @@ impl Task {
         let allow_large = self.attribute(attribute::ALLOW_LARGE_RESULT) == Some("true");
         let mut writer = self.state.writer.lock().await;
         let continues = has_succeeded && writer.continues();
-        // The last successor sends the reply.
+        // A task that continues as a new task sends no reply. The last task of the chain does.
         let caller = self.caller().filter(|_| !continues);
         let ends = match &outcome {
             Ok(Outcome::Park(_)) => false,
@@ -331,7 +333,8 @@ impl Task {
                     too_large("default answer", park.default_answer.len(), CHECKPOINT_LEN_MAX);
                 TaskCommand::Nack(TaskError::new("Error", why))
             }
-            // The broker would refuse the commands of other tasks in the same request too.
+            // Reject an invalid default answer here, because the broker would also refuse the
+            // commands of other tasks in the same request.
             (Ok(Outcome::Park(Park(park))), _)
                 if park.yes_or_no && answer::parse_default(&park.default_answer).is_err() =>
             {
@@ -613,7 +616,8 @@ async fn run(
         () = obey_standby => {}
         () = task.lease.keep_alive() => {}
     }
-    // After a release, the same range may already stand for the task's next delivery.
+    // Do not end a lease twice: after the task was returned to the broker, the same delivery range
+    // may already identify its next delivery.
     if !task.lease.is_lost() {
         task.lease.end();
     }

@@ -1,8 +1,8 @@
 //! Detects a session that publishes one message at a time.
 //!
-//! Such a message is sent from its caller's thread. Any other is left to the connection's task, so
-//! that the messages that follow it join its batch. The next message is not known yet, so the
-//! previous ones decide.
+//! A lone message, the only one in flight, is sent from its caller's thread. Any other is left to
+//! the connection's task, so that the messages that follow it join its batch. The previous
+//! publishes predict whether the next one will be alone.
 
 /// The number of consecutive lone publishes after which the next is expected to be alone too.
 const STREAK_MIN: u32 = 4;

@@ -1,7 +1,8 @@
-//! The process's one [`Scheduler`], and the code that carries out its decisions.
+//! The process-wide [`Scheduler`], which decides when each task runs, and the code that carries out
+//! its decisions.
 //!
-//! Effects are applied under its lock, so that they keep their order. It comes first in the lock
-//! order.
+//! The scheduler's effects are applied under the dispatcher's lock, so that they keep their order.
+//! That lock comes first in the lock order.
 
 use super::scheduler::{Effect, Scheduler, TicketId, WorkerId};
 use super::slots::{Flow, PlaceId, Slots};
@@ -32,7 +33,7 @@ struct Dispatcher {
     standbys: HashMap<TicketId, watch::Sender<bool>>,
 }
 
-/// Applies an event of `worker`, and carries out what follows from it.
+/// Passes an event of `worker` to the scheduler, and carries out the resulting effects.
 fn dispatch<T>(worker: WorkerId, event: impl FnOnce(&mut Dispatcher) -> T) -> T {
     let mut dispatcher = DISPATCHER.lock();
     let result = event(&mut dispatcher);
@@ -51,7 +52,7 @@ impl Dispatcher {
                 }
             }
             Effect::Run(id) => {
-                // The task may have lost its lease.
+                // Ignore a failure to start the task, because it may have lost its lease.
                 let _ = self.admissions.remove(&id).map(|admit| admit.send(()));
             }
             Effect::Release(id) => drop(self.admissions.remove(&id)),
@@ -137,13 +138,15 @@ impl Intake {
     }
 }
 
-/// The scheduler's orders for one delivery. Dropping it ends the task for the scheduler.
+/// The channels through which the scheduler controls one delivered task. Dropping this value
+/// removes the task from the scheduler.
 #[derive(Debug)]
 pub(crate) struct Admission {
     pub(crate) turn: Turn,
     /// Succeeds when the handler may run, and fails if the task must be released.
     pub(crate) admitted: oneshot::Receiver<()>,
-    /// Whether the lease must be on standby. Each change needs a [`Turn::confirm`].
+    /// Whether the lease must be on standby, where a crash of this process costs the task no
+    /// attempt. Each change needs a [`Turn::confirm`].
     pub(crate) standby: watch::Receiver<bool>,
 }
 
@@ -185,12 +188,13 @@ impl Turn {
     }
 }
 
-/// While it exists, a handler counts as waiting for another task, which may need this process.
+/// A guard that marks the current handler as waiting for another task, which may need to run in
+/// this process.
 #[derive(Debug)]
 pub(crate) struct Waiting(Turn);
 
 impl Waiting {
-    /// Returns `None` outside of a handler.
+    /// Marks the current handler as waiting for another task. Returns `None` outside of a handler.
     pub(crate) fn begin() -> Option<Waiting> {
         let turn = CURRENT.try_with(|turn| *turn).ok()?;
         turn.add_waits(1);

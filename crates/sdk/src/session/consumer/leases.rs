@@ -63,7 +63,8 @@ pub(crate) enum TaskCommand {
     AckWithResult(TaskResult),
     Nack(TaskError),
     Extend,
-    /// Puts the lease on standby, or takes it off.
+    /// Puts the lease on standby, where a crash of the worker costs the task no attempt, or takes
+    /// it off standby.
     SetStandby(bool),
     Report(Report),
     Park(Park),
@@ -273,7 +274,8 @@ impl TaskLease {
                     Err(error) if error.reason_code() == Reason::JournalBehind => {}
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
-                    // A refusal also skips the task's other commands in the same request.
+                    // Retry if the broker was busy, or refused another command: a refused step or
+                    // output makes it skip the task's other commands in the same request.
                     Err(Error::StepRefused { source, .. })
                         if source.kind() == "Busy" || !command.uses_logs() => {}
                     result => return result,

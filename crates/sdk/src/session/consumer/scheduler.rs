@@ -1,8 +1,10 @@
 //! Decides when each task of the process runs (docs/protocol.md, "Suspects"). It does no I/O and
 //! reads no clock.
 //!
-//! Invariant: a suspect starts only when every other handler waits for a task, and every other
-//! lease is on standby. Other tasks start only while all started suspects wait for a task.
+//! A suspect is a task that may be crashing its workers, and a lease on standby costs its task no
+//! attempt in a crash. Invariant: a suspect starts only when every other handler waits for a task,
+//! and every other lease is on standby. Other tasks start only while all started suspects wait for
+//! a task.
 
 use super::slots::{Flow, PlaceId, Slots};
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +19,8 @@ pub(super) enum Effect {
     Flow(PlaceId, Flow),
     Run(TicketId),
     Release(TicketId),
-    /// Puts a lease on standby, or takes it off. The answer is [`Scheduler::confirmed`].
+    /// Puts a lease on standby, where a crash costs its task no attempt, or takes it off. The
+    /// caller reports the broker's response with [`Scheduler::confirmed`].
     SetStandby(TicketId, bool),
     /// Asks for a call of [`Scheduler::plan`] at this time.
     Wake(WorkerId, Instant),
@@ -36,7 +39,7 @@ struct Ticket {
     worker: WorkerId,
     place: PlaceId,
     phase: Phase,
-    /// The handler's open waits for other tasks.
+    /// The number of calls in which the handler is currently waiting for other tasks.
     waits: u32,
     is_on_standby: bool,
     /// Whether the broker has yet to confirm `is_on_standby`.
@@ -47,22 +50,27 @@ struct Ticket {
 struct Member {
     slots: Slots,
     running: u32,
-    /// The tasks that have not started, without suspects. Credit bounds them.
+    /// The delivered tasks that have not started, except for those that must run alone. The
+    /// worker's credit bounds their number.
     held: VecDeque<TicketId>,
     is_closing: bool,
     wakes_at: Option<Instant>,
 }
 
-/// The workers and tasks of one process. Events only change it; `plan` returns what follows.
+/// The scheduling state of one process's workers and tasks. Events only update the state, and
+/// `plan` returns the resulting effects.
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
     members: BTreeMap<WorkerId, Member>,
     tickets: BTreeMap<TicketId, Ticket>,
-    /// The suspect that waits for the process to empty.
+    /// The suspect (a task that may be crashing its workers) that waits until it can run alone in
+    /// the process.
     queued: Option<TicketId>,
-    /// The suspects that have had the process, in that order. Only the last one's attempt counts.
+    /// The tasks that have been given the process to themselves because they may crash it, in that
+    /// order. A crash costs only the last one an attempt.
     suspects: Vec<TicketId>,
-    /// Whether leases may be on standby, or the intake stopped.
+    /// Whether a task's need to run alone may still be in effect: leases may be on standby, or
+    /// workers may have stopped taking tasks.
     is_isolating: bool,
     out: Vec<Effect>,
 }
@@ -100,7 +108,8 @@ impl Scheduler {
         place: PlaceId,
         runs_alone: bool,
     ) {
-        // Only a few deaths on standby are free, so the process holds one unstarted suspect.
+        // Hold at most one unstarted task that must run alone. Only the first few crashes during
+        // its wait cost such a task no attempt.
         let is_surplus = runs_alone && (self.queued.is_some() || self.has_active_suspect());
         let Some(member) = self.members.get_mut(&worker) else {
             return self.out.push(Effect::Release(id));
@@ -156,8 +165,8 @@ impl Scheduler {
         }
     }
 
-    /// Ends a `SetStandby`. Without an answer, a task that has begun goes on, and a suspect that
-    /// has not is given up.
+    /// Records the result of a `SetStandby` request. If the broker did not answer, a running task
+    /// goes on, and an unstarted task that must run alone is returned to the broker.
     pub(super) fn confirmed(&mut self, id: TicketId, is_answered: bool) {
         let Some(ticket) = self.tickets.get_mut(&id) else { return };
         ticket.is_changing = false;
@@ -241,7 +250,8 @@ impl Scheduler {
 }
 
 impl Ticket {
-    /// Asks the broker for the change if it is one, and returns whether it is confirmed.
+    /// Requests that the broker put the lease on standby or take it off, if that changes its state.
+    /// Returns whether the broker has confirmed the wanted state.
     fn set_standby(&mut self, id: TicketId, is_on_standby: bool, out: &mut Vec<Effect>) -> bool {
         if !self.is_changing && self.is_on_standby != is_on_standby {
             self.is_on_standby = is_on_standby;

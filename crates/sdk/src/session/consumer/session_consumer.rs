@@ -57,7 +57,8 @@ struct ConsumerOutput {
     /// Topics for which the consumer has yet to send a join (subscribe) request.
     joins: Vec<String>,
     freed: FreedCredit,
-    /// Whether a worker has yet to send a `Withdraw`, or a `Watch`.
+    /// Whether a worker has yet to send a `Withdraw`, which takes back its unused credit, or a
+    /// `Watch`, which asks for a notice when a task waits.
     withdraws: bool,
     watches: bool,
     queues: ByNumber<QueueSettlements>,
@@ -118,14 +119,18 @@ enum CloseState {
 pub(crate) struct DeliveryQueue {
     number: u32,
     topic: Arc<str>,
-    /// Set for a worker, unless the broker is of an earlier release.
+    /// The seed from which the idempotency keys of tasks are derived. Set for a worker, unless the
+    /// broker is of an earlier release.
     pub(crate) key_seed: Option<KeySeed>,
     consumer: Arc<SessionConsumer>,
-    /// False if the broker would take a yes-or-no question for a plain park.
+    /// Whether the broker supports parking a task with a yes-or-no question. An older one would
+    /// treat that as a plain park.
     pub(super) knows_yes_or_no: bool,
-    /// False if the broker would ignore steps, output and a wait for the step log.
+    /// Whether the broker supports steps, output and waits for the step log. An older one would
+    /// ignore them.
     pub(super) knows_steps: bool,
-    /// False if the broker might publish a deferred task at once.
+    /// Whether the broker supports deferred tasks, which are published when their parent ends. An
+    /// older one might publish them at once.
     pub(super) knows_workflows: bool,
 }
 

@@ -1,22 +1,24 @@
-//! Decides at which brokers a worker's free slots stand as credit (docs/protocol.md, "Sharing
-//! slots"). It does no I/O and reads no clock.
+//! Decides to which brokers a worker grants its free task slots as credit (docs/protocol.md,
+//! "Sharing slots"). A *place* is the worker's consumer in one broker session, and a *demand* is a
+//! broker's notice that a task waits for credit. This module does no I/O and reads no clock.
 //!
 //! Invariant: while all its brokers can withdraw credit, no grant lets a worker's tasks and credit
 //! exceed its concurrency.
 
 use std::time::{Duration, Instant};
 
-/// How long credit that answers a demand stays. The broker may have to journal a lease before it
-/// can use the credit, so the time doubles whenever it was too short.
+/// How long credit stays with a broker that has asked for it. The broker may have to journal a
+/// lease before it can use the credit, so the time doubles whenever it was too short.
 const FIRST_KEEP: Duration = Duration::from_millis(200);
 const LAST_KEEP: Duration = Duration::from_millis(1_600);
-/// After this time, the credit at a silent broker is granted elsewhere.
+/// How long to wait for a broker to confirm a withdrawal of credit, before that credit is granted
+/// elsewhere.
 const WITHDRAW_TIME: Duration = Duration::from_secs(2);
 
 /// Identifies a place: one worker's consumer in one session.
 pub(super) type PlaceId = usize;
 
-/// A request to the broker of a place.
+/// A flow-control request from a worker to one of its brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     Grant(u32),
@@ -30,12 +32,13 @@ struct Place {
     can_withdraw: bool,
     credit: u32,
     tasks: u32,
-    /// Slots that its tasks have freed since the last distribution.
+    /// The number of slots that tasks from this broker have freed since credit was last
+    /// distributed.
     freed: u32,
     is_watched: bool,
-    /// The time of its unanswered demand.
+    /// When the broker asked for credit, if it has received none since.
     demanded_at: Option<Instant>,
-    /// Set until the broker has confirmed a withdrawal.
+    /// The deadline for the broker to confirm a withdrawal of credit, while one is pending.
     withdraw_by: Option<Instant>,
     keep_until: Option<Instant>,
     keep: Duration,
@@ -60,11 +63,12 @@ impl Place {
     }
 }
 
-/// The slots of one worker.
+/// One worker's concurrency slots, and their distribution as credit among its brokers.
 #[derive(Debug)]
 pub(super) struct Slots {
     pub(super) concurrency: u32,
-    /// Deliveries whose handlers have not ended, also those from closed places.
+    /// The number of deliveries whose handlers have not ended, including those from closed
+    /// sessions.
     tasks: u32,
     places: Vec<Place>,
 }
@@ -110,7 +114,7 @@ impl Slots {
         let Some(place) = self.place(id) else { return };
         place.is_watched = false;
         if place.credit > 0 && place.withdraw_by.is_none() {
-            // A grant has crossed the demand, and answers it.
+            // Credit was already on its way when the broker asked for it, so no more is needed.
             place.keep_until = Some(now + place.keep);
         } else {
             place.demanded_at.get_or_insert(now);
@@ -144,7 +148,8 @@ impl Slots {
             match place.withdraw_by {
                 Some(by) if by <= now => place.credit = 0,
                 None if is_stopped => place.withdraw(now, out),
-                // Credit cannot be moved, so each place has it all, and tasks wait in the process.
+                // Some broker cannot give credit back, so each gets credit for all slots, and
+                // surplus tasks wait in the process.
                 None if !is_exact => {
                     let room = self.concurrency.saturating_sub(place.tasks + place.credit);
                     place.grant(room, out);
@@ -162,7 +167,8 @@ impl Slots {
         with_credit.filter_map(|place| place.withdraw_by).chain(kept_until).min()
     }
 
-    /// Grants the free slots: one for each demand, then to the places that freed them, then evenly.
+    /// Grants the free slots as credit: one to each broker that has asked, then to the brokers
+    /// whose tasks freed them, then evenly.
     fn share(&mut self, now: Instant, out: &mut Requests) {
         let credit = self.places.iter().fold(0u32, |sum, place| sum.saturating_add(place.credit));
         let mut room = self.concurrency.saturating_sub(self.tasks).saturating_sub(credit);
@@ -189,7 +195,8 @@ impl Slots {
         }
     }
 
-    /// Withdraws credit for an unanswered demand, or returns the time from which that is allowed.
+    /// Withdraws credit from one broker because another waits for some, or returns the time from
+    /// which that is allowed.
     fn free_credit(&mut self, now: Instant, out: &mut Requests) -> Option<Instant> {
         let is_wanting = |place: &Place| place.demanded_at.is_some() && place.withdraw_by.is_none();
         let is_returning = |place: &Place| place.credit > 0 && place.withdraw_by.is_some();

@@ -183,7 +183,8 @@ impl ConsumerSupervisor {
         self.spec.leases.as_ref()
     }
 
-    /// Returns the credit with which the consumer opens. A worker's scheduler grants its messages.
+    /// Returns the credit with which the consumer opens. A worker opens without message credit,
+    /// which its scheduler grants later.
     pub(crate) fn credit(&self) -> Credit {
         let messages = if self.spec.leases.is_some() { 0 } else { self.spec.credit.messages };
         Credit { messages, ..self.spec.credit }
