@@ -1,5 +1,5 @@
-//! Runs random histories of a cluster and its operator, and reports those that violate an
-//! invariant.
+//! Runs random simulations (histories) of a cluster and its operator, and reports those that
+//! violate an invariant.
 //!
 //! `cargo run --release -p danube-sim --example cluster -- [SEED [HISTORIES [BUG]]]`; without
 //! HISTORIES it runs until it is stopped. With 1 for HISTORIES, a failure is printed with its

@@ -23,9 +23,10 @@ pub enum Bug {
     GivesUpRelease,
     /// The owner keeps serving a topic while it sends the last part.
     MovesWhileServing,
-    /// The same, but only for the companions and dead letters of a queue.
+    /// The owner stops a moving queue, but keeps serving its companion and dead-letter topics while
+    /// it sends their last messages.
     StopsOnlyQueue,
-    /// The owner releases a queue without the rest of its group.
+    /// The owner transfers a queue to another broker without the rest of its placement group.
     ReleasesOnlyQueue,
     /// The target of a move confirms parts before it has uploaded them.
     ConfirmsPartsBeforeUpload,
@@ -33,7 +34,8 @@ pub enum Bug {
     TrustsDisk,
     /// A starting broker ignores the end of its log that the catalog records.
     IgnoresRecordedEnd,
-    /// A starting broker accepts a remote log that reaches that end, whichever start wrote it.
+    /// A starting broker accepts any remote log that reaches the end that the catalog records,
+    /// whichever broker start wrote it.
     IgnoresLastWriter,
     /// A broker does not check which cluster owns remote storage.
     IgnoresClaim,
@@ -45,13 +47,16 @@ pub enum Bug {
     HidesFailingUploads,
     /// A returning broker does not republish what its successor lacks.
     DropsSuffix,
-    /// The same, but only for topics whose publishes wait for their upload.
+    /// A returning broker does not republish what its successor lacks, but only for topics whose
+    /// publishes wait for their upload.
     DropsTierSuffix,
-    /// A returning broker counts the upload of its suffix as an acknowledgement.
+    /// A broker that returns after a failover treats its unreplicated messages as acknowledged once
+    /// it has uploaded them.
     ConfirmsOwnSuffix,
     /// The successor does not compare the restored log with the end that the catalog records.
     IgnoresUploadedEnd,
-    /// Only the successor compares them, by its own catalog replica.
+    /// Only the successor compares the restored log with the recorded log end, using its own,
+    /// possibly stale, copy of the catalog.
     TrustsOwnView,
     /// A repaired log is uploaded in place of its intact copy.
     TrustsRepair,
@@ -61,7 +66,7 @@ pub enum Bug {
     NeverEvacuates,
     /// A chunk counts as uploaded before its local sync has finished.
     AcknowledgesBeforeSync,
-    /// A chunk leaves before its sync although other objects are in flight.
+    /// A WAL chunk is uploaded before its local sync although other objects are in flight.
     UploadsSeveralUnsynced,
     /// A failed sync gives the numbers of its frames to later ones, and the upload goes on.
     ReusesNumbersAfterFailedSync,

@@ -36,7 +36,8 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     let node = machine.node();
     let recorded_end = current_catalog(world).uploaded_end_of(node);
     let is_serving = broker::serving(world, machine.cluster(), node).is_some();
-    // The original of a cloned disk would go on writing behind the fence of the shortened log.
+    // Skip a broker whose disk was cloned: the original would go on writing past the fence of the
+    // shortened log.
     if broker::all(world).iter().filter(|broker| broker.node == node).count() > 1 {
         return;
     }
@@ -69,14 +70,16 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     }
     drop(stores);
     ledger::roll_back(world, &before.frames[kept..], is_noticed);
-    // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
+    // If the local disk was rolled back too, nothing shows that the frames beyond the catalog's
+    // recorded log end ever existed.
     let disk = machine.disk.borrow();
     let gone = unrecorded.iter().copied().filter(|frame| !disk.frames.contains(frame));
     ledger::excuse_rolled_back(world, &gone.collect::<Vec<_>>());
 }
 
-/// Updates the ledger after a late write. If that has filled a shortened log up to its recorded
-/// end, the log equals one that has lost only what the catalog had not recorded.
+/// Updates the expected messages after a delayed upload has arrived. If that upload has refilled a
+/// rolled-back log up to the end that the catalog records, the log equals one that has lost only
+/// unrecorded frames.
 pub(super) fn note_late_write(world: &World, log: &RemoteLog, generation: u64) {
     let Some(rollback) = log.rollbacks.get(&generation) else { return };
     let is_current = log.checkpoints.keys().next_back() == Some(&generation);

@@ -9,19 +9,22 @@ use danube_catalog::{Catalog, Companion, Topic, is_companion_topic};
 use danube_core::{TopicId, TopicName};
 use std::rc::Rc;
 
-/// How long the operator waits for a change of owner to finalize the upgrade in.
+/// How long the simulated operator waits for a topic to be changing its owner, in order to finalize
+/// the upgrade at that moment.
 const TRANSIT_TIMEOUT_MS: u64 = 15_000;
 
 fn is_in_transit(topic: &Topic) -> bool {
     topic.moving_to.is_some() || topic.failover.is_some()
 }
 
-/// Returns the change that gives `queue` one of its companions.
+/// Returns the catalog change that creates one of the companion topics of `queue`: its history or
+/// its steps.
 pub(super) fn new_companion(world: &World, queue: TopicId) -> UpdateQueue {
     UpdateQueue::keep(if world.one_in(2) { Companion::History } else { Companion::Steps }, queue)
 }
 
-/// Gives a topic a companion, preferably one that is changing its owner.
+/// Creates a companion (internal) topic for a random topic, preferably one that is changing its
+/// owner.
 pub(super) fn create_companion(world: &World) {
     let catalog = current_catalog(world);
     let queues = catalog.topics().filter(|(name, _)| !is_companion_topic(name));
@@ -31,7 +34,8 @@ pub(super) fn create_companion(world: &World) {
     }
 }
 
-/// Moves one member of a group, which splits the group at the old level.
+/// Moves one topic of a placement group. At the catalog format level before group moves, that
+/// splits the group.
 fn move_one_member(world: &World) {
     let catalog = current_catalog(world);
     let grouped = catalog.topics().filter(|(name, _)| members(&catalog, name).len() > 1);
@@ -56,7 +60,8 @@ pub(super) async fn finalize_upgrade(world: Rc<World>, delay_ms: u64) {
     }
 }
 
-/// Returns the group of `name` by its definition, without the catalog's index.
+/// Returns the topics in the placement group of `name`, by a scan that does not rely on the
+/// catalog's index.
 fn members<'a>(catalog: &'a Catalog, name: &TopicName) -> Vec<&'a Topic> {
     let group = catalog.placement_group(name);
     let members = catalog.topics().filter(|(other, _)| catalog.placement_group(other) == group);

@@ -18,7 +18,8 @@ pub(super) struct Message {
     /// When the message was acknowledged, and with which offset.
     pub acknowledged: Option<(u64, Offset)>,
     pub is_excused: bool,
-    /// Whether a remote log that went back in time has lost it. It may then be set aside.
+    /// Whether a remote log that was rolled back has lost the message. A broker may then set it
+    /// aside for the operator.
     pub is_rolled_back: bool,
 }
 
@@ -91,8 +92,9 @@ pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     }
 }
 
-/// Excuses the messages in `frames` that a remote log has lost and not regained. Their disk has
-/// lost them too, and the catalog has not recorded them, so nothing shows that they existed.
+/// Permits the loss of the messages in `frames` that a remote log has lost and not regained. Their
+/// disk has lost them too, and the catalog has not recorded them, so nothing shows that they
+/// existed.
 pub(super) fn excuse_rolled_back(world: &World, frames: &[Frame]) {
     let catalog = current_catalog(world);
     excuse(world, |id, message| {

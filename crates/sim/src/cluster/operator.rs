@@ -48,7 +48,8 @@ enum Action {
 }
 
 impl Action {
-    /// Returns whether the cluster may need an operator afterwards.
+    /// Returns whether this action can destroy data, so that the cluster may need an operator
+    /// afterwards.
     fn destroys_data(self) -> bool {
         matches!(
             self,
@@ -97,7 +98,7 @@ const ACTIONS: [(Action, usize); 26] = [
     (Action::ForceMove, 1),
 ];
 
-/// The further actions of a history with replicas.
+/// The additional operator actions in a simulation run with replicas, and their weights.
 const REPLICA_ACTIONS: [(Action, usize); 3] =
     [(Action::LosePower, 6), (Action::AllLosePower, 2), (Action::FailSyncs, 4)];
 
@@ -117,7 +118,8 @@ pub(super) async fn run(world: Rc<World>) {
         world.spawn(groups::finalize_upgrade(world.clone(), world.below(FAULT_PHASE_MS * 2 / 3)));
     }
     let actions = choose_actions(&world);
-    // At the old level, the catalog cannot refuse a claim for a record that the successor lacks.
+    // Roll no log back during a failover at the old format level. There, the catalog cannot refuse
+    // a takeover because of a recorded log end that the successor has not seen.
     let may_outrun_successor = !world.begins_at_old_level && world.one_in(2);
     if actions.contains(&Action::PutRemoteLogBack) && may_outrun_successor {
         world.rollbacks_until.set(end);
@@ -135,11 +137,12 @@ pub(super) async fn run(world: Rc<World>) {
     healing::run(&world).await;
 }
 
-/// Returns the actions of one history, each as often as its weight.
+/// Returns the operator actions that one simulation run uses, each repeated as often as its weight.
 fn choose_actions(world: &World) -> Vec<Action> {
     let mut enabled: Vec<_> = ACTIONS.into_iter().filter(|_| world.one_in(2)).collect();
     if world.has_replicas {
-        // Only a history that destroys nothing shows that a power loss needs no operator.
+        // Destroy no data in half of the runs. Only such a run shows that a power loss needs no
+        // operator.
         let may_destroy = world.one_in(2);
         enabled.retain(|(action, _)| {
             *action != Action::LoseMount && (may_destroy || !action.destroys_data())
@@ -246,7 +249,8 @@ impl Operator {
         let Some((name, _)) = self.world.pick(&topics) else { return };
         if catalog.broker(to).is_some_and(|broker| broker.accepts_topics()) {
             let group = topics.iter().filter(|(other, _)| catalog.moves_with(name, other));
-            // An interrupted command splits a group at the old level.
+            // Sometimes move only one topic, like an interrupted command. At the old format level,
+            // that splits the placement group.
             let count = if self.world.one_in(3) { 1 } else { topics.len() };
             for (_, topic) in group.take(count) {
                 let assign =
@@ -312,7 +316,8 @@ impl Operator {
         let world = &self.world;
         let now = machine.disk.borrow().clone();
         if world.has_replicas && world.one_in(2) {
-            // It was taken below the page cache.
+            // Simulate a disk snapshot that was taken below the page cache, and so can lack
+            // unsynced writes.
             world.cut_power(&mut snapshot);
         }
         machine.crash(world.now());

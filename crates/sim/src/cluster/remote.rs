@@ -49,7 +49,7 @@ pub(super) struct RemoteLog {
 #[derive(Debug)]
 pub(super) struct Rollback {
     pub recorded_end: usize,
-    /// The lost frames after that end.
+    /// The lost frames beyond the log end that the catalog records.
     pub unrecorded: Vec<Frame>,
 }
 

@@ -87,7 +87,7 @@ pub(super) struct World {
     pub flaky_until: Cell<u64>,
     /// Until this time, faults are also aimed at brokers that are in the middle of a race.
     pub ambushes_until: Cell<u64>,
-    /// Until this time, remote logs are also put back just before a successor reads them.
+    /// Until this time, remote logs are also rolled back just before a failover reads them.
     pub rollbacks_until: Cell<u64>,
     /// When the operator last did something, or will undo it.
     pub disturbances: RefCell<Vec<u64>>,

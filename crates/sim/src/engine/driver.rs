@@ -17,15 +17,17 @@ const FIRST_WALL_MS: u64 = 1_000_000;
 /// What a driver is used for, which decides what it checks and what it does by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// A random history of plain consumers. The workload empties send queues and completes reads.
+    /// A random run with plain consumers. The workload decides when send queues are emptied and
+    /// reads complete.
     Streams,
     /// A random history of workers and pulls. Sends and reads complete at once.
     Tasks,
-    /// A random history of task logs, which has its own model in place of the ledger. Sends and
-    /// reads complete at once.
+    /// A random run with the step logs of tasks, which has its own reference model in place of
+    /// `Ledger`. Sends and reads complete at once.
     Logs,
-    /// A scripted test, which may be too large for the ledger. Sends and reads complete at once,
-    /// only the invariants that need no ledger are checked, and a violation panics.
+    /// A scripted test, which may be too large for the reference model (`Ledger`). Sends and reads
+    /// complete at once, only the invariants that need no model are checked, and a violation
+    /// panics.
     Script,
 }
 
@@ -43,7 +45,8 @@ pub struct Driver {
     pub(super) ledger: Ledger,
     /// Whether the topic uses scheduling features, which the engine must be told after a restart.
     pub(super) reorders: bool,
-    /// Whether the topic has had a task with an expiry time, of which the same holds.
+    /// Whether the topic has had a task with an expiry time, which the engine must be told after a
+    /// restart.
     pub(super) uses_expiry: bool,
     /// While set, log reads stay pending.
     pub(super) is_disk_slow: bool,
@@ -170,7 +173,8 @@ impl Driver {
         }
         let checkpoint = replay(&env.progress.snapshot_steps());
         self.engine = DeliveryEngine::new(config, checkpoint, env.tail());
-        // A broker reads the lineages of the delayed tasks that the engine may pass over.
+        // As a broker does, tell the engine the ancestors of the delayed tasks, because it may skip
+        // reading those tasks.
         for offset in env.progress.tasks().due_times.keys() {
             if let Some(record) = &env.log[offset.0 as usize] {
                 self.engine.track_lineage(*offset, &record.task);

@@ -67,7 +67,8 @@ pub struct Environment {
     /// Messages with a pending write to the dead-letter topic.
     pub dead_letters: BTreeSet<Offset>,
     pub(super) journal: Vec<ProgressStep>,
-    /// The task whose journaled lease came from an offer, and is neither granted nor ended.
+    /// The task whose lease was journaled in advance with its publish, while that lease is neither
+    /// granted nor ended.
     pub(super) offered: Option<Offset>,
     /// The roots of the cancelled task trees.
     pub(super) cancelled: BTreeSet<Arc<str>>,

@@ -1,6 +1,7 @@
 //! Injected bugs, which prove that the invariants detect defects in the engine.
 //!
-//! A mutant alters the engine's inputs, its outputs or what it recovers, and never the ledger.
+//! A mutant is an injected bug. It alters the engine's inputs, its outputs or what it recovers, and
+//! never the reference model.
 
 use super::environment::{Environment, replay};
 use crate::rng::Rng;
@@ -66,7 +67,7 @@ pub enum Mutant {
     ForgetsStarts,
     /// A restart loses how often tasks have failed.
     ForgetsFailures,
-    /// A restart loses which leases are on standby.
+    /// A restart loses which leases are on standby, where a worker crash costs no attempt.
     ForgetsStandby,
     /// A restart loses how often the workers of tasks have died.
     ForgetsDeaths,

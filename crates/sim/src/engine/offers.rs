@@ -1,13 +1,14 @@
-//! What a broker does with the engine's lease offer: a publish journals it with a task, and the log
-//! is not read until the engine knows the outcome.
+//! Simulates how a broker uses an offer, the lease that the engine predicts for the next task. A
+//! publish journals that lease with the task, and the log is not read until the engine knows the
+//! outcome.
 
 use super::driver::Driver;
 use danube_core::delivery::{EngineEffect, EngineEvent, TakenOffer, WaitingPull};
 use danube_core::{Offset, WallMs};
 
 impl Driver {
-    /// Stores a task with the lease that the engine offers, if there is an offer. The publish stays
-    /// unfinished until [`complete_offer`](Self::complete_offer).
+    /// Stores a task together with the lease that the engine predicts for it (its offer), if there
+    /// is one. The publish stays unfinished until [`complete_offer`](Self::complete_offer).
     pub fn publish_with_offer(&mut self, pull: Option<WaitingPull>) -> Option<TakenOffer> {
         let offer = self.engine.lease_offer(|| pull)?;
         if offer.offset != self.env.tail() {
@@ -21,8 +22,8 @@ impl Driver {
         Some(taken)
     }
 
-    /// Reports the publish as durable, unless a crash or the broker has ended its offer. Then reads
-    /// the task, and serves `pull`.
+    /// Reports a publish with a predicted lease as durable, unless a crash or the broker has ended
+    /// that lease. Then reads the task, and serves `pull`.
     pub fn complete_offer(&mut self, taken: TakenOffer, pull: Option<WaitingPull>) {
         if self.env.offered.is_some() {
             self.send([EngineEvent::OfferWritten(Box::new(taken))]);
@@ -37,7 +38,7 @@ impl Driver {
         }
     }
 
-    /// Ends the offer for `offset`, whether or not a publish has journaled it.
+    /// Ends the lease that was predicted for `offset`, whether or not a publish has journaled it.
     pub fn end_offer(&mut self, offset: Offset) {
         self.env.offered = None;
         self.send([EngineEvent::OfferEnded { offset }]);

@@ -76,7 +76,8 @@ impl Driver {
         ]);
     }
 
-    /// Like [`join`](Self::join), for a worker that runs suspects alone.
+    /// Like [`join`](Self::join), for a worker that runs a task alone if it is suspected of
+    /// crashing workers.
     pub(super) fn join_isolating(&mut self, worker: u64, concurrency: u32) {
         let consumer = ConsumerId(worker);
         self.send([
@@ -146,7 +147,8 @@ impl Driver {
         let replicated = self.env.journal.len();
         let mut ledger = self.ledger.clone();
         self.pull(2, LEASE_MS, true);
-        // Later requests use the lost leases too, which must stay stale.
+        // Remember the leases that the failover loses, so that later requests use them too. They
+        // must stay stale.
         ledger.leases = std::mem::take(&mut self.ledger.leases);
         self.ledger = ledger;
         self.restart_losing(self.env.journal.len() - replicated, outage_ms);

@@ -51,7 +51,8 @@ impl Broker {
         strikes
     }
 
-    /// May put the remote log of a live `owner` back behind a record that this successor lacks.
+    /// May roll the remote log of a live `owner` back, just after the catalog has recorded its end
+    /// in a change that this failover successor has not seen.
     pub(super) async fn ambush_restore(&self, owner: NodeId) {
         let world = &self.world;
         let Some(owner) = serving(world, self.cluster, owner) else { return };
@@ -84,7 +85,8 @@ impl Broker {
         }
     }
 
-    /// May give a queue that is changing its owner a companion, to which that owner writes at once.
+    /// May create a companion (internal) topic for a queue that is changing its owner, and make
+    /// `owner` write to it at once.
     pub(super) fn ambush_group(&self, queue: TopicId, owner: NodeId) {
         let world = &self.world;
         let Some(owner) = serving(world, self.cluster, owner) else { return };

@@ -106,7 +106,8 @@ impl Broker {
             BrokerAddresses { broker: url(), admin: url(), http: url(), raft: url(), proxy: None };
         let committed = self.world.clusters.borrow()[self.cluster].catalog();
         if self.world.begins_at_old_level && committed.brokers().next().is_none() {
-            // The first registration sets the cluster's level.
+            // Register with an older format level first, because the first registration sets the
+            // catalog's level.
             let level = GROUP_MOVE_LEVEL - 1;
             let earlier = RegisterBroker { at: at.clone(), level, drained: false };
             commit(&self.world, self.cluster, self.node, earlier.into())?;

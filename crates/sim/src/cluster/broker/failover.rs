@@ -164,9 +164,11 @@ impl Broker {
         }
     }
 
-    /// Returns the messages of the topic's suffix to republish, and sets the others aside.
+    /// Returns the topic's unreplicated messages that must be republished after a failover, and
+    /// sets the others aside for the operator.
     fn dispose(&self, id: TopicId) -> Vec<MessageId> {
-        // Once the catalog has forgotten a suffix, the confirmed end no longer says anything of it.
+        // Once the catalog no longer lists the topic's unreplicated messages, the end of the
+        // confirmed uploads does not show whether they were acknowledged.
         let Some(suffix) = self.view().unreplicated_suffix(self.node, id) else {
             return Vec::new();
         };
@@ -196,7 +198,8 @@ impl Broker {
         }
     }
 
-    /// Leaves a message to the operator, which suffices only if a remote log has lost it.
+    /// Sets a message aside for the operator instead of republishing it. That excuses its loss only
+    /// if a remote log was rolled back and lost it.
     pub(super) fn set_aside(&self, message: MessageId) {
         self.world.note("set aside", format_args!("message {message} by {}", self.name()));
         ledger::excuse(&self.world, |id, found| id == message && found.is_rolled_back);

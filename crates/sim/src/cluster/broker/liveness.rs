@@ -11,7 +11,8 @@ use danube_protocol::suffix::may_record_confirmed_end;
 use std::rc::Rc;
 
 const RECORD_INTERVAL_MS: u64 = 2_000;
-/// Longer than in a real broker, whose record can also lag after a power loss.
+/// Maximum interval at which a broker records how far its uploads were confirmed. It is longer than
+/// in a real broker, whose record can also lag after a power loss.
 const CONFIRM_INTERVAL_MS: u64 = 1_000;
 
 impl Broker {

@@ -58,7 +58,8 @@ impl Broker {
         }
     }
 
-    /// Moves the members of split groups to the brokers of their queues.
+    /// Reunites placement groups that are split across brokers, by moving their topics to the
+    /// broker of their task queue.
     pub(super) async fn reunite_groups(self: Rc<Self>) {
         loop {
             self.world.sleep(REUNION_INTERVAL_MS).await;
@@ -78,7 +79,8 @@ impl Broker {
     }
 
     fn start_moves(self: &Rc<Self>, moves: &Rc<RefCell<MoveQueue>>) {
-        // A large group moves by itself, and small ones share a batch.
+        // Report random sizes to cover both cases: a large placement group moves by itself, and
+        // small ones share a batch.
         let measure = |_: &MovingTopic| LogSize {
             state: if self.world.one_in(4) { 1 << 20 } else { 0 },
             ..LogSize::default()

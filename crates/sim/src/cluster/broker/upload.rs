@@ -338,7 +338,7 @@ impl Broker {
         }
     }
 
-    /// Returns whether the next chunk may leave during its sync.
+    /// Returns whether the next WAL chunk may be uploaded while its local sync is still running.
     fn may_send_unsynced(&self, generation: &Generation) -> bool {
         let is_restorable = generation.tracker.borrow().stored() > 0;
         let is_alone = generation.in_flight.borrow().is_empty();
@@ -351,7 +351,7 @@ impl Broker {
         !after.is_unchanged_since(before) && affects_topics_of(self.node, before, after)
     }
 
-    /// Sends the frames `range`, which ended the log at the time `read_at`.
+    /// Uploads the frames `range`, which were the last ones in the log at the time `read_at`.
     fn send_frames(
         self: &Rc<Self>,
         generation: &Rc<Generation>,

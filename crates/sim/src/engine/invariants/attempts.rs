@@ -1,11 +1,11 @@
-//! How attempts are counted, when they fail, and who may answer for them.
+//! Invariants on how attempts are counted, when they fail, and who may ack or nack them.
 
 use super::{Observation, State, Verdict};
 use crate::engine::ledger::Stage;
 use danube_core::delivery::ProgressStep::{Delivered, Failed};
 use danube_core::delivery::{EngineEffect, EventOutcome};
 
-/// The attempt number in an effect agrees with the ledger's count, and with the journal's.
+/// The attempt number in an effect agrees with the reference model's count, and with the journal's.
 pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Effect(effect) = observation else { return Ok(()) };
     let (EngineEffect::Deliver { offset, attempt, .. }
@@ -16,7 +16,8 @@ pub fn numbers(State { ledger, env, .. }: &State<'_>, observation: Observation<'
         return Ok(());
     };
     if offset == env.tail() {
-        // The lease of a failed publish is ended.
+        // No message has this offset, so the effect may only end a lease that was prepared for a
+        // failed publish.
         ensure!(*effect == EngineEffect::Record(Delivered { offset, attempt: 0 }), "{effect:?}");
         return Ok(());
     }
@@ -43,7 +44,8 @@ pub fn failures(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let State { ledger, env, engine } = state;
     match observation {
         Observation::Effect(EngineEffect::Record(step @ Failed { offset, blocked, .. })) => {
-            // This record also blocks or unblocks a message that has failed earlier.
+            // A `Failed` record can also block or unblock a message that has failed earlier,
+            // without a new failure.
             let is_relabelled = ledger.revisits_failure(*offset)
                 && ledger.holder(*offset).is_none()
                 && env.progress.attempts(*offset).is_some_and(|known| known.blocked != *blocked);

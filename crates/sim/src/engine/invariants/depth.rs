@@ -1,4 +1,4 @@
-//! The depth agrees with the ledger's own count.
+//! Checks that the engine's depth (its backlog by state) agrees with the reference model's count.
 
 use super::{Observation, State, Verdict};
 use crate::engine::ledger::Phase;
@@ -19,7 +19,8 @@ enum Counted {
     Nowhere,
 }
 
-/// Each state has the messages that the ledger requires there, and at most those that it allows.
+/// The engine's count for each state includes the messages that the reference model requires in
+/// that state, and at most those that it allows.
 pub fn counts(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { env, ledger, .. } = state;
@@ -54,7 +55,7 @@ pub fn counts(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     Ok(())
 }
 
-/// Counts as the broker does, with a survey of the log.
+/// Counts the backlog by state as the broker does, with a scan of the log.
 fn measure(State { engine, env, .. }: &State<'_>) -> DepthCount {
     let mut survey = Survey::default();
     while let Some(offset) = survey.next_unread(engine.progress(), env.tail()) {
@@ -103,15 +104,16 @@ fn allowed_states(State { env, ledger, .. }: &State<'_>, offset: Offset) -> Vec<
     if may_wait && states != [Counted::Retrying] {
         states.push(Counted::Retrying);
     }
-    // Its dead letter may have been waiting for its body since before a change of the policy.
+    // The message may be about to be dead-lettered under an earlier failure policy, and still wait
+    // for its body to be read.
     if message.attempts > 0 && ledger.evicted.contains(&offset) {
         states.push(Counted::Blocked);
     }
     states
 }
 
-/// A task is no older than the time since it became due or its retry did, and one that has never
-/// been delivered or parked is exactly that old.
+/// Checks the reported age of the oldest ready task. A task's age is at most the time since it or
+/// its retry became due, and exactly that if it was never delivered or parked.
 fn age(
     State { env, ledger, .. }: &State<'_>,
     depth: Depth,

@@ -6,8 +6,8 @@ use crate::engine::ledger::Stage;
 use danube_core::SubscriptionType;
 use danube_core::delivery::{DeliveryStats, WaitReason};
 
-/// The counts agree with the ledger. Without tasks, the engine also tracks exactly the messages
-/// whose bodies are cached or evicted, and no more than its limits allow.
+/// The engine's statistics agree with the reference model. Without tasks, the engine also tracks
+/// exactly the messages whose bodies are cached or evicted, and no more than its limits allow.
 pub fn statistics(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { engine, env, ledger } = state;

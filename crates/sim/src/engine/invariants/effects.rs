@@ -4,7 +4,8 @@ use super::{Observation, State, Verdict};
 use danube_core::ConsumerId;
 use danube_core::delivery::EngineEffect;
 
-/// A body is cached whenever the engine refers to it, and is released by the end of a history.
+/// A message's body is cached whenever the engine refers to it, and is released by the end of the
+/// run.
 pub fn bodies(State { env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(

@@ -1,6 +1,6 @@
 //! The invariants that the simulation checks, grouped by subject.
 //!
-//! Each looks at one kind of [`Observation`] or several, and describes any violation.
+//! Each invariant looks at one or more kinds of [`Observation`], and describes any violation.
 
 /// Returns a violation with the given description unless the condition holds.
 macro_rules! ensure {
@@ -26,10 +26,11 @@ use super::environment::Environment;
 use super::ledger::Ledger;
 use danube_core::delivery::{DeliveryEngine, EngineEffect, EventOutcome};
 
-/// A point in a history at which the invariants are checked.
+/// A point in a simulation run at which the invariants are checked.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Observation<'a> {
-    /// The engine emitted an effect. The ledger has the events of the step, but not this effect.
+    /// The engine emitted an effect. The reference model has applied the events of the step, but
+    /// not this effect.
     Effect(&'a EngineEffect),
     /// A step has completed. `outcome` is that of its last event.
     Stepped { is_timer: bool, outcome: EventOutcome, effects: &'a [EngineEffect] },

@@ -69,7 +69,8 @@ pub fn checkpoint(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     matches_journal(state)
 }
 
-/// Only a lease that a publish has taken from an offer may be in the journal alone.
+/// Checks that the engine's progress equals the journal's. The only exception is a lease that a
+/// publish has journaled in advance.
 fn matches_journal(State { engine, env, .. }: &State<'_>) -> Verdict {
     let own = engine.progress();
     let mut journaled = Cow::Borrowed(&env.progress);

@@ -69,7 +69,8 @@ pub fn leases(State { ledger, env, engine }: &State<'_>, observation: Observatio
     Ok(())
 }
 
-/// A task is delivered only under a journaled lease, and without a write only under an offered one.
+/// A task is delivered only under a journaled lease. The delivery needs no write of its own only if
+/// the publish has journaled that lease in advance.
 pub fn journaled(State { ledger, env, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(&Deliver { consumer, offset, attempt, .. }) if ledger.has_tasks => {
@@ -85,7 +86,8 @@ pub fn journaled(State { ledger, env, .. }: &State<'_>, observation: Observation
     Ok(())
 }
 
-/// A task whose worker dies while it is on standby neither fails nor becomes a dead letter.
+/// A task neither fails nor becomes a dead letter if its worker dies while its lease is on standby,
+/// which means that the task was only waiting.
 pub fn standby(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     if let Observation::Effect(
         effect @ (DeadLetter { offset, .. } | Record(ProgressStep::Failed { offset, .. })),
@@ -96,8 +98,8 @@ pub fn standby(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -
     Ok(())
 }
 
-/// A delivery says whether it is the last attempt. It runs alone exactly if its task is a suspect
-/// and its consumer isolates those.
+/// A delivery says whether it is the last attempt. It runs alone exactly if its task is suspected
+/// of crashing workers and its consumer isolates such tasks.
 pub fn suspects(State { ledger, engine, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     if let Observation::Effect(&Deliver { consumer, offset, attempt, .. }) = observation {
         let found = engine.attempt_terms(offset, attempt);

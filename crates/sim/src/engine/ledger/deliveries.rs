@@ -1,4 +1,5 @@
-//! The life of a delivery in the ledger: when it starts to count as an attempt, and how it ends.
+//! The life of a delivery in the reference model: when it starts to count as an attempt, and how it
+//! ends.
 //!
 //! A prefetching client buffers messages, and its application processes them one at a time. The
 //! application is assumed to have the oldest unsettled message. Once it acks, nacks or extends a
@@ -40,7 +41,8 @@ impl Ledger {
         }
     }
 
-    /// Counts an offered lease as delivered, because after a crash nothing shows that it was not.
+    /// Counts a task whose lease was journaled with its publish as delivered, because after a crash
+    /// nothing shows that it was not.
     pub fn assume_delivered(&mut self, offset: Offset, lease: &Lease) {
         let by = AttemptId { number: lease.attempt, consumer: lease.consumer, epoch: lease.epoch };
         self.deliver(offset, by, 0);
@@ -50,7 +52,8 @@ impl Ledger {
         self.backdate(offset, lease);
     }
 
-    /// Gives a started delivery the times of its offered lease.
+    /// Gives a started delivery the start time and deadline of the lease that was journaled with
+    /// its publish.
     pub(super) fn backdate(&mut self, offset: Offset, lease: &Lease) {
         if let Some(out) = self.out.get_mut(&offset) {
             out.since = lease.since.0;
@@ -93,7 +96,8 @@ impl Ledger {
         self.message_mut(offset).attempts += 1;
     }
 
-    /// Starts the attempts of the messages that were buffered before one that is answered.
+    /// Starts the attempts of the messages that a client had prefetched before the one at `offset`,
+    /// which it has now responded to.
     pub(super) fn start_buffered_before(&mut self, offset: Offset) {
         let Some(&answered) = self.out.get(&offset) else { return };
         let is_earlier = |out: &Delivery| {
@@ -106,7 +110,8 @@ impl Ledger {
         }
     }
 
-    /// Starts the attempt of a message that is answered, and of those buffered before it.
+    /// Starts the attempt of a message that its consumer has responded to, and of those prefetched
+    /// before it.
     pub(super) fn start_through(&mut self, offset: Offset) {
         self.start_buffered_before(offset);
         if self.out[&offset].stage < Stage::Started {

@@ -1,4 +1,5 @@
-//! Applies the engine's inputs to the ledger, and derives what the engine must do about them.
+//! Applies the engine's inputs to the reference model, and derives what the engine must do about
+//! them.
 
 use super::{Client, Expectations, Ledger, Message, Phase, Stage};
 use crate::engine::environment::{Environment, Receipt};
@@ -121,7 +122,8 @@ impl Ledger {
                 for offset in self.out.keys() {
                     self.messages[offset.0 as usize].has_missed_policy = true;
                 }
-                // The poison policy replaces the retry delay.
+                // If the new policy leaves a message no attempts, the poison policy applies to it
+                // without the retry delay.
                 let messages = self.messages.iter_mut();
                 for message in messages.filter(|message| policy.is_exhausted(message.attempts)) {
                     message.retry_at = 0;

@@ -1,8 +1,9 @@
-//! A naive reference model of a subscription, kept in plain lists and sets that every query scans.
+//! The ledger: a naive reference model of a subscription, kept in plain lists and sets that every
+//! query scans.
 //!
-//! It computes attempts, deadlines and failures itself, from the engine's inputs. From the engine's
-//! effects it learns only what the engine may choose: deliveries, and which messages it skips.
-//! All times are wall-clock milliseconds.
+//! The model computes attempts, deadlines and failures itself, from the engine's inputs. From the
+//! engine's effects it learns only what the engine may choose: deliveries, and which messages it
+//! skips. All times are wall-clock milliseconds.
 
 mod deliveries;
 mod events;
@@ -63,21 +64,24 @@ pub(super) struct Message {
     pub attempts: u32,
     /// The time before which a failed message is not redelivered.
     pub retry_at: u64,
-    /// Whether it was delivered since the last seek or restart, or has journaled attempts.
+    /// Whether the message was delivered since the last seek or restart, or has journaled attempts.
     pub was_dispatched: bool,
-    /// Whether the policy has changed during its last delivery, and so applies when that ends.
+    /// Whether the failure policy has changed during the message's last delivery, and so applies
+    /// when that delivery ends.
     has_missed_policy: bool,
-    /// Whether it may have been in flight at the last crash, so that an ack must be accepted.
+    /// Whether the message may have been in flight at the last crash, so that an ack must be
+    /// accepted.
     pub may_predate_crash: bool,
-    /// Whether the engine must have read it by now, so that it competes for delivery.
+    /// Whether the engine must have read the message by now, so that it competes for delivery.
     is_read: bool,
     /// Whether an attempt has failed. The retry delay may then start over after a restart.
     has_failed: bool,
-    /// Whether a consumer has had it in an attempt that has ended, counted or not.
+    /// Whether a consumer has had the message in an attempt that has ended, counted or not.
     has_run: bool,
     /// Number of attempts that ended with a lost worker or an expired lease.
     deaths: u32,
-    /// Number of deliveries that ended so on standby.
+    /// Number of deliveries that lost their worker or their lease while on standby, where that
+    /// costs no attempt.
     standby_deaths: u8,
 }
 
@@ -104,7 +108,7 @@ pub(super) struct Delivery {
     /// The deadline of the last extension, which a worker gets back when it reconnects.
     promised: u64,
     is_standby: bool,
-    /// Whether it is a suspect that its worker has not started yet.
+    /// Whether the task is suspected of crashing workers, and its worker has not started it yet.
     awaits_start: bool,
 }
 
@@ -124,9 +128,10 @@ pub(super) enum Stage {
 pub(super) struct Client {
     prefetches: bool,
     isolates_suspects: bool,
-    /// How many tasks it may hold at once, if it is a worker.
+    /// How many tasks the consumer may hold at once, if it is a worker.
     concurrency: Option<u32>,
-    /// The tickets in its send queue, including those of deliveries that have ended.
+    /// The ids (tickets) of the deliveries in the consumer's send queue, including deliveries that
+    /// have ended.
     queue: VecDeque<u64>,
 }
 
@@ -136,14 +141,16 @@ pub(super) struct Expectations {
     pub may_finish: BTreeSet<Offset>,
     pub must_finish: Vec<Offset>,
     pub must_fail: Vec<Offset>,
-    /// The tasks whose worker has died while they were on standby.
+    /// The tasks that must not fail, because they were only waiting (on standby) when their worker
+    /// died.
     pub must_survive: Vec<Offset>,
     pub must_revoke: Vec<Receipt>,
     /// Whether the events make the engine apply the poison policy to earlier failures.
     pub revisits_failures: bool,
     /// Whether the attempt that a request names is in flight. `None` if it names none.
     pub is_current: Option<bool>,
-    /// A delivery that was released before it had started, which starts it for a moment.
+    /// A delivery that was released before its attempt had started. The release starts the attempt
+    /// for a moment.
     pub released_early: Option<Offset>,
     /// The offset of the last event, if that is an ack.
     last_ack: Option<Offset>,
@@ -250,7 +257,7 @@ impl Ledger {
         }
     }
 
-    /// Forgets all but `progress`.
+    /// Resets the model's messages to what `progress` records.
     fn reload(&mut self, progress: &Progress) {
         self.out.clear();
         self.evicted.clear();

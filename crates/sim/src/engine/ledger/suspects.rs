@@ -1,11 +1,13 @@
-//! Deaths, suspects and standby in the ledger.
+//! Models worker crashes (deaths), the tasks that may cause them (suspects), and the leases for
+//! which a crash costs no attempt (standby).
 
 use super::Ledger;
 use danube_core::delivery::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 use danube_core::{ConsumerId, Offset};
 
 impl Ledger {
-    /// Returns the terms on which a waiting task must be delivered to `consumer`.
+    /// Returns whether a waiting task's delivery to `consumer` is its last attempt, and whether it
+    /// must run alone.
     pub fn terms(&self, offset: Offset, consumer: ConsumerId) -> AttemptTerms {
         let message = self.message(offset);
         let is_last_attempt = message.attempts >= self.config.policy.max_redelivery_count;
@@ -21,7 +23,8 @@ impl Ledger {
         AttemptTerms { is_last_attempt, runs_alone: is_suspect && isolates_suspects }
     }
 
-    /// Puts a delivery on standby or starts it, which also extends its lease.
+    /// Puts a delivery on standby, where a worker crash costs it no attempt, or starts it. Both
+    /// extend its lease.
     pub(super) fn set_standby(&mut self, offset: Offset, is_standby: bool) {
         self.start_through(offset);
         let now = self.now;

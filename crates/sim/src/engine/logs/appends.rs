@@ -1,4 +1,5 @@
-//! Appends in the broker's stages: a draft, its records, and some time later its commit.
+//! Appends to a task's logs in the same stages as the broker: it checks the entries (a draft),
+//! writes their records, and commits them some time later.
 
 use super::bug::{ENTRIES, INDEXES, LEASES, LIMITS, LogBug, SPAWNS};
 use super::model::{Entry, Pending, Version};
@@ -13,7 +14,7 @@ const ENTRY_BYTES: u32 = 10;
 /// One in this many entries just reaches a limit, or just exceeds it.
 const LIMIT_ODDS: u64 = 40;
 
-/// A record in the topic of steps or of output, whether or not a head leads to it.
+/// A record in the steps topic or the output topic, whether or not any task's log refers to it.
 pub(super) struct StoredRecord {
     pub previous: Option<Offset>,
     pub entries: Vec<Entry>,
@@ -23,7 +24,7 @@ pub(super) struct StoredRecord {
 pub(super) struct Staged {
     draft: LogDraft,
     author: Option<AttemptId>,
-    /// The task's logs when the draft began.
+    /// The versions of the task's step log and output when the append began.
     base: [Version; 2],
     added: [Vec<Entry>; 2],
 }
@@ -103,7 +104,8 @@ impl History {
         if self.rng.one_in(LIMIT_ODDS) { (free + self.rng.below(2) as u32).max(1) } else { usual }
     }
 
-    /// Stages a signal, the confirmation of a spawn, or an outcome. Only a signal needs room.
+    /// Stages an entry that no worker writes: a signal, the confirmation of a spawn, or a child's
+    /// outcome. Only a signal is subject to the log's limits.
     pub(super) fn stage_from_outside(&mut self, offset: Offset) -> Verdict {
         let task = self.task(offset).clone();
         let draft = self.driver.engine.draft_log(offset, None);
@@ -199,7 +201,7 @@ impl History {
         }
     }
 
-    /// Returns whether `head` leads to exactly the `expected` entries.
+    /// Returns whether the linked records that end at `head` hold exactly the `expected` entries.
     pub(super) fn leads_to(
         &self,
         kind: LogKind,
@@ -215,7 +217,7 @@ impl History {
             && found.eq(expected.iter().rev())
     }
 
-    /// Compares what the journal leads to with the model.
+    /// Compares a task's step log and output, as reached from its journaled state, with the model.
     pub(super) fn check_logs(&self, offset: Offset) -> Verdict {
         let task = self.task(offset);
         let journaled = &self.driver.env.progress.tasks().logs;

@@ -12,21 +12,21 @@ pub(super) const LIMITS: &str = "exactly the entries beyond a limit are refused"
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogBug {
-    /// A park claims to have seen every entry.
+    /// A task that is parked claims to have read every entry of its step log.
     WaitSeesEverything,
-    /// A request of any delivery counts as the holder's.
+    /// A request from a stale delivery is accepted as if it came from the current lease holder.
     AnyLeaseRecords,
-    /// A repeated request gets the next index.
+    /// A repeated step or output record is appended again under the next index.
     RepeatIsNew,
-    /// Steps are committed without their attempt.
+    /// Steps are committed without naming their attempt, so that the lease is not checked.
     StepHasNoAuthor,
     /// A commit is confirmed before it is durable.
     ConfirmedTooEarly,
     /// An ack ends the pending spawns of its task.
     AckDropsSpawns,
-    /// A cancellation counts as passed on at once.
+    /// A task's cancellation counts as passed on to its children at once.
     CancellationIsForgotten,
-    /// A retry inherits over the log that it has by now.
+    /// A retry inherits the failed task's step log again, overwriting the log that it has by now.
     InheritsAgain,
     /// Every step and record of output counts as small.
     SizesAreIgnored,

@@ -1,4 +1,4 @@
-//! Cancels tasks, and does the supervisor's work for those that have finished.
+//! Cancels tasks, and simulates how the broker supervises the children of finished tasks.
 
 use super::appends::StoredRecord;
 use super::bug::{CANCELLATIONS, LogBug, SPAWNS};
@@ -23,8 +23,9 @@ impl History {
         self.driver.send([cancel].into_iter().chain(forget));
     }
 
-    /// Passes a cancellation on. Then copies the entry of a pending spawn forward, which only an
-    /// orphan takes, and may end that orphan.
+    /// Passes a cancellation on to a task's children. Then copies the entry of a pending spawn to
+    /// the end of the steps topic. The engine must accept that copy only for an orphan: a spawn
+    /// that is detached, or whose task has finished. May then end that orphan.
     pub(super) fn supervise(&mut self) -> Verdict {
         if let Some(offset) = self.cancelling.pop_first() {
             self.driver.send([EngineEvent::CancellationPassedOn { offset }]);

@@ -1,5 +1,5 @@
-//! Histories of tasks that record steps, emit, spawn and wait, and are cancelled and retried,
-//! checked against a model of their own.
+//! Random runs of tasks that record steps, emit output, spawn children and wait, and are cancelled
+//! and retried. They are checked against a model of their own.
 //!
 //! Any operation, also a crash, can come between the write of a record and its commit.
 
@@ -44,14 +44,14 @@ struct History {
     driver: Driver,
     rng: Rng,
     bug: Option<LogBug>,
-    /// By offset.
+    /// The model of each task, indexed by offset.
     tasks: Vec<Task>,
-    /// By `LogKind`.
+    /// The records of the steps topic and the output topic, indexed by `LogKind`.
     topics: [Vec<StoredRecord>; 2],
     staged: Vec<Staged>,
     staged_rewrite: Option<StagedRewrite>,
     pending: BTreeMap<SpawnId, Pending>,
-    /// The tasks whose cancellation is still to be passed on.
+    /// The tasks whose cancellation is still to be passed on to their children.
     cancelling: BTreeSet<Offset>,
     /// The number of entries so far.
     entries: u64,
@@ -227,7 +227,8 @@ impl History {
         self.pull_all()
     }
 
-    /// Loses the staged appends, and perhaps a commit that was not durable. Their records stay.
+    /// Simulates a crash, which loses the uncommitted appends, and perhaps a commit that was not
+    /// durable. Their records stay in the topics.
     fn crash(&mut self) -> Verdict {
         let durable = self.driver.env.journal.len();
         if self.rng.one_in(2) {

@@ -12,13 +12,13 @@ const RETRIES: u32 = 3;
 /// An entry of a step log, or a record of output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Unique in a history.
+    /// The entry's id, which is unique in a simulation run.
     pub id: u64,
     pub role: EntryRole,
     pub bytes: u32,
 }
 
-/// A spawn that is pending.
+/// A spawn of child tasks that the broker has not confirmed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pending {
     pub task: Offset,
@@ -26,7 +26,7 @@ pub(super) struct Pending {
     pub is_detached: bool,
 }
 
-/// Differs whenever the head of a log does.
+/// The version of a task's log, which changes with each append or rewrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version {
     pub len: usize,
@@ -42,30 +42,30 @@ pub(super) struct Wait {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Task {
-    /// By `LogKind`.
+    /// The task's step log and output, indexed by `LogKind`.
     pub logs: [Vec<Entry>; 2],
     pub holder: Option<AttemptId>,
-    /// All its deliveries, also those that have ended.
+    /// All deliveries of the task, including those that have ended.
     pub deliveries: Vec<AttemptId>,
-    /// The number of entries that the holder has read.
+    /// The number of step log entries that the current lease holder has read.
     pub seen: usize,
-    /// The number of records that the holder has emitted.
+    /// The number of output records that the current lease holder has emitted.
     pub emitted: u32,
     pub wait: Option<Wait>,
     pub failures: u32,
     pub failures_since_step: u32,
-    /// The time by which its retry delay has ended.
+    /// The time by which the task's retry delay has ended.
     pub ready_by: u64,
     pub is_finished: bool,
-    /// How often its step log has been replaced.
+    /// How often the task's step log has been replaced.
     pub rewrites: u32,
-    /// The task that it retries.
+    /// The finished task of which this one is a retry.
     pub retry_of: Option<Offset>,
     pub is_retried: bool,
 }
 
 impl Task {
-    /// By `LogKind`.
+    /// Returns the versions of the task's step log and output, indexed by `LogKind`.
     pub fn versions(&self) -> [Version; 2] {
         let [steps, output] = [self.logs[0].len(), self.logs[1].len()];
         let rewrites = if steps == 0 { 0 } else { self.rewrites };
@@ -106,13 +106,15 @@ impl Task {
         children.sum::<u32>() - self.outcomes_in_first(usize::MAX)
     }
 
-    /// Returns the number of entries that are neither in the step log nor reserved.
+    /// Returns how many more entries the step log can take, besides those reserved for spawn
+    /// confirmations and children's outcomes.
     pub fn free_entries(&self) -> u32 {
         let used = self.logs[0].len() + self.unconfirmed().count();
         STEP_LOG_LEN_MAX - used as u32 - self.open_children()
     }
 
-    /// Confirmations and outcomes can take a step log beyond its size.
+    /// Returns the bytes left in a task's log. Spawn confirmations and children's outcomes can take
+    /// a step log beyond its size limit.
     pub fn free_bytes(&self, kind: LogKind) -> u32 {
         let used = self.logs[kind as usize].iter().map(|entry| entry.bytes).sum();
         TASK_LOG_BYTES_MAX.saturating_sub(used)

@@ -1,5 +1,5 @@
-//! Replaces step logs in the broker's stages: copies them forward, cuts them, and gives them to
-//! retries.
+//! Replaces step logs in the same stages as the broker: copies them to the end of their topic,
+//! truncates them, and gives them to retries.
 
 use super::appends::StoredRecord;
 use super::bug::{LogBug, REWRITES};
@@ -12,20 +12,21 @@ use danube_core::delivery::{EngineEvent, EventOutcome};
 /// A new step log whose records are written, and that is not committed.
 pub(super) struct StagedRewrite {
     rewrite: LogRewrite,
-    /// The log that it replaces, or `None` if a retry inherits it.
+    /// The version of the step log that is replaced, or `None` if a retry inherits the new log.
     base: Option<Version>,
     entries: Vec<Entry>,
 }
 
 impl History {
-    /// Returns the latest finished task that has no retry, and gives it one.
+    /// Returns the latest finished task that has not been retried, and marks it as retried.
     pub(super) fn take_retried(&mut self) -> Option<Offset> {
         let found = self.tasks.iter().rposition(|task| task.is_finished && !task.is_retried)?;
         self.tasks[found].is_retried = true;
         Some(Offset(found as u64))
     }
 
-    /// Stages an inheritance, which may come late or twice, or else a copy or a cut of a log.
+    /// Prepares a retry's inheritance of a step log, which may come late or twice, or else a copy
+    /// or a truncation of the task's own log.
     pub(super) fn stage_rewrite(&mut self, offset: Offset) {
         let task = &self.tasks[offset.0 as usize];
         let inherits = task.logs[0].is_empty() || self.rng.one_in(4);

@@ -9,25 +9,26 @@ pub(super) const DEFERRALS: &str = "a deferral fires once, at the end of its cha
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionBug {
-    /// A start does not compare the name's entry with the one that it has looked up.
+    /// A start by name does not check that the name still refers to the task that it has looked up.
     StartIsUnconditional,
-    /// A lookup does not wait for the handover of a finished task.
+    /// A lookup by name does not wait until a finished task has handed its signals over to the next
+    /// one.
     HandoverIsNotAwaited,
-    /// A repeated job does not know which task it has published.
+    /// A repeated handover to a session's next task publishes that task again.
     HandoverPublishesAgain,
-    /// A signal does not make its task's end begin a handover.
+    /// A task that ends with signals in its log does not hand them over.
     SignalsAreUntracked,
-    /// A first log is not journaled with its message.
+    /// A new task's initial step log is not journaled with its message.
     FirstLogIsVolatile,
-    /// A signal that was given back counts as taken.
+    /// A signal that a handler has given back still counts as consumed.
     UnwaitIsIgnored,
-    /// The ids that earlier tasks have taken are not checked.
+    /// A signal's id is not checked against the ids that the session's earlier tasks have consumed.
     RecentIdsAreIgnored,
-    /// A handover passes signals on from the last to the first.
+    /// A finished task passes its signals on to the next task in reverse order.
     SignalsAreReversed,
-    /// The signal that starts a task keeps its message.
+    /// A signal that has started a task keeps its start message, and so can start another.
     SignalStartsAgain,
-    /// A successor does not get the deferrals of its predecessor.
+    /// A task that continues another does not inherit its deferred tasks.
     DeferralsStayBehind,
 }
 

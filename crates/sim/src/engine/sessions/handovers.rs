@@ -1,5 +1,6 @@
-//! Handovers in the broker's stages: a job that may publish the next task, the adoption of its
-//! first log, and the end that reports the untaken signals.
+//! Simulates handovers, in which a finished task passes its signals on. As in the broker, a job may
+//! publish the next task, the engine adopts that task's initial step log, and the handover ends
+//! with a report of the unconsumed signals.
 
 use super::steps::{Entry, SIGNAL_NAME};
 use super::{History, SessionBug};
@@ -34,7 +35,7 @@ impl History {
             return;
         }
         let (task, handover) = *self.rng.pick(&pending);
-        // A job can fail after its publish, and then runs again.
+        // A handover's job can fail after it has published the next task, and then runs again.
         let Some(untaken) = self.job_results.remove(&task).filter(|_| !self.rng.one_in(6)) else {
             return self.run_job(task, handover);
         };
@@ -88,14 +89,15 @@ impl History {
         }
     }
 
-    /// Returns whether the end is durable.
+    /// Ends the handover of a finished task's signals, and returns whether that end is durable.
     fn end_handover(&mut self, task: Offset, handover: Handover) -> bool {
         let end = EngineEvent::HandedOver { offset: task, head: handover.head };
         if !self.rng.one_in(8) {
             self.see_new_tasks();
             return self.commit(vec![end]);
         }
-        // The write of the adoption fails, the next succeeds, and a crash prevents their rewrite.
+        // The journal write that adopts the next task's step log fails, the write that ends the
+        // handover succeeds, and a crash prevents the rewrite of what was lost.
         let before = self.driver.env.journal.len();
         self.driver.send(self.adoptions());
         let failed = before..self.driver.env.journal.len();

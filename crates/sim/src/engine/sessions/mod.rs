@@ -1,5 +1,5 @@
-//! Histories of named tasks that are signalled, continue and end, on the real engine and the rules
-//! of `danube_core::session`.
+//! Random runs of named tasks that are signalled, continue and end, on the real engine and the
+//! rules of `danube_core::session`.
 //!
 //! Requests and handovers advance one stage at a time. Any other operation, also a crash, can come
 //! between two stages.
@@ -29,16 +29,16 @@ use steps::{Entry, StepsTopic};
 
 const NAME_COUNT: usize = 2;
 const SENDER_COUNT: usize = 3 * NAME_COUNT;
-/// A crash takes back one in this many frames of the actor.
+/// A crash loses one in this many of the journal frames that the topic's actor writes.
 const LOST_FRAME_ODDS: u64 = 25;
 
 #[derive(Clone, Copy)]
 struct Task {
     name: usize,
-    /// The first task of its chain.
+    /// The first task in the chain of continuations that this task belongs to.
     first: Offset,
     holder: Option<AttemptId>,
-    /// The log that the history has of it, once it has finished.
+    /// Once the task has finished, the reference to its step log that the history topic keeps.
     last_head: Option<LogHead>,
 }
 
@@ -48,13 +48,15 @@ struct History {
     bug: Option<SessionBug>,
     model: Model,
     steps: StepsTopic,
-    /// By offset. The driver gets a task when the actor sees it.
+    /// All published tasks, indexed by offset. The engine gets a task only when the simulated topic
+    /// actor sees it.
     tasks: Vec<Task>,
     names: [Option<NameEntry>; NAME_COUNT],
     first_logs: BTreeMap<Offset, FirstLog>,
-    /// By sender.
+    /// The request in progress of each sender, indexed by sender.
     requests: [Option<Request>; SENDER_COUNT],
-    /// The untaken signals of each handover whose job has run.
+    /// For each finished task whose handover job has run, the unconsumed signals that are still to
+    /// be reported.
     job_results: BTreeMap<Offset, Vec<u64>>,
     last_id: u64,
 }
@@ -132,7 +134,7 @@ impl History {
         all.filter(|task| !self.driver.env.progress.is_finished(*task)).collect()
     }
 
-    /// Stores a task in one frame with its name and its first log.
+    /// Stores a task in one journal frame with its name and its initial step log.
     fn publish(
         &mut self,
         name: usize,
@@ -154,9 +156,10 @@ impl History {
         all.map(|(offset, log)| EngineEvent::FirstLog { offset, log: Box::new(log) }).collect()
     }
 
-    /// Gives the engine the first logs, and then their tasks.
+    /// Gives the engine the initial step logs of the newly published tasks, and then those tasks.
     fn see_new_tasks(&mut self) {
-        // A read can find a task before the actor does, which adopts its log twice.
+        // A log read can find a new task before the topic's actor does, so the engine may get the
+        // task's initial step log twice.
         for _ in 0..=self.rng.below(2) {
             self.driver.send(self.adoptions());
         }

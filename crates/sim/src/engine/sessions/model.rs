@@ -14,13 +14,14 @@ pub(super) struct Model {
     /// The signals that were stored, and have been neither taken nor reported since.
     owed: BTreeSet<u64>,
     taken: BTreeSet<u64>,
-    /// The untaken signals that were sent again before their report, each with the task whose
-    /// handover must still report the first copy.
+    /// The unconsumed signals that were sent again before they were reported as such, each with the
+    /// finished task that must still report the first copy.
     resent: BTreeSet<(Offset, u64)>,
-    /// By sender.
+    /// For each sender, the id of its last signal that a handler has consumed.
     last_taken: BTreeMap<usize, u64>,
     starters: BTreeSet<u64>,
-    /// The first task of the chain of each deferral that has not fired.
+    /// For each deferred task that is not published yet, the first task in the chain of
+    /// continuations that deferred it.
     pub deferrals: BTreeMap<u64, Offset>,
     pub ended_chains: BTreeSet<Offset>,
 }
@@ -56,7 +57,7 @@ impl History {
         self.check(last < Some(signal), ORDER, || format!("signal {signal} follows {last:?}"));
     }
 
-    /// Notes the signals that the end of the handover of `task` has reported.
+    /// Records the signals that were reported as unconsumed after `task` finished.
     pub(super) fn note_reported(&mut self, task: Offset, signals: Vec<u64>) {
         for signal in signals {
             if !self.model.resent.remove(&(task, signal)) {
@@ -91,7 +92,8 @@ impl History {
         self.check(unreported.is_none(), KEPT, || format!("{unreported:?} was not reported"));
     }
 
-    /// Publishes the deferrals that are due, which must be those of the chains that have ended.
+    /// Publishes the deferred tasks that are due, which must be exactly those whose chain of
+    /// continuations has ended.
     pub(super) fn fire_deferrals(&mut self) {
         for (id, _) in Vec::from_iter(self.logs().deferrals.due()) {
             let chain = self.model.deferrals.remove(&id.entry.first_sequence);

@@ -1,5 +1,6 @@
-//! Requests by name in the broker's stages: a lookup, then a start, or the draft of a signal and
-//! its commit. A sender repeats its request until it has a response.
+//! Runs requests to named tasks in the same stages as the broker: a lookup, and then either a
+//! start, or the write of a signal and its commit. A sender repeats its request until it has a
+//! response.
 
 use super::steps::{ENTRY_BYTES, Entry, SIGNAL_NAME};
 use super::{History, NAME_COUNT, SENDER_COUNT, SessionBug};
@@ -16,13 +17,13 @@ enum Stage {
     Answered,
 }
 
-/// What a request says.
+/// The parameters of a request to a named task.
 #[derive(Clone, Copy)]
 struct Call {
     name: usize,
     /// The id of the request and of its signal.
     id: u64,
-    /// `None` for a signal without start.
+    /// How the request may start a task, or `None` if it only sends a signal.
     ask: Option<Ask>,
 }
 
@@ -47,7 +48,7 @@ impl History {
             Stage::Starting { replaces } => self.start(call, replaces),
             Stage::Signalling(task) => self.draft_signal(call, task),
             Stage::Drafted(draft) => self.commit_signal(call, draft),
-            // The response is lost.
+            // Simulate a lost response, after which the sender repeats its request.
             Stage::Answered if self.rng.one_in(5) => Stage::Sent,
             Stage::Answered => return,
         };

@@ -47,7 +47,7 @@ struct StoredRecord {
     entries: Vec<Entry>,
 }
 
-/// All records, whether or not a head leads to them.
+/// All records of the steps topic, whether or not any task's step log refers to them.
 #[derive(Default)]
 pub(super) struct StepsTopic(Vec<StoredRecord>);
 

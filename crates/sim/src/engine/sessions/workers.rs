@@ -1,4 +1,5 @@
-//! Handlers that take signals, defer tasks, return and continue, and the other ends of their tasks.
+//! Simulates handlers that consume signals, defer tasks, return and continue, and tasks that end
+//! without an ack.
 
 use super::History;
 use super::steps::{ENTRY_BYTES, Entry, at_any_end, signal_ids, spawn_id};
@@ -98,7 +99,8 @@ impl History {
         if let Some(event) = event {
             self.commit(vec![event]);
         } else {
-            // The frame of a dead letter ends the task, and the engine never learns of it.
+            // The journal frame of a dead letter ends the task, and the broker crashes before the
+            // engine learns of it.
             let reason = TaskStep::Ended(task, EndReason::DeadLettered).into();
             let finished = ProgressStep::Finished { first: task, end: task.next() };
             self.driver.env.journal.extend([reason, finished]);

@@ -1,5 +1,5 @@
-//! Generates a history. The seed selects plain consumers or a task queue, the subscription's
-//! configuration, and each operation.
+//! Generates a history, which is one random run. The seed selects plain consumers or a task queue,
+//! the subscription's configuration, and each operation.
 //!
 //! The final recovery phase removes only external obstacles, so it cannot hide an engine stall.
 
@@ -16,7 +16,7 @@ use tasks::TaskWorkload;
 /// One seed in this many plays a task queue, whose operations take several times as many steps.
 const TASKS_ONE_IN: u64 = 6;
 
-/// An operation of the workload `W`, after its relative frequency.
+/// A pair of a relative frequency and an operation of the workload `W`.
 type Weighted<W> = (u64, fn(&mut W));
 
 trait Workload {

@@ -1,5 +1,5 @@
-//! Histories of plain consumers, which may prefetch. Sends and reads complete late, partly or not
-//! at all. Faults range from none to every fourth operation.
+//! Random runs with plain consumers, which may prefetch. Sends and reads complete late, partly or
+//! not at all. Faults range from none to every fourth operation.
 
 use super::{Weighted, Workload, choose};
 use crate::engine::driver::Mode;

@@ -67,7 +67,8 @@ const DURING_PUBLISH: &[Weighted<TaskWorkload>] = &[
 pub(super) struct TaskWorkload {
     driver: Driver,
     rng: Rng,
-    /// Cancelled roots stay cancelled, so a long history moves on to new ones.
+    /// The number of cancellations so far. A cancelled task tree stays cancelled, so a long run
+    /// moves on to new root IDs.
     cancellations: u32,
 }
 
@@ -111,7 +112,8 @@ impl TaskWorkload {
         self.driver.publish(key, &attributes, 1 + self.rng.below(3) as usize);
     }
 
-    /// Publishes a task with the offered lease, if a worker or a new pull waits for it.
+    /// Publishes a task together with the lease that the engine predicts for it, if a worker or a
+    /// new pull waits for it.
     fn publish_with_offer(&mut self) {
         if self.driver.is_disk_slow || self.driver.ledger.unfinished.len() >= BACKLOG_MAX {
             return;
@@ -121,7 +123,7 @@ impl TaskWorkload {
             self.driver.pull_with(pull.demand);
         }
         if self.rng.one_in(10) {
-            // The write fails.
+            // Simulate a publish whose journal write fails.
             return self.driver.end_offer(self.driver.env.tail());
         }
         let Some(taken) = self.driver.publish_with_offer(pull) else { return };
@@ -194,7 +196,8 @@ impl TaskWorkload {
     fn park(&mut self) {
         let offset = self.near_cursor();
         let ledger = &self.driver.ledger;
-        // Whether a task can be parked on its way to the dead letters depends on a log read.
+        // Skip a task that is about to be dead-lettered: whether it can still be parked depends on
+        // a log read.
         if ledger.is_exhausted(offset) && !ledger.is_blocked(offset) {
             return;
         }
@@ -217,7 +220,8 @@ impl TaskWorkload {
         let dead_letter = ended.rfind(|(_, reason)| **reason == EndReason::DeadLettered);
         let dead = env.first_blocked().or(dead_letter.map(|(offset, _)| *offset));
         let offset = dead.unwrap_or(near_cursor);
-        // Whether a task can be unblocked on its way to the dead letters depends on a log read.
+        // Skip a task that is about to be dead-lettered: whether it can still be unblocked depends
+        // on a log read.
         let ledger = &self.driver.ledger;
         if ledger.is_blocked(offset) || !ledger.is_exhausted(offset) {
             self.driver.retry(offset);
