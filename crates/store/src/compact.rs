@@ -37,9 +37,11 @@ use retained::{RetainedOffsets, reclaimable_bytes};
 use throttle::CompactionThrottle;
 pub(crate) use throttle::flush;
 
-/// How many topics the retention checks visit in a second, on average. With more, they are rarer.
+/// How many topics the retention checks visit in a second, on average. With more topics, the checks
+/// run less often.
 const VISITS_PER_SECOND: usize = 2_000;
-/// The number of ranges of acknowledged messages that cost as much as a visit to a topic.
+/// The number of ranges of acknowledged messages that cost a retention check as much as one topic
+/// does.
 const RANGES_PER_VISIT: usize = 32;
 /// Interval between the retention checks of an idle log, unless they must be rarer.
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -180,7 +182,8 @@ impl Compactor {
     }
 
     /// Returns whether a maintenance round can be skipped: no work is pending, and no retention
-    /// check is due. A write or a deletion calls for one, but not before its pause has ended.
+    /// check is due. A write or a deletion makes a check due, but only after the minimum pause
+    /// between checks.
     fn is_idle(&mut self) -> bool {
         let SharedLog { options, counters, has_deleted, space, .. } = &*self.shared;
         let frames = counters.frames.load(Relaxed);
@@ -233,7 +236,8 @@ impl Compactor {
         if !self.out_of_space && !self.shared.space.is_full() {
             ensure_reserve_file(&self.shared);
             let SharedLog { disk, options, .. } = &*self.shared;
-            // Without space for a progress file, a checkpoint has the newest records of the chains.
+            // Reserve extra space: if no progress file can be written, the checkpoint itself holds
+            // the newest records of large subscription progress.
             let tails = self.progress.chained_bytes.min(options.file_bytes_max / 2);
             checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes + tails);
         }

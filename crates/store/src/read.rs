@@ -47,8 +47,8 @@ pub(crate) struct Readers {
 
 struct CachedExtent {
     reader: ExtentReader,
-    /// The number of journal rewrites (after failed fsyncs) when it was opened, so that a stale
-    /// reader is not reused.
+    /// The number of journal rewrites (after failed fsyncs) when the reader was opened, so that a
+    /// stale reader is not reused.
     rewrites: u64,
     used_at: Tick,
 }
@@ -182,7 +182,8 @@ impl Readers {
     ) -> Result<(u64, ExtentReader), ReadFailure> {
         let ReadRange { extent, index } = range;
         let rewrites = self.shared.durability.rewrites();
-        // The id is not enough: a branch that leaves this log returns without its lineage.
+        // Match cached readers by the topic's ancestry, not only its id: a branch that moves to
+        // another broker returns without its ancestors.
         let ancestry = topic.ancestry();
         let mut open = self.open.lock();
         let cached =
@@ -286,7 +287,8 @@ impl ReadSink for RecordSink {
 
     fn take(&mut self, _: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool {
         if self.buffer.take_if(|buffer| *buffer != messages.buffer).is_some() {
-            // Among the frames of other topics, each record could keep a buffer of its own.
+            // Copy records out of mostly unused read buffers. If they lie among other topics'
+            // frames, each could keep a whole buffer alive.
             self.batch.release_sparse_buffers();
         }
         let count = self.batch.records.len();

@@ -40,8 +40,9 @@ mod frames;
 /// The state of the log as recovery found it.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredLog {
-    /// Whether damage has cut the journal before a topic's adoption. The checkpoint must then be
-    /// replaced before the first write, or the next recovery would ignore the topic's new frames.
+    /// Whether damage has cut the journal before the point at which a topic adopted another
+    /// broker's segments. The checkpoint must then be replaced before the first write, or the next
+    /// recovery would ignore the topic's new frames.
     pub needs_checkpoint: bool,
     /// The state of each topic that has data in the log.
     pub topics: HashMap<TopicId, TopicState>,
@@ -297,7 +298,8 @@ impl Recovery<'_> {
                 self.mark_file_missing(before.sequence.saturating_add(1));
             }
         }
-        // A power loss may have left this file without frames, so the last file's mark ends here.
+        // The previous file's marker of a clean close no longer counts: a power loss may have left
+        // this file without frames.
         self.at_close_marker = false;
         if header.is_none() {
             tracing::warn!(path = %path.display(), "a journal file's header is damaged");
@@ -380,7 +382,8 @@ impl Recovery<'_> {
             state.written_end = state.committed_end;
             state.raise_offset_min();
             if state.committed_end < state.lineage.end() {
-                // Damage has taken shared messages. Readers would skip own frames in their place.
+                // Damage has destroyed messages that this branch shares with its source. Do not
+                // reuse their offsets, because readers would skip the branch's own frames there.
                 state.offset_min = state.offset_min.max(state.lineage.end());
             }
             if state.adopted_at() > self.found.tip.lsn {

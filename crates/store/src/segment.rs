@@ -32,7 +32,8 @@ const FOOTER_MAGIC: &[u8; 8] = b"DANUBEFT";
 const SEAL_ALIGN: u64 = 4 << 10;
 /// Bytes per write while sealing. Small, because journal fsyncs may queue behind it.
 const WRITE_BYTES: usize = 128 << 10;
-/// The size up to which a directory has the records of a chain that are in no file.
+/// The size up to which a segment's metadata includes a subscription's progress records that are in
+/// no progress file yet.
 const DIRECTORY_TAIL_BYTES: usize = 64 << 10;
 
 /// The footer of a sealed segment, which locates its indexes and topic directory.
@@ -101,7 +102,8 @@ pub(crate) fn encode_trailer(
     for snapshot in topics.values_mut() {
         snapshot.extents.clear();
         let chains = snapshot.progress.iter_mut().filter_map(|(_, tracked)| tracked.chain.as_mut());
-        // The next progress file has these records, and a newer directory.
+        // Omit large runs of unwritten progress records. The next progress file has them, along
+        // with newer topic metadata.
         for chain in chains.filter(|chain| chain.unwritten_bytes() > DIRECTORY_TAIL_BYTES) {
             chain.blocks.clear();
             chain.open.clear();

@@ -115,7 +115,7 @@ pub(crate) struct WriteRequest {
     pub epoch: Epoch,
     /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
-    /// Whether it is acknowledged without waiting for remote storage.
+    /// Whether the write is acknowledged without waiting for remote storage.
     pub is_staged: bool,
     pub work: WritePayload,
 }
@@ -126,9 +126,11 @@ pub(crate) struct AttachedProgressWrite {
     /// The topic epoch of the caller's handle, for fencing.
     pub epoch: Epoch,
     pub records: Vec<ProgressRecord>,
-    /// Set if the append may be written without this progress, which is then its only one.
+    /// The condition under which this progress is written with the append, if it is optional. The
+    /// append then has no other attached progress.
     pub condition: Option<Box<ProgressCondition>>,
-    /// Set if `records` are made anew for the offset of the append, whose only progress they are.
+    /// Regenerates `records` once the append's offset is known, if they depend on it. The append
+    /// then has no other attached progress.
     pub placed: Option<PlacedProgress>,
 }
 
@@ -136,11 +138,12 @@ pub(crate) struct AttachedProgressWrite {
 /// runs on the writer's thread. The encoded size of the records must not depend on that offset.
 pub type PlacedProgress = Box<dyn Fn(Offset) -> Vec<ProgressRecord> + Send>;
 
-/// When an append is written with its [conditional progress](crate::ConditionalProgress).
+/// The condition under which an append is written with its [conditional
+/// progress](crate::ConditionalProgress).
 pub(crate) struct ProgressCondition {
     pub first: Offset,
     pub claim: Box<dyn FnOnce() -> bool + Send>,
-    /// The batch to write otherwise.
+    /// The batch without the attached progress, which is written if the condition fails.
     pub plain: RecordBatch,
 }
 
@@ -320,7 +323,8 @@ impl SharedLog {
         topics
     }
 
-    /// Stops a topic that is not deleted, unless earlier damage has.
+    /// Takes a topic out of service because of `damage`, unless earlier damage has done so. The
+    /// topic must not be deleted.
     pub(crate) fn stop_topic(&self, state: &mut TopicState, damage: Damage) {
         self.counters.topics_damaged.fetch_add(state.damage.is_none().into(), Relaxed);
         state.damage.get_or_insert(damage);
@@ -338,7 +342,7 @@ impl SharedLog {
         state.extents = Default::default();
         state.gaps = Default::default();
         self.has_deleted.store(true, Release);
-        // Freeing a large state takes too long for the lock.
+        // Unlock the topic first, because freeing large subscription progress takes long.
         drop(state);
         drop(progress);
     }

@@ -285,13 +285,15 @@ impl Store {
         self.shared.wake.notify();
     }
 
-    /// Lets the log keep large progress in files of its own, and export it in blocks. Version 0.2.0
-    /// can read neither. Without this call, only progress that already has that form keeps it.
+    /// Lets the log keep large subscription progress in files of its own, and export it in blocks.
+    /// Version 0.2.0 can read neither. Without this call, only progress that already has that form
+    /// keeps it.
     pub fn allow_progress_files(&self) {
         self.shared.tuned.allows_progress_files.store(true, Relaxed);
     }
 
-    /// Returns about how many bytes the largest progress had at the last checkpoint.
+    /// Returns the approximate size in bytes of the largest subscription progress at the last
+    /// checkpoint.
     pub fn largest_progress(&self) -> u64 {
         self.shared.counters.largest_progress.load(Relaxed)
     }

@@ -179,7 +179,8 @@ impl TopicState {
         // With an empty index, also cover offsets after the last batch that were lost to damage.
         self.sealed = match self.index.front() {
             None => self.committed_end,
-            // A state or branch frame in this file may have skipped the offsets before that batch.
+            // An import or a branch frame in this file may have skipped the offsets before the
+            // first unsealed batch.
             Some(next) if self.damage.is_none() => next.first.max(self.sealed),
             Some(_) => end.max(self.sealed),
         };
@@ -321,7 +322,8 @@ impl TopicState {
         tracked.apply(record.subscription, &record.step);
     }
 
-    /// Applies the payload of a frame of blocks. An error says why it is malformed.
+    /// Applies the payload of a frame with compressed blocks of subscription progress. An error
+    /// says why it is malformed.
     pub(crate) fn apply_blocks(&mut self, payload: &[u8]) -> Result<(), String> {
         let malformed = || "a frame's progress records do not fit".to_owned();
         for block in block::decode_all(payload).ok_or_else(malformed)? {
@@ -343,7 +345,8 @@ impl TopicState {
             // Acks form a union of ranges, so this is equivalent to having started at `start`.
             progress.apply(&ProgressStep::Finished { first: Offset(0), end: start });
         }
-        // These cursors are plain numbers, of which 0 means "none".
+        // These reserved cursors are plain numbers, of which 0 means "none", so they must not be
+        // moved past gaps.
         if matches!(
             id,
             SubscriptionId::REPLAY_END | SubscriptionId::PURGED | SubscriptionId::ADOPTED

@@ -19,7 +19,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Where the segments of another log have the messages of some topics.
+/// The locations of some topics' messages in the sealed segments of another broker's log.
 #[derive(Debug)]
 pub struct SealedTopics {
     /// The segments of these topics, with the bytes of messages that each had when it was sealed.
@@ -35,10 +35,10 @@ struct SealedMessages {
     end: u64,
 }
 
-/// A segment of another log, and its place in this one.
+/// A segment that is adopted from another broker's log, with its file number and path in this log.
 #[derive(Debug, Clone)]
 pub struct AdoptedSegment {
-    /// Its file number in the other log.
+    /// The segment's file number in the log from which it is adopted.
     pub source: u64,
     pub number: u64,
     pub path: PathBuf,
@@ -71,7 +71,8 @@ impl SealedTopics {
         self.topics.values().flat_map(|topic| &topic.extents).map(|extent| extent.bytes).sum()
     }
 
-    /// Returns the size of their segments, which also hold messages of other topics.
+    /// Returns the size of the segments with these topics' messages, which also hold messages of
+    /// other topics.
     pub fn segment_bytes(&self) -> u64 {
         self.files.values().sum()
     }
@@ -126,7 +127,8 @@ impl Compactor {
             |error| MaintenanceError::io("adopt the segments of another log into", &dir, &error);
         transfer(&files).and_then(|()| self.shared.disk.sync_dir(&dir)).map_err(failed)?;
         let numbers = files.iter().map(|file| (file.source, file.number)).collect();
-        // A tombstone that followed the adoption would delete it at the next recovery.
+        // Write pending topic tombstones first. One that followed the adoption would delete the
+        // adopted topic at the next recovery.
         flush(&self.shared)?;
         if self.shared.lacks_tombstones.load(Acquire) {
             return Err(failed(io::Error::other("the journal refuses writes")));

@@ -18,9 +18,11 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use codec::{decode, encode};
 
-/// Checkpoint format version that this release writes, unless the log has large progress.
+/// Checkpoint format version that this release writes, unless some subscription's progress is large
+/// enough for progress files.
 pub const CHECKPOINT_VERSION: u32 = 4;
-/// The version of a checkpoint with a chain, which earlier releases must not take for damage.
+/// The format version of a checkpoint with a progress chain, the stored form of large subscription
+/// progress. Earlier releases must not take such a checkpoint for damage.
 const CHAINED_VERSION: u32 = 5;
 /// The disk space reserved for checkpoints is rounded up to a multiple of this many bytes.
 const RESERVE_STEP: u64 = 4 << 10;
@@ -86,7 +88,8 @@ pub(crate) fn store_using_reserve(
     checkpoint: &Checkpoint,
 ) -> io::Result<u64> {
     store(disk, dir, checkpoint).or_else(|error| {
-        // An earlier attempt may have used up the reserve.
+        // Retry only if deleting the reserve file frees space. An earlier attempt may have deleted
+        // it already.
         if !is_full(&error) || disk.remove(&reserve_path(dir)).is_err() {
             return Err(error);
         }

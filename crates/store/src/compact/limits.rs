@@ -16,7 +16,8 @@ impl Compactor {
         self.shared.tuned.space_limits().map_or(Reclaim::Lazily, |limits| limits.reclaim)
     }
 
-    /// Returns the compactions to run in place of the `planned` ones.
+    /// Returns the compactions to run in place of the `planned` ones, so that they keep within the
+    /// log's space limits.
     pub(super) fn within_limits(
         &mut self,
         planned: Vec<CompactionGroup>,

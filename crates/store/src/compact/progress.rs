@@ -1,8 +1,10 @@
-//! Writes one progress file before a checkpoint, with what has changed in the large states of all
-//! topics. Topics are locked only to take copies that share their memory.
+//! Writes one progress file before a checkpoint, with the changes to all subscription progress that
+//! is too large for the checkpoint itself. Topics are locked only to take copies that share their
+//! memory.
 //!
-//! Invariant: a chain keeps its blocks until the file that has them is durable under its final
-//! name. After a failure, the checkpoint itself holds them.
+//! Invariant: a subscription's blocks of progress records (its chain) stay in memory until the file
+//! that has them is durable under its final name. After a failure, the checkpoint itself holds
+//! them.
 
 mod plan;
 
@@ -29,7 +31,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// What the compactor remembers of the last progress file.
 #[derive(Default)]
 pub(super) struct ProgressFiles {
-    /// The estimated size of all progress that has chains.
+    /// The estimated size of all subscription progress that is stored in progress files.
     pub chained_bytes: u64,
     lacked_space: bool,
 }
@@ -39,13 +41,15 @@ struct ChainWrite {
     topic: Arc<Topic>,
     id: SubscriptionId,
     action: ChainAction,
-    /// Copies from one moment. The write then updates `chain`, except for its blocks.
+    /// Copies of the subscription's progress and of its stored form, taken at the same moment. The
+    /// write then updates `chain`, except for its blocks.
     progress: Progress,
     chain: ProgressChain,
 }
 
 impl Compactor {
-    /// Brings the chains of `topics` up to date. A failure only makes the next checkpoint larger.
+    /// Writes the changes to the large subscription progress of `topics` to a progress file. A
+    /// failure only makes the next checkpoint larger.
     pub(super) fn store_progress(&mut self, topics: &[Arc<Topic>]) {
         let number = progress_number(self.count + 1);
         let (rules, large) = self.survey_progress(topics);
@@ -73,7 +77,8 @@ impl Compactor {
         writes.into_iter().for_each(ChainWrite::commit);
     }
 
-    /// Returns the rules for the next file, and the topics that may have something for it.
+    /// Returns the rules for the next progress file, and the topics that may have progress to write
+    /// to it.
     fn survey_progress<'a>(
         &mut self,
         topics: &'a [Arc<Topic>],
@@ -105,7 +110,7 @@ impl Compactor {
                     *live.entry(part.file).or_default() += part.file_bytes();
                 }
             }
-            // A repair needs the chains of a damaged topic as they are.
+            // Skip a damaged topic, because a repair needs its stored progress unchanged.
             if is_large && state.damage.is_none() {
                 large.push(topic);
             }
@@ -157,7 +162,8 @@ impl Compactor {
         for block in base_blocks(*id, progress) {
             parts.push(&block)?;
             chain.written_bytes += block.record_bytes;
-            // The checkpoint that follows syncs the journal too, and reports a failure.
+            // Ignore a failed sync here. The checkpoint that follows syncs the journal too, and
+            // reports a failure.
             let _ = self.throttle.sync_if_due();
         }
         chain.parts = parts.finish()?;
@@ -166,7 +172,9 @@ impl Compactor {
         Ok(())
     }
 
-    /// Returns the parts that hold all of `chain`, or `None` if one that must move is unreadable.
+    /// Writes the new blocks of `chain`, and copies those in the files `merged`. Returns the file
+    /// ranges (parts) that then hold the whole chain, or `None` if one that must be copied is
+    /// unreadable.
     fn extend_chain(
         &self,
         writer: &mut SegmentWriter,
@@ -193,7 +201,8 @@ impl Compactor {
     }
 }
 
-/// Takes what file `number` needs of `topic`. Later records collect in the chains meanwhile.
+/// Copies the subscription progress of `topic` that goes into progress file `number`. Later
+/// progress records collect in memory during the write.
 fn begin_writes(topic: &Arc<Topic>, rules: &ChainRules, number: u64) -> Vec<ChainWrite> {
     let mut writes = Vec::new();
     for (id, tracked) in topic.state.lock().progress.iter_mut() {
@@ -219,7 +228,8 @@ fn begin_writes(topic: &Arc<Topic>, rules: &ChainRules, number: u64) -> Vec<Chai
     writes
 }
 
-/// Describes the topics with their new chains, for a repair that has no checkpoint.
+/// Builds the topic metadata of a progress file, with the new locations of their progress, for a
+/// repair that has no checkpoint.
 fn directory_of(writes: &[ChainWrite]) -> TopicDirectory {
     let mut topics = TopicDirectory::new();
     for ChainWrite { topic, id, progress, chain, .. } in writes {
@@ -240,7 +250,8 @@ fn directory_of(writes: &[ChainWrite]) -> TopicDirectory {
 }
 
 impl ChainWrite {
-    /// Replaces what has been written with its parts, unless the chain has ended since.
+    /// Replaces the written blocks in memory with their locations in the progress file, unless the
+    /// subscription has dropped or replaced this chain since.
     fn commit(self) {
         let mut state = self.topic.state.lock();
         let Some(RecordedProgress { chain: Some(chain), .. }) = state.progress.get_mut(&self.id)

@@ -12,7 +12,7 @@ use danube_core::small_map::SmallMap;
 
 /// The offsets of one topic that retention keeps at one point in time.
 pub(super) struct RetainedOffsets {
-    /// What may be deleted because of the policy or a purge.
+    /// The offsets that may be deleted because of the retention policy or a purge.
     cut: RetentionCut,
     finished: AckedOffsets,
 }

@@ -43,7 +43,8 @@ pub struct LogSnapshot {
     pub files: Vec<SnapshotSegment>,
     /// Maps the number of each segment that has messages to the timestamp of its newest message.
     pub newest: BTreeMap<u64, WallMs>,
-    /// The value of [`WalReader::releases`](crate::WalReader::releases) when it was taken.
+    /// How often the log had dropped segments when the snapshot was taken: see
+    /// [`WalReader::releases`](crate::WalReader::releases).
     pub releases: u64,
 }
 
@@ -93,7 +94,8 @@ impl LogSnapshotter {
         // No file is deleted while this lock is held.
         let mut compactor = self.0.lock();
         let snapshot = Self::take_locked(&mut compactor)?;
-        // Only the upload's snapshots free the replicas' space. Those of backups do not.
+        // Reset the compaction budget only for a snapshot that is uploaded, which frees the
+        // replicas' space. A backup's snapshot does not.
         compactor.on_snapshot();
         Ok(snapshot)
     }

@@ -35,7 +35,8 @@ impl RetentionSpan {
 #[derive(Debug, Clone)]
 pub(super) struct AckedOffsets {
     subscriptions: Vec<Progress>,
-    /// In order, and not adjacent. There can be millions, so they are listed only for a count.
+    /// The acknowledged ranges, in order and not adjacent. There can be millions, so the list is
+    /// built only when a count needs it.
     ranges: OnceCell<Vec<Range<u64>>>,
 }
 
@@ -100,7 +101,7 @@ fn intersect(mut left: &[Range<u64>], mut right: &[Range<u64>]) -> Vec<Range<u64
     common
 }
 
-/// Where a retention policy cuts a topic.
+/// The offsets below which a retention policy may delete a topic's messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RetentionCut {
     /// All lower offsets may be deleted.

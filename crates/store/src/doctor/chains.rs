@@ -8,8 +8,8 @@ use crate::topic::TopicState;
 use danube_core::TopicId;
 use std::path::Path;
 
-/// Describes the damage in the chains of `topic`, and ends those chains. A repair then writes what
-/// was readable into its checkpoint.
+/// Describes the damage in the progress files of `topic`, and detaches the affected subscriptions
+/// from those files. A repair then writes what was readable into its checkpoint.
 pub(super) fn end_damaged_chains(
     disk: &dyn Disk,
     dir: &Path,
@@ -40,8 +40,9 @@ pub(super) fn end_damaged_chains(
     problems
 }
 
-/// Checks the copies that recovery has not needed. A read error counts as damage, even if it may
-/// be transient, because a repair from the first copy loses nothing.
+/// Checks the second copy of each part of a progress file, which recovery has not read. A read
+/// error counts as damage, even if it may be transient, because a repair from the first copy loses
+/// nothing.
 fn check_second_copies(disk: &dyn Disk, dir: &Path, parts: &[ChainPart]) -> Option<ChainFlaw> {
     let damaged = parts.iter().find(|part| {
         let copy = disk.open(&file_path(dir, part.file)).and_then(|file| part.read_copy(&*file, 1));

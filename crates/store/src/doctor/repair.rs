@@ -138,8 +138,9 @@ impl Repairer<'_> {
         for problem in report.problems {
             if !damaged.contains(&problem.path) && self.exists(&problem.path)? {
                 let copied = self.copy_to_quarantine(&problem.path);
-                // A bad sector must not prevent a repair from the other copy of a part. The file
-                // itself is moved to quarantine below, unless it is still in use.
+                // Ignore a failure to copy a progress file. It holds its data twice, and a bad
+                // sector must not prevent a repair from the intact copy. The file itself is moved
+                // to quarantine below, unless it is still in use.
                 if !crate::file_number(&problem.path).is_some_and(crate::is_progress_file) {
                     copied?;
                 }

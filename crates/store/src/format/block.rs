@@ -9,7 +9,7 @@ use bytes::Bytes;
 use danube_core::delivery::{Progress, ProgressStep};
 use danube_core::{Offset, SubscriptionId};
 
-/// The size of its records at which a block ends.
+/// The uncompressed size of progress records at which a block is full.
 const BLOCK_BYTES: usize = 64 << 10;
 const HEADER_LEN: usize = 12;
 /// LZ4 shrinks nothing by more than this factor.
@@ -29,7 +29,8 @@ impl ProgressBlock {
     /// Compresses encoded `records`.
     pub(crate) fn pack(subscription: SubscriptionId, records: &[u8]) -> ProgressBlock {
         let compressed = lz4_flex::block::compress(records);
-        // A block exceeds its size by at most one record, which has been in a frame.
+        // The lengths fit in `u32`: a block exceeds `BLOCK_BYTES` by at most one record, which has
+        // fitted into a journal frame.
         let header = [subscription.0, records.len() as u32, compressed.len() as u32];
         let encoded = [header.map(u32::to_le_bytes).as_flattened(), &compressed].concat();
         ProgressBlock { subscription, record_bytes: records.len(), encoded: encoded.into() }

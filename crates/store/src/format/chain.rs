@@ -1,5 +1,7 @@
-//! The stored form of a subscription's progress. A large one has a *chain*: blocks with a base, and
-//! then with every record since. `docs/formats/progress.md` has the layout.
+//! The stored form of a subscription's progress (its cursor, acks and task state). Large progress
+//! has a *chain*: compressed blocks with a full snapshot (the *base*), and then with every record
+//! since. A *part* is a run of those blocks in a progress file. `docs/formats/progress.md` has the
+//! layout.
 //!
 //! Invariant: applying a complete chain to an empty progress gives the subscription's progress.
 
@@ -9,8 +11,9 @@ use crate::format::input::ByteReader;
 use danube_core::SubscriptionId;
 use danube_core::delivery::{Progress, ProgressStep};
 
-/// A chain starts over once its unwritten records are this many times larger than a new base. That
-/// bounds their memory while no checkpoint is written.
+/// A subscription's unwritten progress records are dropped in favour of a new full snapshot once
+/// they are this many times larger than that snapshot. That bounds their memory while no checkpoint
+/// is written.
 const UNWRITTEN_FACTOR: usize = 4;
 
 /// The stored cursor, acks and task state of one subscription.
@@ -33,14 +36,15 @@ pub(crate) struct ChainPart {
     pub crc: u32,
 }
 
-/// How a chain relates to the progress beside it.
+/// How a subscription's stored chain of records relates to its progress in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ChainStatus {
-    /// The chain is complete, and the progress has only a cursor.
+    /// The stored chain is complete but not read yet, so the progress in memory has only a cursor.
     Unloaded,
-    /// The chain collects the records that follow a base which is not written yet.
+    /// The chain's base (a full snapshot) is not written yet. The chain collects the records that
+    /// will follow it.
     AwaitsBase,
-    /// Both are complete.
+    /// Both the stored chain and the progress in memory are complete.
     #[default]
     Loaded,
 }
@@ -49,31 +53,34 @@ pub(crate) enum ChainStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainFlaw {
     pub part: ChainPart,
-    /// Whether neither copy of the part is readable.
+    /// Whether both copies of the damaged part of the progress file are unreadable.
     pub is_lost: bool,
 }
 
-/// The blocks of a large progress: first those in files, then those in memory.
+/// The blocks of records that make up a subscription's large progress: first those in files, then
+/// those in memory.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ProgressChain {
     pub status: ChainStatus,
     pub parts: Vec<ChainPart>,
     pub blocks: Vec<ProgressBlock>,
-    /// The encoded records after `blocks`.
+    /// The newest encoded records, which are not compressed into a block yet.
     pub open: Vec<u8>,
     /// The uncompressed size of the records in `parts`, once loaded.
     pub written_bytes: usize,
-    /// The value of `written_bytes` after the last base, or after the chain was loaded or imported.
+    /// The value of `written_bytes` after the last full snapshot, or after the chain was loaded or
+    /// imported.
     pub initial_bytes: Option<usize>,
-    /// By how much the last base exceeded its estimated size.
+    /// By how many bytes the last full snapshot of the progress exceeded its estimated size.
     pub underestimate: usize,
-    /// The file to which this chain was last to be written. It tells the chain from a successor.
+    /// The progress file to which the last write of this chain was directed. It distinguishes the
+    /// chain from one that replaces it during that write.
     pub target: Option<u64>,
     pub flaw: Option<ChainFlaw>,
 }
 
 impl ProgressChain {
-    /// Returns an empty chain, whose base the next progress file will have.
+    /// Returns an empty chain, whose base (a full snapshot) will go into the next progress file.
     pub(crate) fn awaiting_base() -> Box<ProgressChain> {
         Box::new(ProgressChain { status: ChainStatus::AwaitsBase, ..ProgressChain::default() })
     }
@@ -83,7 +90,7 @@ impl ProgressChain {
         self.blocks.iter().map(|block| block.record_bytes).sum::<usize>() + self.open.len()
     }
 
-    /// Moves the open records into a block.
+    /// Compresses the records that are in no block yet into a new block.
     pub(crate) fn close_block(&mut self, id: SubscriptionId) {
         if !self.open.is_empty() {
             self.blocks.push(ProgressBlock::pack(id, &std::mem::take(&mut self.open)));
@@ -160,7 +167,8 @@ impl RecordedProgress {
 
     /// Returns whether the progress of subscription `id` is too large to be in each checkpoint.
     pub(crate) fn needs_chain(&self, id: SubscriptionId, inline_bytes_max: usize) -> bool {
-        // Recovery reads these cursors before it loads the chains.
+        // The adoption and purge cursors always stay in the checkpoint, because recovery reads them
+        // before it loads progress files.
         let is_cursor = matches!(id, SubscriptionId::ADOPTED | SubscriptionId::PURGED);
         !is_cursor && self.progress.stored_bytes() > inline_bytes_max
     }
@@ -175,7 +183,8 @@ impl RecordedProgress {
         self.chain.iter().flat_map(|chain| &chain.parts)
     }
 
-    /// Returns what a directory stores: the chain and the cursor, or else the whole progress.
+    /// Returns the form that a checkpoint or a segment's metadata stores: the chain and the cursor,
+    /// or else the whole progress.
     pub(crate) fn stored_form(&self) -> RecordedProgress {
         let anchored = self.anchored;
         let Some(chain) = self.complete_chain() else {

@@ -119,7 +119,8 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
 fn encode_progress(out: &mut Vec<u8>, id: SubscriptionId, tracked: &RecordedProgress) {
     out.extend(id.0.to_le_bytes());
     out.push(u8::from(tracked.anchored) * ANCHORED + u8::from(tracked.chain.is_some()) * CHAINED);
-    // The count and the length are known only afterwards.
+    // Leave space for the count and the length of the records, which are known only after encoding
+    // them.
     out.extend([0; 8]);
     let begin = out.len();
     let mut count = 0;
@@ -152,7 +153,8 @@ pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<TopicDirectory> {
     (input.0.is_empty() && topics.len() == count as usize).then_some(topics)
 }
 
-/// Decodes the payload of a state frame, which cannot refer to the files of its log.
+/// Decodes the payload of a frame with a topic's imported state, which must not refer to progress
+/// files.
 pub(crate) fn decode_state(payload: &[u8]) -> Option<TopicSnapshot> {
     let (_, snapshot) = decode(payload, 1)?.pop_first()?;
     snapshot.progress.iter().all(|(_, tracked)| tracked.chain.is_none()).then_some(snapshot)

@@ -22,7 +22,8 @@ const TAG_SHIFT: u32 = 32;
 const TAG_MAX: u64 = (1 << (LEVEL_SHIFT - TAG_SHIFT)) - 1;
 /// Highest compaction level that a file number can encode.
 pub(crate) const LEVEL_MAX: u8 = PROGRESS_LEVEL - 1;
-/// What the number of a progress file has in place of a level: all of those bits.
+/// The value, with all bits set, that marks a progress file in the compaction-level bits of a file
+/// number.
 const PROGRESS_LEVEL: u8 = 0x7f;
 
 /// The header at the start of a journal file or compacted file.

@@ -55,7 +55,8 @@ impl Lineage {
         self.0.is_empty()
     }
 
-    /// Returns the offset from which the frames are the topic's own.
+    /// Returns the offset from which a branch has its own frames, instead of sharing those of its
+    /// ancestors.
     pub(crate) fn end(&self) -> u64 {
         self.0.last().map_or(0, |(end, _)| *end)
     }

@@ -73,7 +73,8 @@ pub(crate) fn take_beyond(
     for record in records {
         bytes += encode(std::slice::from_ref(&record)).len();
         taken.push(record);
-        // One record always counts as fitting, so a second must show that there are more.
+        // Take at least two records: `count_fitting` always counts the first as fitting, so only a
+        // second shows that there are more.
         if bytes > bytes_max && taken.len() > 1 {
             break;
         }
@@ -81,7 +82,8 @@ pub(crate) fn take_beyond(
     taken
 }
 
-/// Returns how many of the first `records` take at most `bytes_max`, and at least one if there is.
+/// Returns how many of the first `records` fit into `bytes_max` when encoded. The first record
+/// always counts as fitting.
 pub(crate) fn count_fitting(records: &[ProgressRecord], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let exceeds = |record| {

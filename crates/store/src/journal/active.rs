@@ -244,7 +244,8 @@ impl ActiveFile {
     /// size for later reuse.
     pub(crate) fn trim(&self, shared: &SharedLog) {
         let file_bytes_max = shared.tuned.file_bytes_max();
-        // The unused part of a file would be uploaded with it.
+        // Under space limits, truncate a mostly empty file, because its unused part would be
+        // uploaded with it.
         let is_wasteful = self.len < file_bytes_max / 2 && shared.tuned.space_limits().is_some();
         if shared.options.spare_files_max == 0
             || !self.reserved.has_len(file_bytes_max)

@@ -294,7 +294,8 @@ impl Writer {
         let mut remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });
         match work {
             WritePayload::Append { batch: encoded, imported, mut attached, done } => {
-                // Under the same lock, so that no reader has the messages without it.
+                // Apply the progress that depends on the batch's offset under the same lock, so
+                // that no reader sees the messages without it.
                 if let Some(own) = attached.pop_if(|own| own.placed.is_some()) {
                     own.records.iter().for_each(|record| state.apply(record));
                 }

@@ -1,7 +1,7 @@
 //! Limits on the disk space that a log uses besides that of its retained messages. They are for a
 //! log whose every byte is copied to replicas.
 
-/// See [`Store::limit_space`](crate::Store::limit_space).
+/// Limits on a log's use of disk space. See [`Store::limit_space`](crate::Store::limit_space).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceLimits {
     /// Caps the size of journal files, whatever is configured.
@@ -15,10 +15,12 @@ pub struct SpaceLimits {
 /// How soon a log frees the space of messages that are no longer retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reclaim {
-    /// The newest journal files are left alone, since their other messages may follow soon.
+    /// The newest journal files are left alone, since their remaining messages may soon be
+    /// deletable too.
     Lazily,
     /// The newest files, even the active one, are replaced once they are mostly dead.
     WhileIdle,
-    /// In addition, no spare files are kept, and only compactions that free space run.
+    /// As with `WhileIdle`, mostly dead journal files are replaced. In addition, no spare files are
+    /// kept, and only compactions that free space run.
     Urgently,
 }

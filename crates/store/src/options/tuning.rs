@@ -26,7 +26,8 @@ pub(crate) struct EffectiveTuning {
     sync_interval_ms: AtomicU64,
     unsynced_bytes_max: AtomicU64,
     space_limits: Mutex<Option<SpaceLimits>>,
-    /// The file size of `space_limits`, which the writer reads without the lock.
+    /// A copy of the journal file size limit in `space_limits`, which the writer reads without the
+    /// lock.
     file_bytes_cap: AtomicU64,
     /// Whether a change, such as one of `space_limits`, calls for a maintenance pass.
     pub needs_pass: AtomicBool,
@@ -52,7 +53,7 @@ impl EffectiveTuning {
             .store(unsynced_bytes_max.unwrap_or(options.unsynced_bytes_max), Relaxed);
     }
 
-    /// Returns the previous limits.
+    /// Sets the log's space limits, and returns the previous ones.
     pub(crate) fn set_space_limits(&self, limits: Option<SpaceLimits>) -> Option<SpaceLimits> {
         self.file_bytes_cap.store(limits.map_or(u64::MAX, |limits| limits.file_bytes_max), Relaxed);
         std::mem::replace(&mut self.space_limits.lock(), limits)

@@ -1,5 +1,5 @@
-//! Loads large progress from its chains. That follows the replay of the journal, so a chain that a
-//! seek, an import or a deletion has ended is never read.
+//! Loads large subscription progress from progress files. That follows the replay of the journal,
+//! so progress that a seek, an import or a deletion has replaced is never read.
 
 use crate::compact::checkpoint;
 use crate::disk::Disk;
@@ -13,8 +13,8 @@ use danube_core::{Offset, TopicId};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-/// Loads the chains of `topics`. A topic that has lost a part is stopped, and has the other parts
-/// for a repair.
+/// Loads what `topics` have in progress files. A topic that has lost some of it is taken out of
+/// service, and keeps the rest for a repair.
 pub(super) fn load_chains(
     disk: &dyn Disk,
     dir: &Path,
@@ -50,7 +50,7 @@ fn load_topic(
             let what = format!("progress of subscription {id} is missing or damaged");
             state.damage.get_or_insert(Damage { topic, file, position, what });
         }
-        // A chain lags behind its cursor only after damage.
+        // Only after damage is the loaded progress behind the separately stored cursor.
         if tracked.progress.cursor() < cursor {
             tracked.apply(*id, &ProgressStep::Finished { first: Offset(0), end: cursor });
         }

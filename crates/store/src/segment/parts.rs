@@ -1,4 +1,5 @@
-//! Writes and reads the parts of a progress file. Like a checkpoint, each part has two copies.
+//! Writes and reads the parts of a progress file. A part is a run of compressed blocks of one
+//! subscription's progress. Like a checkpoint, each part is stored twice.
 
 use super::SegmentWriter;
 use crate::disk::{Disk, DiskFile, read_new_available};
@@ -8,12 +9,12 @@ use crate::format::header::file_path;
 use std::io;
 use std::path::Path;
 
-/// The size at which a part ends.
+/// The size at which one part of a progress file is full, and the next begins.
 const PART_BYTES: usize = 1 << 20;
 /// Separates the copies of a part, so that no sector has bytes of both.
 const SPACER: [u8; 4096] = [0; 4096];
 
-/// The content of a part.
+/// The blocks that were read from one part of a progress file.
 pub(crate) struct PartContent {
     pub blocks: Vec<ProgressBlock>,
     /// Whether the first copy is damaged.
@@ -63,7 +64,8 @@ impl ChainPart {
     }
 }
 
-/// Builds the list of a chain's parts, and writes those that are new.
+/// Builds the list of the file ranges (parts) that hold one subscription's progress, and writes
+/// those that are new.
 pub(crate) struct PartWriter<'a> {
     writer: &'a mut SegmentWriter,
     parts: Vec<ChainPart>,
@@ -81,7 +83,7 @@ impl<'a> PartWriter<'a> {
         if self.buffer.len() >= PART_BYTES { self.end_part() } else { Ok(()) }
     }
 
-    /// Continues with a part that stays in its file.
+    /// Adds a part of an earlier progress file to the list, without copying it.
     pub(crate) fn keep(&mut self, part: ChainPart) -> io::Result<()> {
         self.end_part()?;
         self.parts.push(part);

@@ -184,7 +184,8 @@ impl ExtentReader {
                     }
                     next = end;
                 }
-                // Not `end`, which goes back in a frame of a later copy of the branch's source.
+                // Resume at `next`, not at the frame's `end`, which can be lower if the branch's
+                // source topic was later copied into this log again.
                 self.resume_at = (next, position);
             }
         }

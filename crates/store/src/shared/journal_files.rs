@@ -21,7 +21,7 @@ pub(crate) enum WalDestination {
 pub(crate) struct UploadStart {
     /// Sequence number of the oldest journal file.
     pub file: u64,
-    /// That file's first log sequence number.
+    /// The first log sequence number of the oldest journal file.
     pub lsn: u64,
     /// The reader's generation.
     pub generation: u64,

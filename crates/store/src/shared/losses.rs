@@ -1,4 +1,4 @@
-//! The losses that recovery found, for the questions that are asked after the log is open.
+//! The data losses that recovery found, kept so that they can be queried after the log is open.
 
 use crate::error::Damage;
 use crate::topic::TopicState;

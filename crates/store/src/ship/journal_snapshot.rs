@@ -18,7 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Size from which a chunk ends. It bounds what two backups store twice.
+/// Size at which a WAL chunk is full. It bounds the data that two consecutive backups both store.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The frames that follow the checkpoint of a [`LogSnapshot`], up to its end.

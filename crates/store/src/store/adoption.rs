@@ -14,7 +14,8 @@ impl Store {
     /// Returns [`MaintenanceError`] if the journal cannot be synced.
     pub fn rotate_and_wait(&self) -> Result<(), MaintenanceError> {
         self.rotate();
-        // The writer answers a sync before a rotation of the same group.
+        // Sync twice, because the writer completes a sync before it performs a rotation from the
+        // same group commit.
         self.sync()?;
         self.sync().map(drop)
     }

@@ -189,13 +189,13 @@ impl TopicLog {
         state.progress.retain(|id, _| exists(id));
         current.iter().for_each(|(id, start)| state.restore_forgotten_jump(*id, *start));
         state.subscriptions = Some(current);
-        // Freeing a large state takes too long for the lock.
+        // Unlock the topic first, because freeing large subscription progress takes long.
         drop(state);
         drop(deleted);
     }
 
-    /// Restores the gaps after the cursors of these subscriptions that an earlier release has
-    /// forgotten. [`set_subscriptions`](Self::set_subscriptions) does so too.
+    /// Restores the ranges of skipped offsets after these subscriptions' cursors, where an earlier
+    /// release has forgotten them. [`set_subscriptions`](Self::set_subscriptions) does so too.
     pub fn restore_forgotten_jumps(
         &self,
         subscriptions: impl Iterator<Item = (SubscriptionId, Offset)>,

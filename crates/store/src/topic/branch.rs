@@ -24,7 +24,8 @@ impl TopicState {
             bytes: self.bytes_within(extent, 0, end),
             ..Extent::below(extent, end)
         };
-        // Messages purged from the source stay purged in the branch, whose own begin at `end`.
+        // Messages purged from the source stay purged in the branch. The branch's own messages
+        // begin at `end`, so the purge must not reach further.
         let purged =
             self.progress.contains_key(&SubscriptionId::PURGED).then(|| RecordedProgress {
                 progress: Progress::at(Offset(self.purged().min(end))),

@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 
 /// The placeholder file number that seeds the checksums of exported frames.
 const NO_FILE: u64 = u64::MAX;
-/// The size of the progress frames of a large state.
+/// The size of each frame of subscription progress, if a topic's exported state needs several
+/// frames.
 const PROGRESS_FRAME_BYTES: usize = 512 << 10;
 
 /// A run of a topic's messages, encoded for import into another log.
@@ -35,17 +36,19 @@ pub(crate) enum ImportedFrame {
     Messages { first: u64, time: u64, batch: RecordBatch },
     /// The topic's metadata, decoded and in its original encoding.
     State(ImportedState, Vec<u8>),
-    /// Progress that completes that metadata, likewise.
+    /// Subscription progress that did not fit into the topic's metadata frame, decoded and in its
+    /// original encoding.
     Progress(Vec<ProgressRecord>, Vec<u8>),
 }
 
-/// What a frame of a topic's metadata changes.
+/// The decoded content of an imported frame of topic metadata.
 #[derive(Debug)]
 pub(crate) enum ImportedState {
     Snapshot(Box<TopicSnapshot>),
     /// Blocks of progress. They are decoded only as they are applied, which takes little memory.
     Blocks(Bytes),
-    /// Blocks whose progress has come with the snapshot. Only recovery needs them.
+    /// Blocks of subscription progress that was already applied with the topic's snapshot. They are
+    /// journaled only for recovery.
     AppliedBlocks,
 }
 
@@ -66,8 +69,8 @@ impl ExportedFrames {
     /// Adds `batch` with its first offset and timestamp. Returns `false`, without adding it, if it
     /// would exceed `bytes_max`; the first batch is always added.
     ///
-    /// Skips the messages below [`next`](Self::next). Compaction merges frames, so an export can
-    /// resume within one.
+    /// Adds a batch to the export, without the messages below [`next`](Self::next). Compaction
+    /// merges frames, so an export can resume within one.
     pub(crate) fn take(
         &mut self,
         topic: TopicId,
@@ -95,7 +98,7 @@ impl ExportedFrames {
 
 /// Encodes a topic's metadata as the final frames of an export.
 ///
-/// The blocks of its chains, which must all be in memory, come last.
+/// The compressed blocks of large subscription progress, which must all be in memory, come last.
 pub(crate) fn encode_state(topic: TopicId, mut snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
     let blocks = take_blocks(&mut snapshot);
@@ -107,8 +110,8 @@ pub(crate) fn encode_state(topic: TopicId, mut snapshot: TopicSnapshot) -> Vec<u
     frames
 }
 
-/// Returns the frames of [`encode_state`] for a log in this process. Their first one brings the
-/// progress of all chains along, so that the two logs share its memory.
+/// Returns the frames of [`encode_state`] for another log in this process. The first frame carries
+/// all large subscription progress already decoded, so that the two logs share its memory.
 pub(crate) fn shared_state(
     topic: TopicId,
     mut snapshot: TopicSnapshot,
@@ -131,7 +134,8 @@ pub(crate) fn shared_state(
     Some(frames.into_iter().chain(blocks.into_iter().map(applied)))
 }
 
-/// Empties the subscriptions that have chains, and returns the blocks that fill them again.
+/// Removes the large subscription progress from `snapshot`, and returns the compressed blocks that
+/// restore it.
 fn take_blocks(snapshot: &mut TopicSnapshot) -> Vec<ProgressBlock> {
     let mut blocks = Vec::new();
     for (_, tracked) in &mut snapshot.progress {
@@ -143,8 +147,9 @@ fn take_blocks(snapshot: &mut TopicSnapshot) -> Vec<ProgressBlock> {
     blocks
 }
 
-/// Makes one frame if possible, since earlier releases import no more. Otherwise the first has the
-/// cursors and the producers, which always fit, and the rest of the progress follows.
+/// Encodes a topic's metadata as one frame if possible, since earlier releases import no more.
+/// Otherwise the first frame has the cursors and the producers, which always fit, and the rest of
+/// the progress follows.
 fn encode_unchained(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
     let mut topics = TopicDirectory::from([(topic, snapshot)]);
@@ -152,7 +157,8 @@ fn encode_unchained(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let mut rest = Vec::new();
     if payload.len() > FRAME_PAYLOAD_MAX {
         for (id, tracked) in topics.values_mut().flat_map(|snapshot| &mut snapshot.progress) {
-            // The first step is the cursor. As a record, it would anchor the subscription.
+            // Skip the first step, which sets the cursor. As a record it would count as a seek, and
+            // override the subscription's start offset.
             let steps = tracked.progress.steps().skip(1);
             let records = steps.map(|step| ProgressRecord { subscription: *id, step });
             encode_progress(topic, time, &Vec::from_iter(records), &mut rest);
@@ -179,7 +185,7 @@ pub fn take_frames(frames: &mut Bytes, bytes_max: usize) -> Bytes {
     while len < frames.len() {
         let header =
             frames[len..].first_chunk().and_then(|bytes| FrameHeader::decode(bytes, NO_FILE));
-        // The import reports what is not a frame.
+        // Pass bytes that are no valid frame on as they are, so that the import reports them.
         let end = header.map_or(frames.len(), |header| len + header.frame_len() as usize);
         if len > 0 && end > bytes_max {
             break;

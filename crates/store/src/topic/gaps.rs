@@ -3,15 +3,16 @@
 //! A power loss, a failover and a restore each make offsets *jump*. An import also leaves shorter
 //! gaps where the other log had deleted messages.
 //!
-//! Invariant: gaps are ordered and disjoint. A jump is remembered even when all messages before it
-//! are deleted, because a cursor or a count can still begin there.
+//! Invariant: gaps are ordered and disjoint. A jump in offsets is remembered even when all messages
+//! before it are deleted, because a cursor or a count can still begin there.
 
 use super::{TopicState, UNSYNCED_MESSAGES_MAX};
 use crate::format::extent::Extent;
 use danube_core::{Offset, SubscriptionId};
 use std::collections::VecDeque;
 
-/// Maximum number of gaps that are remembered per topic. Jumps are forgotten last.
+/// Maximum number of gaps that are remembered per topic. Those from a power loss, a failover or a
+/// restore are forgotten last.
 const GAPS_MAX: usize = 1000;
 /// The number of offsets that a failover skips.
 const FAILOVER_JUMP: u64 = 1 << 32;
@@ -52,8 +53,9 @@ impl TopicState {
         insert(&mut self.gaps, first, end);
     }
 
-    /// Takes over the jumps of the log from which the topic's messages were imported. The other
-    /// offsets before the first of those messages were deleted there, and are no gap.
+    /// Takes over the offset jumps (from a power loss, a failover or a restore) of the log from
+    /// which the topic's messages were imported. The other offsets before the first of those
+    /// messages were deleted there, and are no gap.
     pub(super) fn import_gaps(&mut self, source: Vec<(u64, u64)>) {
         let start = self.first_stored();
         let own = std::mem::replace(&mut self.gaps, normalized(source));
@@ -63,8 +65,8 @@ impl TopicState {
         }
     }
 
-    /// Records a jump between a subscription's cursor and the first message, which an earlier
-    /// release has forgotten. The subscription began at `start`.
+    /// Records a range of skipped offsets between a subscription's cursor and the first message,
+    /// which an earlier release has forgotten. The subscription began at `start`.
     pub(crate) fn restore_forgotten_jump(&mut self, id: SubscriptionId, start: Offset) {
         let end = self.first_stored();
         let is_far_behind = |cursor: Offset| end.saturating_sub(cursor.0) >= FAILOVER_JUMP;
@@ -103,7 +105,7 @@ impl TopicState {
     pub(crate) fn bytes_within(&self, extent: &Extent, from: u64, to: u64) -> u64 {
         let part = self.count_in(extent.base.max(from), extent.end.min(to));
         let all = self.count_in(extent.base, extent.end).max(1);
-        // The part is at most the whole, so the result fits.
+        // `part` is at most `all`, so the result fits in a `u64`.
         (u128::from(extent.bytes) * u128::from(part) / u128::from(all)) as u64
     }
 }

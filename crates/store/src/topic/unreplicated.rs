@@ -10,8 +10,8 @@ pub(crate) struct PendingBatch {
     pub first: u64,
 }
 
-/// In the order of the journal. Each batch has a deferred acknowledgement, which bounds their
-/// number.
+/// A topic's batches that may not be uploaded yet, in journal order. Each has a deferred
+/// acknowledgement, which bounds their number.
 #[derive(Debug, Default)]
 pub(crate) struct Unreplicated(VecDeque<PendingBatch>);
 

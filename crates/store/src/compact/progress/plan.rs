@@ -1,11 +1,13 @@
-//! Decides, without I/O, what a checkpoint writes of each subscription's progress.
+//! Decides, without I/O, what a checkpoint writes of each subscription's progress. Large progress
+//! is stored in progress files as a *chain*: a full snapshot (the *base*), followed by every record
+//! since.
 
 use crate::format::chain::RecordedProgress;
 use danube_core::SubscriptionId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The newest records of a chain stay in the checkpoint while they are below this fraction of the
-/// size of a small progress.
+/// A subscription's newest progress records stay in the checkpoint, instead of going to a progress
+/// file, up to a size of `inline_bytes_max` divided by this value.
 const TAIL_DIVISOR: usize = 16;
 /// Progress files with fewer bytes in use count as small.
 const SMALL_FILE_BYTES: u64 = 16 << 20;
@@ -15,13 +17,16 @@ const SMALL_FILES: usize = 16;
 /// What to do with one subscription's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChainAction {
-    /// End the chain, so that checkpoints hold the progress itself.
+    /// Stop using progress files for this subscription, so that checkpoints hold its progress
+    /// themselves.
     Inline,
-    /// Write the newest records, and copy the parts that are in files to be merged.
+    /// Append the newest progress records, and copy the earlier ones that are in files to be
+    /// merged.
     Extend,
-    /// Write the whole progress as the base of a new chain.
+    /// Write a full snapshot of the progress, which replaces all its earlier records.
     Rebase,
-    /// Like `Rebase`, for a small progress. The old chain frees its files even if the write fails.
+    /// Write a full snapshot of a progress that has become small. Unlike `Rebase`, this frees the
+    /// files of the earlier records even if the write fails.
     Restart,
 }
 
@@ -30,7 +35,7 @@ pub(super) struct ChainRules {
     pub inline_bytes_max: usize,
     pub may_begin_chains: bool,
     pub is_short_of_space: bool,
-    /// The files whose parts move to the next one.
+    /// The progress files whose live content is merged into the next progress file.
     pub merged: BTreeSet<u64>,
 }
 
@@ -51,7 +56,8 @@ impl ChainRules {
         };
         let mut base = estimate + chain.underestimate;
         if id == SubscriptionId::NAMES && !self.is_short_of_space {
-            // Names arrive in random order, and load several times faster from a base.
+            // Snapshot the index of task names sooner. Names arrive in random order, and load
+            // several times faster from a snapshot.
             base = base.min(chain.initial_bytes.unwrap_or(base));
         }
         let allowed = if self.is_short_of_space { 4 * base } else { base + base / 2 };
@@ -62,8 +68,9 @@ impl ChainRules {
         if is_small && chain.parts.is_empty() {
             Some(ChainAction::Inline)
         } else if is_small {
-            // Segments may list these parts, so a repair without a checkpoint needs either their
-            // file or a newer directory. Only a chain keeps one.
+            // Keep using progress files although the progress is small now. Segments may list its
+            // old locations, so a repair without a checkpoint needs either those files or the
+            // metadata of a newer progress file. Only a chain keeps such a file alive.
             let has_shrunk = chain.written_bytes > self.inline_bytes_max;
             (is_due || has_shrunk || chain.flaw.is_some()).then_some(ChainAction::Restart)
         } else if chain.flaw.is_some() || chain.written_bytes + unwritten > allowed {

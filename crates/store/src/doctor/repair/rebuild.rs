@@ -188,7 +188,8 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Returns the topics of the new checkpoint. Writes the file `merged` if any needs it.
+    /// Returns the topics of the new checkpoint. Messages that cannot be used where they are, as in
+    /// overlapping segments, are written to the new file `merged`.
     fn choose_extents(
         &mut self,
         found: &FoundTopics,
@@ -261,7 +262,8 @@ fn find_topics(mut directories: Vec<FileDirectory>) -> FoundTopics {
     let mut found = FoundTopics::default();
     for FileDirectory { number, mut topics, .. } in directories {
         if is_adopted(number) {
-            // The epoch of a move that another log has abandoned would fence the owner.
+            // Ignore the topic epochs in a segment from another broker's log. The epoch of a move
+            // that was abandoned there would fence the owner.
             topics.values_mut().for_each(|snapshot| snapshot.epoch = 0);
         }
         found.add_directory(topics);

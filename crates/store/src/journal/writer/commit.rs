@@ -115,8 +115,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs a group whose writes are all published. The replicas may have its frames, so after a
-    /// failure they keep their numbers and are rewritten.
+    /// Syncs a group commit whose writes are all readable already. The replicas may have its
+    /// frames, so after a failure they keep their sequence numbers and are rewritten.
     pub(super) fn sync_published(&mut self, started: Duration) {
         match self.sync(0) {
             Ok(()) => self.record_commit(started),

@@ -11,7 +11,8 @@ use crate::shared::{ConfirmRequest, WriteRequest};
 use danube_core::WalSyncMode;
 
 impl Writer {
-    /// Completes `request`. All earlier writes must have been published or rolled back.
+    /// Completes `request` once the topic's earlier writes are durable. They must all have been
+    /// made readable or rolled back.
     pub(super) fn confirm(&mut self, request: ConfirmRequest) {
         let ConfirmRequest { topic, epoch, sync, done } = request;
         let state = topic.state.lock();

@@ -187,7 +187,8 @@ impl Writer {
     }
 }
 
-/// Removes the conditional progress of an append at offset `first`, unless its conditions hold.
+/// Removes the conditional subscription progress from an append at offset `first`, unless it
+/// expects that offset and its `claim` callback agrees.
 fn drop_unclaimed_progress(work: &mut WritePayload, first: u64) {
     if let WritePayload::Append { batch, attached, .. } = work
         && let Some(condition) = attached.first_mut().and_then(|own| own.condition.take())
@@ -200,7 +201,8 @@ fn drop_unclaimed_progress(work: &mut WritePayload, first: u64) {
     }
 }
 
-/// Makes the placed progress of an append for the offset `first`.
+/// Regenerates the progress records that depend on an append's offset, now that this is known to be
+/// `first`.
 fn place_progress(work: &mut WritePayload, first: Offset) {
     if let WritePayload::Append { batch, attached, .. } = work
         && let Some(own) = attached.first_mut()

@@ -26,8 +26,8 @@ const OFFSET_MAX: u64 = u64::MAX - (1 << 40);
 pub(super) struct CommitPlan {
     /// Deleted topics that need a tombstone frame.
     pub deleted: Vec<Arc<Topic>>,
-    /// Writes that are published before the fsync. Those that need one are
-    /// [replicated during it](is_replicated_during_sync).
+    /// Writes that become readable before the fsync. Those that need the fsync are [replicated
+    /// during it](is_replicated_during_sync).
     pub before_sync: Vec<WriteRequest>,
     /// Writes that are acknowledged after the fsync.
     pub after_sync: Vec<WriteRequest>,
@@ -123,7 +123,8 @@ pub(super) fn plan_commit(
                 let needs_sync = write.sync == WalSyncMode::FsyncBatch;
                 let jumps = !needs_sync && skips_lost_offsets(&write);
                 if jumps {
-                    // In `async` mode it would be acknowledged before it is written.
+                    // The first write after a power loss must wait for an fsync, but in `async`
+                    // mode it would be acknowledged before it is written.
                     write.sync = WalSyncMode::OsCacheFlush;
                 }
                 let late = jumps
@@ -168,8 +169,9 @@ pub(crate) fn records(work: &WritePayload) -> u64 {
     }
 }
 
-/// Returns whether `write` may be in either of two overlapping groups. Imports and branches may
-/// not, because publishing them changes how the topic's next write is framed.
+/// Returns whether `write` may be in either of two group commits of which one is written during the
+/// other's fsync. Imports and branches may not, because applying them changes how the topic's next
+/// write is framed.
 pub(super) fn can_overlap(write: &WriteRequest) -> bool {
     write.sync == WalSyncMode::FsyncBatch
         && matches!(
@@ -178,8 +180,9 @@ pub(super) fn can_overlap(write: &WriteRequest) -> bool {
         )
 }
 
-/// Returns whether `write` is published before its fsync, so that the replicas store it meanwhile.
-/// Its acknowledgement and its consumers wait for the upload, which completes only after the fsync.
+/// Returns whether `write` becomes readable before its fsync, so that the replicas store it
+/// meanwhile. Its acknowledgement and its consumers wait for the upload, which completes only after
+/// the fsync.
 pub(super) fn is_replicated_during_sync(write: &WriteRequest) -> bool {
     if write.is_staged || !can_overlap(write) {
         return false;

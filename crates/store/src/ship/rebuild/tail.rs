@@ -1,4 +1,4 @@
-//! Gives a log back the frames that were uploaded during a sync that never completed.
+//! Restores to the local log the frames that were uploaded during an fsync that never completed.
 
 use super::ChunkFrames;
 use crate::compact::checkpoint;
@@ -44,7 +44,8 @@ impl<'a> UploadedTail<'a> {
         let from = newest.map_or(0, |checkpoint| checkpoint.journal_from);
         let journal = list_log_files(&OsDisk, dir, from, FORMAT_VERSION)?.journal;
         let sequence = journal.last().map_or(from, |last| last.sequence.saturating_add(1));
-        // The chunk's id stands for the boot id, so recovery still assumes a power loss.
+        // The new file has the WAL chunk's id in place of the machine's boot id, so recovery still
+        // assumes a power loss.
         let header = FileHeader {
             sequence,
             start_lsn: self.start.lsn,

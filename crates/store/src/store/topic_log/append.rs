@@ -25,13 +25,15 @@ use std::sync::{Arc, Weak};
 /// Size in bytes of the largest frame that a caller may write on its own thread.
 const LONE_FRAME_BYTES: usize = 16 << 10;
 
-/// Progress of a topic that concerns the messages with which it is appended.
+/// Subscription progress that refers to the messages of an append, and is stored with them only if
+/// they get the expected offset.
 pub struct ConditionalProgress {
     /// The offset that the first message must get.
     pub first: Offset,
     pub records: Vec<ProgressRecord>,
-    /// Has the last word, on the writer's thread, if the batch is new and begins at `first`. Every
-    /// write that is submitted after this call follows the batch in the journal.
+    /// Makes the final decision whether the progress is stored. It runs on the writer's thread, if
+    /// the batch is no duplicate and begins at `first`. Every write that is submitted after this
+    /// call follows the batch in the journal.
     pub claim: Box<dyn FnOnce() -> bool + Send>,
 }
 

@@ -54,7 +54,8 @@ impl TopicLog {
         mark.is_err()
     }
 
-    /// Returns whether the message at `from` is hidden. If so, calls `done` after its upload.
+    /// Returns whether the message at `from` is hidden from consumers because it is not uploaded
+    /// yet. If so, calls `done` after its upload.
     pub fn wait_if_hidden(
         &self,
         from: Offset,

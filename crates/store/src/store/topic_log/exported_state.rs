@@ -1,4 +1,5 @@
-//! Collects a topic's state for another log. Large progress leaves as the blocks that are stored.
+//! Collects a topic's state for export to another log. Large subscription progress is exported as
+//! the compressed blocks in which it is stored.
 
 use super::TopicLog;
 use super::copy::{ImportError, import_decoded};
@@ -10,11 +11,13 @@ use crate::topic::export::shared_state;
 use danube_core::WalSyncMode;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// How many frames of a state are in the writer's queue together, ahead of other topics' writes.
+/// How many frames of an imported topic state are in the writer's queue at once, ahead of other
+/// topics' writes.
 const FRAMES_AT_ONCE: usize = 512;
 
 impl TopicLog {
-    /// Returns whether the topic has progress that checkpoints do not hold themselves.
+    /// Returns whether the topic has subscription progress that is stored in progress files instead
+    /// of checkpoints.
     pub fn has_large_progress(&self) -> bool {
         self.topic.state.lock().progress.values().any(|tracked| tracked.chain.is_some())
     }
@@ -34,8 +37,8 @@ impl TopicLog {
         Ok(())
     }
 
-    /// Returns the state to export, whose chains have all their blocks in memory. Blocks on the
-    /// disk if there are any.
+    /// Returns the topic's state for export, with the content of its progress files read into
+    /// memory. Blocks on the disk if it has any.
     pub(crate) fn exported_state(&self, sync: WalSyncMode) -> TopicSnapshot {
         let SharedLog { options, tuned, .. } = &*self.shared;
         let mut snapshot = self.topic.state.lock().export_snapshot(sync == WalSyncMode::FsyncBatch);
@@ -54,7 +57,8 @@ impl TopicLog {
         snapshot
     }
 
-    /// Returns `None` if a file is unreadable, or a checkpoint has just replaced it.
+    /// Reads all blocks of a subscription's large progress. Returns `None` if a progress file is
+    /// unreadable, or a checkpoint has just replaced it.
     fn read_blocks(&self, chain: &ProgressChain) -> Option<Vec<ProgressBlock>> {
         let SharedLog { disk, options, .. } = &*self.shared;
         let mut blocks = Vec::new();

@@ -13,14 +13,16 @@ use danube_core::{Offset, SubscriptionId};
 use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
 
-/// The size of one write. It leaves room in its frame for the results of tasks.
+/// Maximum size of the progress records in one write. It leaves space in the journal frame for the
+/// results of tasks.
 const RESTATED_BYTES: usize = FRAME_PAYLOAD_MAX / 2;
 
-/// One write towards a topic's complete progress.
+/// One of the writes that bring a topic's stored subscription progress up to date.
 #[derive(Debug)]
 pub struct Restatement {
     pub records: Vec<ProgressRecord>,
-    /// If not, plan the next write once this one has completed.
+    /// Whether this write completes the update. If not, plan the next write once this one has
+    /// completed.
     pub is_last: bool,
 }
 
@@ -67,7 +69,8 @@ impl TopicLog {
     }
 }
 
-/// Returns the task whose end `step` is, or can be an effect of.
+/// Returns the task that the progress record `step` finishes, or whose end may have caused that
+/// record.
 fn ended_task(step: &ProgressStep) -> Option<Offset> {
     match step {
         ProgressStep::Finished { first, .. } => Some(*first),
@@ -80,15 +83,17 @@ fn ended_task(step: &ProgressStep) -> Option<Offset> {
     }
 }
 
-/// Moves a cut before `records[at]` back, so that it does not separate an end from its effects.
+/// Moves the boundary between two writes back from `records[at]`, so that it does not separate a
+/// task's end from the records that it causes.
 fn cut_between_tasks(records: &[ProgressRecord], at: usize) -> usize {
     let Some(task) = ended_task(&records[at].step) else { return at };
     let other = records[..at].iter().rposition(|record| ended_task(&record.step) != Some(task));
     other.map_or(at, |last| last + 1)
 }
 
-/// Puts the end of each task right behind its handover and its deferrals. After a crash between
-/// two writes, a deferred task could otherwise run while its parent is unfinished.
+/// Puts the record that finishes each task right after the records of its handover to a successor
+/// and of its deferred tasks. After a crash between two writes, a deferred task could otherwise run
+/// while its parent is unfinished.
 fn with_ends(
     mut steps: Vec<ProgressStep>,
     stored: &Progress,
@@ -100,7 +105,7 @@ fn with_ends(
     let tasks: BTreeSet<Offset> = steps.iter().filter_map(ending).collect();
     steps
         .extend(tasks.into_iter().map(|first| ProgressStep::Finished { first, end: first.next() }));
-    // The sort is stable, and leaves all other steps in front.
+    // The sort is stable, and leaves the records that belong to no task's end in front.
     steps.sort_by_cached_key(ending);
     steps
 }
@@ -115,7 +120,8 @@ fn records_of(
 /// Returns the steps that turn `stored` into `wanted`, unless that needs a seek.
 fn difference(mut stored: Progress, wanted: &Progress) -> Option<Vec<ProgressStep>> {
     let mut steps = Vec::new();
-    // A failure ends a lease, so leases follow. How a message ended precedes its end.
+    // The order matters. Recording a failure ends a lease, so leases follow failures. The reason
+    // why a message ended precedes the record that finishes it.
     for stage in [changed_attempts, changed_tasks, newly_finished, changed_handovers] {
         if stored == *wanted {
             return Some(steps);
@@ -162,7 +168,8 @@ fn changed_attempts(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
 }
 
 fn changed_tasks(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
-    // A collision would leave out a step, which the final comparison notices.
+    // Records are compared by hash. A collision would leave one out, which the final comparison in
+    // `difference` notices.
     let hasher = foldhash::quality::RandomState::default();
     let mut encoded = Vec::new();
     let mut hash = |step: &ProgressStep| {
@@ -206,6 +213,7 @@ fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
         .collect()
 }
 
+/// Returns the records that correct the stored handovers (step logs kept after their tasks' ends).
 /// Finishing a task begins a handover if the stored log of that task has none.
 fn changed_handovers(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     let new = &wanted.tasks().logs;

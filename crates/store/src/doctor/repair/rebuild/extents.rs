@@ -1,5 +1,6 @@
-//! Turns the extents that may hold a topic's messages into extents that do not overlap. Those that
-//! cannot be used as they are get merged into a new compacted file.
+//! Turns the extents (ranges of a topic's messages in one segment) that a repair has found into
+//! extents that do not overlap. Those that cannot be used as they are get merged into a new
+//! compacted file.
 
 use crate::disk::Disk;
 use crate::format::directory::RecordedDamage;
@@ -14,7 +15,7 @@ use std::path::Path;
 #[derive(Clone)]
 pub(super) struct Candidate {
     pub extent: Extent,
-    /// The ancestry with which a directory lists the extent.
+    /// The topic id and branch ancestors under which a segment's metadata lists the extent.
     pub ancestry: TopicAncestry,
     pub end: u64,
 }
@@ -30,7 +31,8 @@ impl Candidate {
 
     /// Returns whether a topic with `ancestry` would read exactly these messages from the extent.
     pub(super) fn fits(&self, ancestry: &TopicAncestry) -> bool {
-        // Only a lineage can end an extent within a frame.
+        // An extent can end in the middle of a frame only at a branch point in the topic's
+        // ancestry.
         let ends_here = |ancestry: &TopicAncestry| ancestry.framed_by(self.end - 1).1 == self.end;
         let is_cut = self.end < self.extent.end || ends_here(&self.ancestry);
         same_frames_until(&self.ancestry, ancestry, self.extent.base) >= self.end
@@ -59,8 +61,8 @@ pub(super) fn same_frames_until(
     offset
 }
 
-/// Drops the candidates that add no message to earlier ones, and groups those that overlap. The
-/// groups are in offset order.
+/// Drops the candidate extents that add no message to earlier ones, and groups those that overlap.
+/// The groups are in offset order.
 pub(super) fn overlapping_groups(candidates: Vec<Candidate>) -> Vec<Vec<Candidate>> {
     let mut needed: Vec<Candidate> = Vec::new();
     for candidate in candidates {
@@ -89,7 +91,7 @@ pub(super) fn overlapping_groups(candidates: Vec<Candidate>) -> Vec<Vec<Candidat
     groups
 }
 
-/// One candidate while it is being merged.
+/// One input extent of a merge, with its reader.
 struct Input<'a> {
     candidate: &'a Candidate,
     reader: ExtentReader,

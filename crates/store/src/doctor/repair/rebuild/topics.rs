@@ -20,17 +20,18 @@ pub(super) struct FoundTopics(BTreeMap<TopicId, FoundTopic>);
 struct FoundTopic {
     /// The newest metadata, without extents.
     snapshot: TopicSnapshot,
-    /// The extents that directories list for it, newest first.
+    /// The ranges of the topic's messages that the segments' metadata lists, newest first.
     extents: Vec<Candidate>,
-    /// Each lineage that one of its copies had.
+    /// Each list of branch ancestors that the topic has had in this log.
     lineages: Vec<Lineage>,
     journal: JournalPart,
 }
 
-/// What the journal has of a topic's last copy.
+/// What the journal holds of a topic since the topic last came to this log.
 #[derive(Default)]
 struct JournalPart {
-    /// The log sequence number after the tombstone of the previous copy.
+    /// The log sequence number after the tombstone that was written when the topic last left this
+    /// log.
     begins_at: Option<u64>,
     is_deleted: bool,
     is_branch: bool,
@@ -48,7 +49,7 @@ pub(super) struct PlannedTopic {
 }
 
 impl FoundTopics {
-    /// Adds the directory of a sealed file. Call it for the newest file first.
+    /// Adds the per-topic metadata of a sealed file. Call it for the newest file first.
     pub(super) fn add_directory(&mut self, directory: TopicDirectory) {
         for (id, mut snapshot) in directory {
             let extents = std::mem::take(&mut snapshot.extents);
@@ -64,7 +65,8 @@ impl FoundTopics {
         }
     }
 
-    /// Adds the next frame of the journal, after all directories.
+    /// Adds the next frame of the journal. Call it after the metadata of all sealed files has been
+    /// added.
     pub(super) fn add_frame(&mut self, header: &FrameHeader, payload: &[u8]) {
         let id = TopicId(header.topic);
         let topic = self.0.entry(id).or_default();
@@ -144,7 +146,8 @@ impl FoundTopics {
         let mut candidates: Vec<Candidate> =
             topic.extents.iter().filter_map(|own| own.below(limit)).collect();
         for lineage in &topic.lineages {
-            // The frames that a branch shares may be listed for its source or for another branch.
+            // Search the other topics too: the frames that a branch shares may be listed under its
+            // source topic or under another branch.
             let ancestry = TopicAncestry { topic: id, lineage: lineage.clone() };
             let others = self.0.iter().filter(|(other, _)| **other != id);
             for other in others.flat_map(|(_, other)| &other.extents) {
@@ -160,7 +163,8 @@ impl FoundTopics {
             snapshot.gaps = gaps_below(&snapshot.gaps, snapshot.sealed);
         }
         if let Some(lsn) = topic.journal.begins_at {
-            // The tombstone would otherwise delete the extents that the last copy has adopted.
+            // Mark the topic as adopted after its tombstone. Replaying the tombstone would
+            // otherwise delete the segments' messages that the topic adopted on its return.
             let mut state = TopicState::default();
             state.mark_adopted(lsn);
             snapshot.progress = state.progress.iter().map(|(id, at)| (*id, at.clone())).collect();
@@ -183,7 +187,8 @@ impl FoundTopic {
     }
 }
 
-/// Shortens the lineage of `topic`, so that its frames have its own id from offset `end` on.
+/// Shortens the branch ancestry of `topic`, so that its frames have its own id from offset `end`
+/// on.
 fn lineage_below(topic: TopicId, lineage: &Lineage, end: u64) -> Lineage {
     TopicAncestry { topic, lineage: lineage.clone() }.branch(end.min(lineage.end()))
 }
