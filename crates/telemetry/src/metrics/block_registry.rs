@@ -90,7 +90,7 @@ impl MetricBlockRegistry {
         MetricBlockRegistry { own_max, names, layout, ranking, gauges, entries: Mutex::default() }
     }
 
-    /// Returns the maximum number of blocks that get their own series.
+    /// Returns the maximum number of topics or subscriptions that get their own metric series.
     pub(super) fn own_max(&self) -> usize {
         self.own_max
     }

@@ -1,4 +1,5 @@
-//! The gauges of the subscriptions' depth, which is counted for each scrape.
+//! The gauges of each subscription's depth (its backlog by state), which is counted for each
+//! scrape.
 //!
 //! The subscriptions with the most ready messages get their own series, because a queue without a
 //! worker has no traffic by which it could be ranked.
@@ -19,11 +20,11 @@ pub struct DepthRow {
     pub depth: Depth,
 }
 
-/// The depths of one scrape.
+/// The backlogs of all subscriptions, as counted for one scrape.
 #[derive(Debug, Clone, Default)]
 pub struct DepthStats {
     own: Vec<DepthRow>,
-    /// The sum of those that have no series of their own.
+    /// The total backlog of the subscriptions that have no series of their own.
     rest: Depth,
 }
 
@@ -34,7 +35,7 @@ impl DepthStats {
         DepthStats { own: rows, rest }
     }
 
-    /// Returns one sample for each row, and one for the rest.
+    /// Returns one sample for each subscription with its own series, and one for all the others.
     fn samples(&self, value: impl Fn(&Depth) -> SampleValue) -> Vec<Sample> {
         let sample = |topic: &str, subscription: &str, depth: &Depth| Sample {
             labels: vec![("topic", topic.to_owned()), ("subscription", subscription.to_owned())],

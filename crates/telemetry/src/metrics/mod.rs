@@ -150,7 +150,7 @@ impl Metrics {
         &self.edge
     }
 
-    /// Chooses the depths that get their own series.
+    /// Chooses the subscriptions whose backlog gauges get their own series.
     pub fn depth_stats(&self, rows: Vec<DepthRow>) -> DepthStats {
         DepthStats::new(rows, self.subscriptions.own_max())
     }
@@ -294,7 +294,7 @@ impl TopicMetrics {
         self.count(TopicCounter::AppendBytes, bytes as u64);
     }
 
-    /// Counts signals that a finished task has neither taken nor passed on.
+    /// Counts signals that a finished task has neither consumed nor passed on to a successor.
     pub fn untaken_signals(&self, count: u32) {
         self.count(TopicCounter::UntakenSignals, count.into());
     }
@@ -428,7 +428,7 @@ impl SubscriptionMetrics {
                 self.count(SubscriptionCounter::GapMessages, end.0.saturating_sub(first.0));
                 SubscriptionCounter::Gaps
             }
-            // `QueueMetrics` has these.
+            // `QueueMetrics` records the attempts of tasks.
             DeliveryNotice::Attempt(..) => return,
             // These events are visible in the gauges and log output, and have no counter.
             DeliveryNotice::ConsumerGone(_)

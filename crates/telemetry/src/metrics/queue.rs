@@ -1,7 +1,7 @@
 //! The wait times, run times and failures of a queue's subscription.
 //!
-//! They have a block and a registry of their own, so that the subscriptions of streams have neither
-//! the memory nor the series.
+//! These metrics are stored and registered apart from the other subscription metrics, so that the
+//! subscriptions of streams use neither memory nor series for them.
 
 use super::block::{MetricBlock, MetricBlockLayout, MetricCell};
 use super::block_registry::{BlockName, GaugeExportRules, MetricBlockRegistry, Ranking};
