@@ -35,7 +35,8 @@ const CONCURRENT_UPLOADS: usize = 8;
 pub type ObjectCopier<'a> =
     Box<dyn Fn(Path, Path) -> LocalBoxFuture<'a, object_store::Result<()>> + 'a>;
 
-/// Returns a copier from the prefix `former` of `root` to the prefix `own`.
+/// Returns a function that copies objects within the store `root`, from the former owner's prefix
+/// `former` to this broker's prefix `own`.
 pub fn copier_within<'a>(root: RemoteStore, former: String, own: String) -> ObjectCopier<'a> {
     Box::new(move |from, to| {
         let root = Arc::clone(&root);
@@ -45,11 +46,13 @@ pub fn copier_within<'a>(root: RemoteStore, former: String, own: String) -> Obje
     })
 }
 
-/// A remote checkpoint of a running broker, whose segments the target of a move may adopt.
+/// A remote checkpoint that a running broker offers to the target broker of a topic move, which may
+/// adopt the segments that it lists.
 pub struct OfferedCheckpoint(RemoteCheckpoint);
 
 impl OfferedCheckpoint {
-    /// Reads the object `name`, as [`SegmentAdoption::publish`] has returned it, from `log`.
+    /// Reads a remote checkpoint from the remote log `log`. `name` is the object name that
+    /// [`SegmentAdoption::publish`] has returned.
     ///
     /// # Errors
     /// Fails if the object cannot be read or is not an intact checkpoint.
@@ -163,7 +166,8 @@ impl RemoteCheckpoints {
 }
 
 impl SegmentAdoption {
-    /// Copies the segments `files` of an offered checkpoint, and writes a local stub for each.
+    /// Copies the segments `files` of another broker's checkpoint to this broker's remote log, and
+    /// writes for each a local stub file that points to the copy.
     ///
     /// # Errors
     /// Returns the first object store or disk error.

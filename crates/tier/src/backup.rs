@@ -39,7 +39,7 @@ use std::sync::Arc;
 const OWNER: &str = "backup/owner";
 const MANIFESTS: &str = "backup/complete";
 const LOGS: &str = "backup/logs";
-/// The prefix of the indexes, below that of a broker's log.
+/// The prefix of a log's backup indexes, relative to the prefix of that broker's log.
 const INDEXES: &str = "index";
 
 /// Why a backup cannot be written or read.
@@ -90,7 +90,8 @@ pub enum BackupError {
 impl From<RestoreError> for BackupError {
     fn from(error: RestoreError) -> BackupError {
         match error {
-            // Its own text speaks of reading a log, which a backup that is being written does not.
+            // Unwrap the store's error: the text of `RestoreError::Store` speaks of reading a log,
+            // which would mislead while a backup is being written.
             RestoreError::Store(error) => BackupError::Store(error),
             error => BackupError::Restore(error),
         }
@@ -129,8 +130,8 @@ async fn read(store: &RemoteStore, at: &Path) -> Result<Option<Bytes>, Error> {
     }
 }
 
-/// Creates an object that no other writer has a name for. A request that the client library repeats
-/// can find its own first attempt.
+/// Creates an object whose name no other writer uses. An existing object with the same content
+/// counts as success, because the client library may have retried a successful request.
 async fn create(store: &RemoteStore, at: &Path, bytes: Bytes) -> Result<(), Error> {
     match store.put_opts(at, bytes.clone().into(), PutMode::Create.into()).await {
         Ok(_) => Ok(()),
@@ -172,7 +173,8 @@ impl BackupStore {
         read(&self.store, &Path::from(OWNER)).await
     }
 
-    /// Checks, without writing, that the location is free or has the backups of `owner_id`.
+    /// Checks, without writing, that the backup location is unused or belongs to the cluster
+    /// `owner_id`.
     ///
     /// # Errors
     /// `SharedStorage`, `Foreign`, or an error from reading the location.
@@ -186,13 +188,15 @@ impl BackupStore {
         }
         let is_usable = match self.owner().await? {
             Some(found) => owner_id.is_some_and(|id| found == id.as_bytes()),
-            // Expiry would delete any other files below the prefix.
+            // An unclaimed location must have no files below the backup prefix, because the expiry
+            // of old backups would delete them.
             None => self.store.list(Some(&Path::from(BACKUP_PREFIX))).try_next().await?.is_none(),
         };
         if is_usable { Ok(()) } else { Err(BackupError::Foreign(self.location.to_string())) }
     }
 
-    /// Marks an [admitted](Self::admit) location as that of `owner_id`.
+    /// Records the cluster `owner_id` as the owner of a backup location that has passed
+    /// [`admit`](Self::admit).
     ///
     /// # Errors
     /// `Foreign` if another cluster came first, or the object store's error.
@@ -228,7 +232,8 @@ impl BackupStore {
         Ok(create(&self.store, &dispute_path(number), Bytes::from(number.to_string())).await?)
     }
 
-    /// Returns whether a deployment has [disputed](Self::dispute) backup `number`.
+    /// Returns whether backup `number` has been [marked](Self::dispute) as taken by another
+    /// deployment with the same owner id.
     ///
     /// # Errors
     /// Returns the object store's error.
@@ -288,8 +293,8 @@ impl BackupStore {
         Ok(None)
     }
 
-    /// Checks that each of `brokers` has stored its index of backup `number`, and returns from
-    /// which directories.
+    /// Checks that each of `brokers` has stored its index of backup `number`. Returns the ids of
+    /// their log directories, which identify the deployment that wrote the backup.
     ///
     /// # Errors
     /// `Unusable` if an index is missing, or the object store's error.
@@ -306,7 +311,8 @@ impl BackupStore {
         Ok(writer)
     }
 
-    /// Makes a backup complete whose [indexes are checked](Self::check_indexes).
+    /// Stores the manifest, which makes the backup complete. The caller must first [check the
+    /// indexes](Self::check_indexes).
     ///
     /// # Errors
     /// Returns the object store's error.

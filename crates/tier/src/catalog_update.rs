@@ -5,21 +5,21 @@ use std::sync::Arc;
 /// What a [`CatalogSnapshotFn`] is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CatalogRequest {
-    /// The next update, if the frames that were read so far need one.
+    /// Requests the next catalog snapshot or delta, if the journal frames read so far need one.
     UpdateIfNeeded,
-    /// The next update, even if nothing has changed.
+    /// Requests the next catalog snapshot or delta, even if the catalog has not changed.
     Update,
-    /// A snapshot from which a reader can start. It does not replace any update, and the reader may
-    /// append earlier deltas to it as well as later ones.
+    /// Requests an extra snapshot from which a reader can start. The sequence of updates continues
+    /// unchanged, and the reader may append both earlier and later deltas to this snapshot.
     Snapshot,
 }
 
 /// An encoded catalog, or a change of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CatalogUpdate {
-    /// Replaces the stored bytes.
+    /// A whole catalog, which replaces the stored bytes.
     Snapshot(Vec<u8>),
-    /// Is appended to the stored bytes.
+    /// A change of the catalog, which is appended to the stored bytes.
     Delta(Vec<u8>),
 }
 

@@ -62,8 +62,8 @@ impl ClusterClaim {
         Ok(Some(ClusterClaim { generation, ..claim }))
     }
 
-    /// Tries to create the claim that follows `previous`. Another broker may win, so the caller
-    /// must read the claim again.
+    /// Tries to claim the remote storage for `cluster`, under the next number after `previous`.
+    /// Another broker may win, so the caller must read the claim again.
     ///
     /// # Errors
     /// Fails if the storage cannot be written. The claim may exist nevertheless.

@@ -24,8 +24,8 @@ const MARKER: &str = "committed";
 const IDLE_DELAY: Duration = Duration::from_millis(1_500);
 /// Interval between updates of the marker while the log keeps growing.
 const BUSY_INTERVAL: Duration = Duration::from_secs(30);
-/// The first 32 bits of a write id whose next 16 bits are the low bits of a committed object
-/// number.
+/// The magic number in the first 32 bits of a WAL chunk's write id (the unique id in its header).
+/// It shows that the next 16 bits are the low bits of the last committed object's number.
 const TAG: u128 = 0xc0b1_77ed;
 /// How many objects release 5f07a24, whose write ids have no tag, uploads at once.
 const UNTAGGED_IN_FLIGHT_MAX: u64 = 4;

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 pub(crate) struct Lifecycle {
     /// Whether the object must be retrieved from an archive before it can be read.
     pub is_archived: bool,
-    /// Whether it has been retrieved, and can be read for some days.
+    /// Whether an archived object has been retrieved, and so can be read for some days.
     pub has_temporary_copy: bool,
     pub expires_at: Option<SystemTime>,
 }
@@ -63,7 +63,8 @@ pub(crate) async fn object_state(store: &RemoteStore, at: &Path) -> Result<Objec
         object => object?,
     };
     let lifecycle = Lifecycle::of(&object);
-    // Some compatible stores serve the archive classes at once, so only a read decides.
+    // Some S3-compatible stores serve objects of the archive storage classes without a retrieval,
+    // so try a read before reporting the object as archived.
     if lifecycle.is_archived
         && read_first_byte(store, at).await.is_err_and(|error| is_read_refused(&error))
     {
@@ -72,7 +73,8 @@ pub(crate) async fn object_state(store: &RemoteStore, at: &Path) -> Result<Objec
     Ok(ObjectState::Readable { len: object.meta.size })
 }
 
-/// Reads one byte of an object, and returns whether that [will last](Lifecycle::is_lasting).
+/// Reads one byte of an object, and returns whether the object [will stay
+/// readable](Lifecycle::is_lasting).
 pub(crate) async fn read_first_byte(store: &RemoteStore, at: &Path) -> Result<bool, Error> {
     let object = store.get_opts(at, GetOptions::new().with_range(Some(0..1_u64))).await?;
     let stored_at = object.meta.last_modified.into();

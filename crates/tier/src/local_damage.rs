@@ -17,15 +17,15 @@ use std::sync::Arc;
 /// Name of a file in the log's directory which records that the log is damaged, until it is
 /// replaced.
 pub const DAMAGED_FILE: &str = "damaged";
-/// The content of that file once a repair has removed the damage, together with what it had hit.
+/// The content of `DAMAGED_FILE` once a repair has removed the damage and the affected data.
 const REPAIRED: &[u8] = b"repaired\n";
 const READ_BYTES: usize = 1 << 20;
 
 /// Returns whether a topic's durability depends on the remote log.
 pub type ProtectedTopics = Arc<dyn Fn(TopicId) -> bool + Send + Sync>;
 
-/// Durably records that the log in `dir` is about to be repaired. Its next start then takes what
-/// the repair removes from the remote log.
+/// Durably records that the log in `dir` is about to be repaired. The broker's next start then uses
+/// the remote log to recover the data that the repair removes.
 ///
 /// # Errors
 /// Returns the I/O error of the write.
@@ -41,8 +41,8 @@ pub fn is_marked_repaired(dir: &std::path::Path) -> bool {
     std::fs::read(dir.join(DAMAGED_FILE)).is_ok_and(|content| !content.is_empty())
 }
 
-/// Checks what an upload of `snapshot` would add to `store`, and returns the snapshot or its
-/// damage.
+/// Checks the data that an upload of `snapshot` would add to `store` for local damage. Returns the
+/// snapshot if it is intact, or else a description of the damage.
 pub(crate) async fn check_snapshot(
     store: &RemoteStore,
     snapshot: LogSnapshot,

@@ -316,8 +316,8 @@ impl StorageLocation {
         Root::new(&self.root).create().await.map_err(|why| self.open_error(&why))
     }
 
-    /// Runs `work` with the path of a shared directory, on the threads that may hang with it.
-    /// Returns `None` for a bucket, and after a timeout.
+    /// Runs `work` with the path of a shared directory, on threads that may block if its mount
+    /// hangs. Returns `None` for a bucket, and after a timeout.
     pub(crate) async fn visit_directory<T: Send + 'static>(
         &self,
         work: impl FnOnce(&std::path::Path) -> T + Send + 'static,
@@ -328,7 +328,7 @@ impl StorageLocation {
         Root::new(&self.root).visit(work).await
     }
 
-    /// Like [`open`](Self::open), with the [retries of a restore](Retries::LongAtStartup).
+    /// Opens the store with the [long retries that a restore needs](Retries::LongAtStartup).
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -336,7 +336,7 @@ impl StorageLocation {
         self.open_with(Retries::LongAtStartup)
     }
 
-    /// Like [`open`](Self::open), with another retry policy.
+    /// Opens the store with the retry policy `retries`.
     ///
     /// # Errors
     /// As [`open`](Self::open).

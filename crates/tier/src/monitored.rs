@@ -37,8 +37,8 @@ pub struct RemoteStoreHealth {
     /// reads are tracked separately because a full object store still serves reads.
     failing: [Mutex<Option<(Instant, String)>>; 2],
     damage: Mutex<Option<String>>,
-    /// Whether the store fails its own requests once its servers are silent. A request that its
-    /// caller gives up has then only waited behind others.
+    /// Whether the store itself fails requests when its servers stop responding. If so, a request
+    /// that its caller abandons is no sign of an outage: it was only queued behind others.
     detects_silence: bool,
 }
 

@@ -246,8 +246,8 @@ pub(crate) async fn create(store: &RemoteStore, at: &Path, payload: PutPayload) 
     }
 }
 
-/// Marks a read that may succeed only if the object is durable. In a bucket every visible object
-/// is.
+/// Marks a read request that must succeed only if the object is durable. In a bucket, every visible
+/// object is durable.
 #[derive(Clone)]
 pub(crate) struct ConfirmDurable;
 

@@ -350,14 +350,14 @@ pub fn forget_claims(location: &str, dir: &std::path::Path) -> Result<(), Owners
     .write(dir)
 }
 
-/// Returns whether [`accept_local_log`] has given up a remote log whose last writer was
-/// `last_start`.
+/// Returns whether [`accept_local_log`] has allowed the local log to replace a remote log that was
+/// last written by the broker incarnation `last_start`.
 pub fn is_given_up(location: &str, dir: &std::path::Path, last_start: Incarnation) -> bool {
     OwnershipFile::read(dir, location).replaces_before > Some(last_start)
 }
 
-/// Checks that the broker whose journal is in `dir` has not begun a log at `location`, which has
-/// none.
+/// Checks that the broker whose journal is in `dir` has never begun a remote log at `location`.
+/// Call it when no log is found there.
 ///
 /// # Errors
 /// Returns [`OwnershipError::Missing`] if it has.
@@ -392,8 +392,9 @@ pub async fn begin_generation(
             return Err(taken_error(store, location, generation).await);
         };
         fence_generation(store, generation).await?;
-        // A start fetches a tail that was uploaded but not synced, so a disk that is still behind
-        // went back in time. A new generation would replace the frames that it lacks.
+        // A starting broker fetches the frames that it had uploaded but not synced. If the local
+        // log still ends before the remote one, the disk has been rolled back, and a new generation
+        // would discard the frames that the disk lacks.
         if let Some(local_end) = owned.resumed_at
             && remote_log_end(store).await?.is_some_and(|remote| {
                 remote.end > local_end && owned.replaces_before <= Some(remote.last_start)

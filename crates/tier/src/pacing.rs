@@ -7,19 +7,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The backlog that is always allowed. It lets an idle upload show how fast it is.
+/// The upload backlog that is always allowed, so that the rate of an upload can be measured after
+/// an idle period.
 const BACKLOG_BYTES_MIN: u64 = 4 << 20;
-/// The same for replicas. Their round trips are short, so the allowance grows quickly, and a link
-/// of 1 Mbit/s carries this much in a second.
+/// The backlog that is always allowed for an upload to replicas. Their round trips are short, so
+/// the allowed backlog grows quickly, and a link of 1 Mbit/s carries this much in a second.
 const REPLICA_BACKLOG_BYTES_MIN: u64 = 128 << 10;
 /// The time over which the upload's rate is averaged, and for which the backlog may last.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
-/// The most that writers must make up for having passed their limit, as they do during an outage.
+/// Writers can run past the pacing limit, as they do during an outage. At most this much of the
+/// excess counts against their later writes.
 const EXCESS_BYTES_CHARGED: u64 = 8 << 20;
-/// The number of marks that are kept. Without further ones, the lag is overestimated.
+/// Maximum number of samples of the journal's end that are kept. Further ones are dropped, which
+/// overestimates the upload's lag.
 const MARKS_KEPT: usize = 1_024;
 
-/// The end of the journal at one moment.
+/// A *mark*: a sample of where the journal ended at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JournalMark {
     pub(crate) at: Instant,
@@ -29,13 +32,13 @@ pub(crate) struct JournalMark {
     pub(crate) bytes: u64,
 }
 
-/// The marks that no WAL chunk has reached yet, oldest first.
+/// The samples of the journal's end that no WAL chunk has reached yet, oldest first.
 #[derive(Default)]
 pub(crate) struct UnreadMarks(VecDeque<JournalMark>);
 
 impl UnreadMarks {
-    /// Records that a chunk up to frame `chunk_end` was read after `mark` was taken. Returns the
-    /// latest mark that the chunk reaches.
+    /// Records that a WAL chunk up to frame `chunk_end` was read after the journal's end was
+    /// sampled as `mark`. Returns the latest sample that the chunk reaches.
     pub(crate) fn on_chunk(&mut self, mark: JournalMark, chunk_end: u64) -> Option<JournalMark> {
         if mark.end <= chunk_end {
             self.0.clear();
@@ -63,7 +66,7 @@ pub(crate) struct Pacer {
     /// The bytes uploaded in about the last [`BACKLOG_TIME`], as a decaying sum.
     recent_bytes: f64,
     updated_at: Option<Instant>,
-    /// The bytes journaled at the latest mark that is uploaded.
+    /// The total bytes journaled at the latest sampled position that the upload has reached.
     uploaded_bytes: u64,
     limit: u64,
 }
@@ -80,8 +83,8 @@ impl Pacer {
         floor.max(self.recent_bytes as u64)
     }
 
-    /// Records a transfer, which completes the journal up to `reached`. Returns the new limit,
-    /// given that `journaled` bytes have been written.
+    /// Records an object's upload, after which the journal is uploaded up to `reached`. Returns the
+    /// new pacing limit, given that `journaled` bytes have been written.
     pub(crate) fn on_progress(
         &mut self,
         now: Instant,
@@ -91,12 +94,13 @@ impl Pacer {
     ) -> u64 {
         let elapsed = self.updated_at.replace(now).map_or(Duration::ZERO, |before| now - before);
         let decay = (-elapsed.div_duration_f64(BACKLOG_TIME)).exp();
-        // Counting all of a long transfer as recent would make the next one longer still.
+        // Count only the recent part of a long transfer. Counting all of it would allow a larger
+        // backlog, which would make the next transfer longer still.
         let recent_share = BACKLOG_TIME.div_duration_f64(duration.max(BACKLOG_TIME));
         self.recent_bytes = self.recent_bytes * decay + bytes as f64 * recent_share;
         self.uploaded_bytes = reached.map_or(self.uploaded_bytes, |mark| mark.bytes);
         let allowed = self.uploaded_bytes + self.allowance();
-        // While a larger backlog drains, writers get half of the upload's rate.
+        // While a backlog above the allowed size drains, writers get half of the upload's rate.
         let used = self.limit.clamp(journaled.saturating_sub(EXCESS_BYTES_CHARGED), journaled);
         self.limit = allowed.max(used + bytes / 2);
         self.limit

@@ -151,8 +151,8 @@ pub async fn probe(store: &RemoteStore) -> ProbeReport {
     run_checks(store, true, CHECK_TIMEOUT).await
 }
 
-/// Like [`probe`], for a store with long retries. Backups have one writer for each object, so
-/// concurrent creates are not checked.
+/// Runs the checks of [`probe`] on a backup location, whose client has long retries. Backups have
+/// one writer for each object, so concurrent creates are not checked.
 pub async fn probe_for_backups(store: &RemoteStore) -> ProbeReport {
     run_checks(store, false, LONG_RETRY_TIMEOUT + CHECK_TIMEOUT).await
 }
@@ -238,9 +238,9 @@ impl ProbeRun<'_> {
         Ok(self.store.get(&self.object(name)).await?.bytes().await?.to_vec())
     }
 
-    /// Like [`creates`](Self::creates), but reads the object unless the response is a success. A
-    /// failed request may have taken effect, and "already exists" may answer the client's own
-    /// retry.
+    /// Creates an object unless it exists, and returns whether this write won. After any response
+    /// but success, reads the object to decide: a failed request may have taken effect, and
+    /// "already exists" may answer the client's own retry.
     async fn creates_or_finds_own(&self, name: &str, content: &[u8]) -> Result<bool, Error> {
         match self.creates(name, content.to_vec()).await {
             Ok(true) => Ok(true),

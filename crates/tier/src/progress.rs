@@ -5,10 +5,10 @@ use tokio::time::Instant;
 
 /// Time without a committed object after which an upload counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// The same for replicas. One Raft entry can take this long on a slow link, and polls find a group
-/// without a majority much sooner.
+/// Time without a committed object after which an upload to replicas counts as stalled. One Raft
+/// entry can take this long on a slow link, and polling detects a lost majority much sooner.
 const REPLICAS_STALLED_AFTER: Duration = Duration::from_secs(15);
-/// The lag at its last commit up to which an upload was not slow.
+/// An upload counts as having kept up if its lag was at most this long at its last commit.
 const PROMPT_LAG: Duration = Duration::from_secs(1);
 
 /// How much of the journal has been uploaded to the object store.
@@ -43,8 +43,8 @@ impl UploadProgress {
     /// writes have been failing, if they are.
     pub fn is_advancing(&self, failing_for: Option<Duration>) -> bool {
         let Some(since_commit) = self.advanced_at.map(|at| at.elapsed()) else { return false };
-        // The lag begins before the commit. An upload that was prompt and then stopped would
-        // otherwise pass for a slow one for a moment.
+        // If the upload kept up until it stopped, measure the stall by its lag, which begins before
+        // the last commit. Otherwise it would briefly count as slow instead of stalled.
         let lag = self.safe_at.map(|at| at.elapsed());
         let idle = lag.filter(|lag| *lag <= since_commit + PROMPT_LAG).unwrap_or(since_commit);
         let has_only_failed = failing_for.is_some_and(|failing| failing > PROMPT_LAG);

@@ -73,7 +73,8 @@ enum SegmentUpload {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CheckpointName {
     pub(crate) generation: u64,
-    /// The generation's next object number, or a higher one if a checkpoint already has that.
+    /// The number of the generation's next log object, or a higher one if a checkpoint is already
+    /// named after that number.
     pub(crate) next: u64,
 }
 

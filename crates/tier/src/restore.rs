@@ -85,7 +85,8 @@ pub struct RestoredLog {
     pub bytes: u64,
     /// Which objects are missing or corrupt, in the modes that accept a damaged log.
     pub damage: Option<String>,
-    /// The messages of those objects, in the modes that salvage the rest.
+    /// The messages that were in missing or corrupt objects, in the restore modes that salvage the
+    /// rest of the log.
     pub lost: Vec<LostRange>,
     /// The object name of each sealed segment, by its local path.
     pub segments: BTreeMap<PathBuf, String>,

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 const DIRECTORY_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two passes over a bucket, where each request is billed.
 const BUCKET_INTERVAL: Duration = Duration::from_mins(1);
-/// How many times sooner a pass is repeated after it has failed.
+/// After a failed scrub pass, the interval until the next one is divided by this factor.
 const RETRY_SPEEDUP: u32 = 6;
 
 /// Why the uploader must end its generation.

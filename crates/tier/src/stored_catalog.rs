@@ -34,8 +34,8 @@ pub async fn record_recoveries(
     generation: u64,
     count: usize,
 ) -> Result<(), Error> {
-    // An empty mount point would accept the record, and a restore would then ignore this log's
-    // catalog as that of an earlier cluster.
+    // Check that the generation exists. An empty mount point would accept the recovery count, and a
+    // restore would then ignore this log's catalog as that of an earlier cluster.
     store.head(&log_object_path(generation, 0)).await?;
     store.put(&recoveries_path(generation), count.to_string().into()).await.map(drop)
 }
@@ -86,7 +86,8 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
             Some(LogObject::CatalogSnapshot(newer)) => {
                 (snapshot, last, lost) = (newer.into(), Some(number), None)
             }
-            // A delta repeats earlier ones. Its reader finds out whether a gap remains.
+            // A catalog delta repeats the changes just before it, so it may make up for a lost
+            // object. The code that applies the deltas detects any remaining gap.
             Some(LogObject::CatalogDelta(delta)) => {
                 snapshot.extend_from_slice(&delta);
                 (last, lost) = (Some(number), None);

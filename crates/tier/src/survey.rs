@@ -37,8 +37,8 @@ pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>,
         tips.extend(UploadedTip::of_checkpoint(&checkpoint.checkpoint));
         tips.extend(last_tip(store, *generation, checkpoint.from).await?);
     }
-    // The marker also shows how far lost objects reached, and a generation whose checkpoint is
-    // lost.
+    // The `committed` marker object shows how far the log reached even if its last objects are
+    // lost, and reveals a generation whose checkpoint is lost.
     if let Some(marker) = marker.filter(|marker| Some(marker.generation) >= generation) {
         tips.push(UploadedTip { end: marker.end, last_start: Incarnation(0) });
         if Some(marker.generation) > generation {

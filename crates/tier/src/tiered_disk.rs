@@ -60,7 +60,8 @@ pub struct TieredDisk {
     /// Held while local retention downloads segments. Two concurrent passes would write to the same
     /// temporary file.
     applying_retention: Mutex<()>,
-    /// Set while the log is being uploaded.
+    /// Looks up a segment's object, to repair a corrupt stub file. Set while the log is being
+    /// uploaded.
     finder: Mutex<Option<SegmentFinder>>,
     download_bytes_max: AtomicU64,
 }
@@ -70,7 +71,8 @@ pub(crate) fn stub_path(path: &Path) -> PathBuf {
     path.with_added_extension(STUB_EXTENSION)
 }
 
-/// Returns whether the log reads the file at `path` as it opens, when remote storage may be away.
+/// Returns whether the file at `path` must not be offloaded: the log reads it while opening, when
+/// remote storage may be unreachable.
 pub(crate) fn must_stay_local(path: &Path) -> bool {
     danube_store::file_number(path).is_some_and(danube_store::is_progress_file)
 }

@@ -72,8 +72,9 @@ const MARKER_WAIT: Duration = Duration::from_secs(2);
 /// it. No write is acknowledged and no progress is published unless the log is restorable: a
 /// checkpoint of this generation is uploaded, and so is an object that was written after it.
 ///
-/// A chunk is committed only once it is synced locally too. Replicas get it during that sync if no
-/// other object is in flight, so only the last object of a restorable log can be ahead of the disk.
+/// A WAL chunk is committed only once it is synced locally too. Replicas get it during that sync if
+/// no other object is in flight, so only the last object of a restorable log can be ahead of the
+/// local disk.
 ///
 /// # Failure
 /// Failed uploads are retried without limit, and progress stalls meanwhile. An [`UploadError`] ends
@@ -369,7 +370,8 @@ impl LogUploader {
             let pack_bytes = self.packer.add(number, &object.payload);
             self.reporter.record_object(&object, pack_bytes, wal_reader.bytes_journaled());
         }
-        // This comes first, so that a caller who has waited for the upload reads its end.
+        // Publish the progress before completing any write, so that a caller that has waited for
+        // the upload sees the new end of the uploaded log.
         self.publish_progress();
         wal_reader.mark_uploaded(self.reporter.end());
         self.reporter.publish_journal_end();
@@ -399,7 +401,8 @@ impl LogUploader {
         }
     }
 
-    /// Returns the first step of a remote checkpoint if one is due. None may be in progress.
+    /// Returns the first step of a remote checkpoint if one is due. Call it only while no
+    /// checkpoint is in progress.
     fn checkpoint_if_due(
         &mut self,
         wal_reader: &WalReader,
@@ -423,8 +426,8 @@ impl LogUploader {
         }
     }
 
-    /// Frees in the replicas what the log has dropped, even if nothing is written. Returns the
-    /// first step of a checkpoint if that takes one.
+    /// Frees the replicas' copies of the segments that the log has dropped, even while the log is
+    /// idle. If that needs a new checkpoint, returns its first step.
     fn shrink_replicas(
         &mut self,
         wal_reader: &WalReader,
@@ -462,7 +465,8 @@ impl LogUploader {
                 None
             }
         };
-        // A checkpoint's upload waits for the chunks up to it, and its confirmation is an object.
+        // Read the journal now: a checkpoint's upload waits for the WAL chunks up to it, and a
+        // generation becomes restorable only when a log object follows its checkpoint.
         if self.restorability.is_confirming() || state.checkpoint_step.is_some() {
             state.timing.set_due();
         }
@@ -526,7 +530,7 @@ impl LogUploader {
     }
 }
 
-/// Waits for the scrub's running pass, and forever without a scrub. Cancel safe.
+/// Waits for the running scrub pass. Never completes if the scrub is disabled. Cancel safe.
 async fn finish_pass(scrubber: Option<&mut Scrubber>) -> Result<(), ScrubStop> {
     match scrubber {
         Some(scrubber) => scrubber.finish_pass().await,
@@ -534,7 +538,7 @@ async fn finish_pass(scrubber: Option<&mut Scrubber>) -> Result<(), ScrubStop> {
     }
 }
 
-/// Waits for the checkpoint step in progress, and forever without one. Cancel safe.
+/// Waits for the checkpoint step in progress. Never completes if there is none. Cancel safe.
 async fn finish_step(step: Option<&mut PendingStep>) -> Result<CheckpointStep, UploadError> {
     match step {
         Some(step) => step.await,

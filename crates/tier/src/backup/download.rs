@@ -54,7 +54,8 @@ impl BackupStore {
         opened.map_err(|error| BackupError::LocalLog(error.to_string()))
     }
 
-    /// `mode` decides whether segments are downloaded, and so are all needed. Nothing is fenced.
+    /// Rebuilds the log of `broker` in `dir` from a backup. `mode` decides whether segments are
+    /// downloaded, in which case all of them are needed. No mode fences the log.
     async fn rebuild_log(
         &self,
         manifest: &BackupManifest,

@@ -1,4 +1,5 @@
-//! The two control objects of a backup. The body of each is a line of JSON, followed by bytes.
+//! The formats of a backup's manifest and of its index of each log. The body of both is a line of
+//! JSON, followed by binary data.
 
 use super::writer::{BackupWriter, DirectoryId};
 use crate::objects::{ObjectKind, decode_object, encode_object};
@@ -17,9 +18,9 @@ pub struct BackupManifest {
     pub number: u64,
     /// The backup has everything that was acknowledged before this time.
     pub begun_at: WallMs,
-    /// The brokers whose logs it has.
+    /// The brokers whose logs are in the backup.
     pub brokers: Vec<NodeId>,
-    /// The size of those logs.
+    /// The total size of the logs in the backup.
     pub bytes: u64,
     /// How many backups the location keeps, including this one.
     pub keep: u32,
@@ -29,7 +30,8 @@ pub struct BackupManifest {
     pub catalog_snapshot: Bytes,
 }
 
-/// The objects of one broker's log in one backup. The log's checkpoint follows it.
+/// Lists the objects of one broker's log in one backup. In the stored index, the log's checkpoint
+/// follows this JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogIndex {
     /// Object name of each segment, by file number.

@@ -21,8 +21,8 @@ impl BackupStore {
     /// Finds what may be deleted if only the newest `keep` backups stay. Logs of the brokers that
     /// `is_spared` accepts are left alone.
     ///
-    /// No other backup may be in progress during this call. A later one needs none of the result,
-    /// because a file that has left a broker's log never returns to it.
+    /// No other backup may be in progress during this call. A later backup needs none of the
+    /// returned objects, because a file that has left a broker's log never returns to it.
     ///
     /// # Errors
     /// Returns the first object store error.

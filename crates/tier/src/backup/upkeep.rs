@@ -1,4 +1,5 @@
-//! Keeps a claimed location private and its claim readable, and finds what endangers its backups.
+//! Keeps a backup location private and its claim (the object that names the owner) readable, and
+//! warns of settings that endanger its backups.
 
 use super::{BackupError, BackupStore, OWNER};
 use crate::lifecycle::Lifecycle;
@@ -8,7 +9,8 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// The age at which the claim in a bucket is written again. Lifecycle rules count whole days.
+/// The age at which the object that names a bucket's owner is rewritten, so that no lifecycle rule
+/// applies to it. Such rules count whole days.
 const CLAIM_RENEWAL_AGE: Duration = Duration::from_hours(12);
 
 impl BackupStore {
@@ -39,7 +41,8 @@ impl BackupStore {
         let age = SystemTime::from(claim.meta.last_modified).elapsed().unwrap_or_default();
         let content = claim.bytes().await?;
         if age >= CLAIM_RENEWAL_AGE {
-            // A bucket that refuses to overwrite an object does not expire it either.
+            // Ignore a failure: a bucket that refuses to overwrite an object does not expire it
+            // either.
             let _ = self.store.put(&at, content.into()).await;
         }
         Ok(warnings)

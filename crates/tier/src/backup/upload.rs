@@ -49,13 +49,15 @@ impl BackupStore {
             LogIndex { files: files.collect(), chunks: Vec::new(), directory: Some(directory) };
 
         let stored = self.list_log(broker).await?;
-        // What looks like leftovers may be another deployment's backup in progress.
+        // Delete the leftovers of failed backups only if there is no sign of a second deployment,
+        // whose backup in progress would look the same.
         if self.newest_usable().await?.is_none_or(|last| last.writer.is_only(broker, directory)) {
             let mut unneeded = self.unneeded(broker, &stored, &BTreeSet::new()).await?;
             for name in index.objects() {
                 unneeded.remove(&Path::from(name.as_str()));
             }
-            // A bucket with a retention period may refuse. The expiry retries, and reports that.
+            // A bucket with a retention period may refuse the deletion. The expiry of old backups
+            // tries again, and reports the error.
             let _ = delete_all(&store, unneeded.into_iter()).await;
         }
 

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
-/// Identifies a log directory by what a copy does not keep.
+/// Identifies a log directory by properties that a copy does not keep: a hash of its machine id,
+/// path, inode and creation time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryId(u64);
 
@@ -55,7 +56,8 @@ impl BackupWriter {
         self.directories.iter().filter_map(differs).reduce(|all, this| all && this) == Some(true)
     }
 
-    /// Returns whether `broker` can take the unlisted objects of its log for its own leftovers.
+    /// Returns whether `broker` may treat the objects of its log that no backup lists as leftovers
+    /// of its own failed backups.
     pub(super) fn is_only(&self, broker: NodeId, directory: DirectoryId) -> bool {
         !self.is_disputed && self.directories.get(&broker).is_none_or(|id| *id == directory)
     }

@@ -53,7 +53,8 @@ local last = redis.call('XREVRANGE', stream, '+', '-', 'COUNT', 1)[1]
 return last and last[1] or false
 ";
 const SET_CATALOG_SNAPSHOT: &str = "return redis.call('SET', snapshot, ARGV[2], 'EX', ttl)";
-/// Rewrites the value if the user's ACL does not allow `APPEND`.
+/// Appends a catalog delta to the stored snapshot. Rewrites the whole value if the Valkey user's
+/// ACL does not allow `APPEND`.
 const APPEND_CATALOG_DELTA: &str = "
 if redis.call('EXISTS', snapshot) == 0 then
   return redis.error_reply('REMOVED a key of this log has disappeared')

@@ -47,7 +47,8 @@ pub(super) fn build(
 #[derive(Debug)]
 struct Signer {
     region: String,
-    /// Weak, because a provider can have an HTTP client of the same connector.
+    /// A weak reference avoids a cycle: the credential provider can own an HTTP client that holds
+    /// this signer.
     credentials: OnceLock<Weak<dyn CredentialProvider<Credential = AwsCredential>>>,
 }
 
@@ -133,7 +134,8 @@ fn is_success(result: &Result<HttpResponse, HttpError>) -> bool {
 #[async_trait]
 impl HttpService for ChecksumService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // `as_bytes` is `None` only for an object's content. A copy must not have the header.
+        // Only a PUT with an object's content gets `Content-MD5`, and only for such a body is
+        // `as_bytes` `None`. A copy request must not have the header.
         if request.method() != Method::PUT || request.body().as_bytes().is_some() {
             return self.inner.execute(request).await;
         }

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 const RETRIES_MAX: usize = 3;
 /// Total time after which an object store request is no longer retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same for backups and restores. A retry reuses its signature, whose credentials may expire
-/// after five minutes.
+/// Total time after which a request of a backup or restore is no longer retried. A retry reuses the
+/// request's signature, whose credentials may expire after five minutes.
 pub const LONG_RETRY_TIMEOUT: Duration = Duration::from_mins(3);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a command tries an endpoint that has never responded, and so may be mistyped.
@@ -22,11 +22,11 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The retry policy of an object store client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retries {
-    /// For callers that report a failure and then retry by themselves.
+    /// A few retries, for callers that report a failure and then retry by themselves.
     Few,
-    /// For work that one failed request would end, such as a backup.
+    /// Minutes of retries, for work that one failed request would end, such as a backup.
     Long,
-    /// Like `Long`, and also waits for an object store that is still starting.
+    /// Minutes of retries, which also wait for an object store that is still starting.
     LongAtStartup,
 }
 
@@ -68,7 +68,7 @@ impl FirstResponse {
         if self.has_arrived.fetch_or(result.is_ok(), Relaxed) || began.elapsed() < self.timeout {
             return result;
         }
-        // `object_store` does not retry this kind.
+        // Report the error as `Unknown`, a kind that `object_store` does not retry.
         result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
     }
 }

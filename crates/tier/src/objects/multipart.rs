@@ -6,14 +6,15 @@ use object_store::path::Path;
 use object_store::{Error, MultipartUpload, ObjectStoreExt};
 use tokio::runtime::Handle;
 
-/// Holds the upload until it has ended.
+/// Owns a multipart upload, and aborts it if dropped before the upload has ended.
 pub(crate) struct AbortOnDrop(Option<Box<dyn MultipartUpload>>);
 
 impl AbortOnDrop {
     pub(crate) async fn begin(store: &RemoteStore, at: &Path) -> Result<AbortOnDrop, Error> {
         let store = store.clone();
         let at = at.clone();
-        // The task outlives a cancelled caller, because only the response names the upload.
+        // Start the upload in a task that outlives a cancelled caller: an abort needs the upload
+        // id, which only the response has.
         tokio::spawn(async move { Ok(AbortOnDrop(Some(store.put_multipart(&at).await?))) }).await?
     }
 

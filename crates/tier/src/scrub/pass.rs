@@ -22,9 +22,10 @@ const PASS_TIMEOUT: Duration = Duration::from_mins(5);
 const CONCURRENT_HEADS: usize = 16;
 /// How many direct requests cost as much as one listing of a bucket.
 const BUCKET_LISTING_COST: usize = 12;
-/// How many of the listed segments also get a direct request.
+/// How many of the oldest segments in a listing are also requested individually, to find out
+/// whether they are archived.
 const OLDEST_CHECKED: usize = 4;
-/// By default, S3 archives no smaller object.
+/// The minimum size of an object that S3's lifecycle rules archive by default.
 const ARCHIVED_FROM_BYTES: u64 = 128 << 10;
 /// Objects in one response to a listing of a bucket.
 const PAGE_OBJECTS: u64 = 1_000;
@@ -62,7 +63,8 @@ impl Pass {
         let mut segments = self.needed.segments();
         if segments.len() > BUCKET_LISTING_COST {
             let mut listed: Vec<_> = store.list(Some(&Path::from(DATA))).try_collect().await?;
-            // A listing does not show that an object is archived. Rules begin with the oldest.
+            // A listing does not show that an object is archived, so check the oldest segments
+            // individually. Lifecycle rules archive those first.
             listed.sort_by_key(|object| (object.size < ARCHIVED_FROM_BYTES, object.last_modified));
             let others = listed.into_iter().skip(OLDEST_CHECKED).map(Ok);
             clear_listed(&mut segments, futures::stream::iter(others).boxed()).await?;
@@ -108,7 +110,8 @@ impl Pass {
             let found = object_state(&self.store, &object.at).await?;
             let is_intact = match found {
                 ObjectState::Readable { len } => object.len.is_none_or(|expected| expected == len),
-                // A new generation has to read the claim, so that repair would stop the uploads.
+                // An archived ownership claim counts as intact. Its repair would begin a new
+                // generation, which has to read the claim, and so would stop the uploads.
                 ObjectState::Archived => object.role == ObjectRole::Claim,
                 ObjectState::Missing => false,
             };

@@ -1,7 +1,9 @@
-//! Lets this broker's replica of its own log use the local segments in place of its copies.
+//! Replaces the segment copies in this broker's replica of its own log with hard links to the log's
+//! local segments.
 //!
-//! The log is not changed, and never depends on that replica. Passes are repeated because a replica
-//! can lag or be rebuilt, and because a segment that is downloaded again is a new file.
+//! Linking does not change the log, which never depends on the local replica. The pass over all
+//! segments is repeated because a replica can lag or be rebuilt, and because a segment that is
+//! downloaded again is a new file.
 
 use super::TieredDisk;
 use super::retention::UploadedSegment;
@@ -44,7 +46,8 @@ impl TieredDisk {
         }
     }
 
-    /// Links one segment, or repairs it for the next pass. Breaks if no segment can be linked.
+    /// Hard-links one segment into the local replica or, if it is damaged, repairs it for the next
+    /// pass. Returns `Break` if no segment can be linked.
     async fn link_segment(
         self: &Arc<Self>,
         store: &RemoteStore,

@@ -26,7 +26,7 @@ pub(super) struct SegmentStub {
     pub len: u64,
     pub begin: Vec<u8>,
     pub end: Vec<u8>,
-    /// Releases up to 829d86ec write none, and ignore it.
+    /// The stub's checksum. Releases before 0.2.0 neither write nor check it.
     crc: Option<u32>,
 }
 

@@ -31,10 +31,11 @@ pub(super) enum CheckpointStep {
     GivenUp,
 }
 
-/// A step in progress. It advances only while it is polled.
+/// The capture or the upload of a checkpoint, in progress. It advances only while it is polled.
 pub(super) type PendingStep = BoxFuture<'static, Result<CheckpointStep, UploadError>>;
 
-/// Builds the steps of one generation's remote checkpoints. The caller runs one step at a time.
+/// Builds the two steps of each remote checkpoint of a generation: its capture and its upload. The
+/// caller runs one step at a time.
 pub(super) struct Checkpointer {
     store: RemoteStore,
     generation: u64,
@@ -97,8 +98,8 @@ impl Checkpointer {
         self.requests.recv().await
     }
 
-    /// Notifies `waiter` when the next checkpoint is uploaded. No step may be in progress, or that
-    /// checkpoint could be older than the request.
+    /// Notifies `waiter` when the next checkpoint is uploaded. No checkpoint may be in progress,
+    /// because it could be older than the request.
     pub(super) fn accept_request(&mut self, waiter: oneshot::Sender<Path>) {
         self.waiter = Some(waiter);
     }
@@ -186,7 +187,7 @@ impl Checkpointer {
         self.files.send_replace(files);
         self.uploaded_segments = Some(objects);
         if let Some(waiter) = self.waiter.take() {
-            // The caller need not wait.
+            // The caller that requested the checkpoint may have stopped waiting.
             let _ = waiter.send(at);
         }
     }

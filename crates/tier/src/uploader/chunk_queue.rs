@@ -22,7 +22,7 @@ pub(super) struct ChunkSpan {
     pub bytes_before: u64,
 }
 
-/// Receives the result of the local sync of a WAL chunk that was read before it.
+/// Receives the result of the local sync of a WAL chunk that was read before it was synced.
 pub(super) type PendingSync = oneshot::Receiver<Result<(), AppendError>>;
 
 /// What to read from the journal.
@@ -41,9 +41,9 @@ pub(super) struct ReadRequest {
 pub(super) struct QueuedObject {
     pub id: WriteId,
     pub payload: PutPayload,
-    /// `None` for a catalog snapshot.
+    /// The part of the journal that the object holds, or `None` for a catalog snapshot.
     pub span: Option<ChunkSpan>,
-    /// Once this object is committed, everything written before this mark is in the object store.
+    /// Once this object is committed, the journal up to this position is in the object store.
     pub covers_until: Option<JournalMark>,
     /// The sync that must succeed before the object counts as stored.
     pub sync: Option<PendingSync>,
@@ -53,9 +53,9 @@ pub(super) struct QueuedObject {
 pub(super) struct JournalRead {
     /// The end of the journal before the read.
     pub mark: JournalMark,
-    /// `None` if the journal had no new frames.
+    /// The WAL chunk that was read, or `None` if the journal had no new frames.
     pub chunk: Result<Option<WalChunk>, MaintenanceError>,
-    /// A snapshot that must be stored before the chunk.
+    /// A catalog snapshot or delta that must be stored before the WAL chunk.
     pub catalog_snapshot: Option<CatalogUpdate>,
 }
 
@@ -143,7 +143,7 @@ impl ChunkQueue {
         });
     }
 
-    /// Queues a chunk that was read after `mark` was taken.
+    /// Queues a WAL chunk. `mark` is where the journal ended just before the chunk was read.
     pub(super) fn push_chunk(
         &mut self,
         id: WriteId,
@@ -154,8 +154,8 @@ impl ChunkQueue {
         let WalChunk { bytes, begin, end, .. } = chunk;
         let bytes_before = self.bytes_chunked;
         let covers_until = self.marks.on_chunk(mark, end);
-        // Chunks may include frames from before this process started, which the mark does not
-        // count.
+        // Chunks may include frames from before this process started, which the journal's byte
+        // count in `mark` leaves out.
         self.bytes_chunked = if bytes.len() < self.chunk_bytes {
             mark.bytes
         } else {

@@ -31,7 +31,7 @@ pub(super) struct InFlightObject {
     pub payload: PutPayload,
     /// For a WAL chunk: the log sequence number of the first frame after it.
     pub end: Option<u64>,
-    /// Once this object is committed, everything written before this mark is in the object store.
+    /// Once this object is committed, the journal up to this position is in the object store.
     pub covers_until: Option<JournalMark>,
     pub started: Instant,
 }

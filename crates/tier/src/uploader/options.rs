@@ -73,9 +73,10 @@ impl UploadMode {
 /// and repairs losses from the local disk.
 pub struct ScrubOptions {
     pub backend: RemoteBackend,
-    /// [Reports](RemoteStoreHealth::damage) the losses, and counts the copies of adopted segments.
+    /// [Reports](RemoteStoreHealth::damage) the objects that the scrub finds lost, and counts the
+    /// copies of segments adopted from other brokers.
     pub health: Arc<RemoteStoreHealth>,
-    /// The time between two passes. `None` selects the default for `backend`.
+    /// The time between two scrub passes. `None` selects the default for `backend`.
     pub interval: Option<Duration>,
 }
 

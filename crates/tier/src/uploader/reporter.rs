@@ -51,8 +51,9 @@ impl ProgressReporter {
         self.journal_end.subscribe()
     }
 
-    /// Waits until the WAL chunks are committed up to the end of `frames`, which a checkpoint must
-    /// replay. Returns false if the checkpoint must be given up, because some were skipped.
+    /// Waits until the WAL chunks are committed up to the end of `frames`, which a restore from a
+    /// checkpoint must replay. Returns false if the upload has skipped some of those frames, in
+    /// which case the checkpoint must be given up.
     pub(super) fn until_uploaded(&self, frames: Range<u64>) -> impl Future<Output = bool> + use<> {
         let mut journal_end = self.watch_journal_end();
         let lsn_min = self.checkpoint_lsn_min.subscribe();
@@ -70,8 +71,8 @@ impl ProgressReporter {
         self.committed.subscribe()
     }
 
-    /// Records a committed object, for which a pack of `pack_bytes` is also being uploaded.
-    /// `journaled` is the total size of the journal's writes.
+    /// Records a committed log object. `pack_bytes` is the size of the pack (a bundle of small
+    /// objects) whose upload it has started. `journaled` is the total size of the journal's writes.
     pub(super) fn record_object(
         &mut self,
         object: &InFlightObject,
@@ -91,7 +92,7 @@ impl ProgressReporter {
         self.record_transfer(Transfer::default(), Some(mark), mark.bytes);
     }
 
-    /// Records a committed transfer, which completes the journal up to `reached`.
+    /// Records a committed transfer, after which the journal is uploaded up to `reached`.
     fn record_transfer(
         &mut self,
         transfer: Transfer,

@@ -29,7 +29,8 @@ impl Restorability {
         self.confirmed_by.is_some_and(|number| number <= stored)
     }
 
-    /// Returns whether the next read of the journal must queue an object, to confirm a checkpoint.
+    /// Returns whether the next read of the journal must queue an object even without new data,
+    /// because the generation is restorable only once an object follows its checkpoint.
     pub(super) fn is_confirming(&self) -> bool {
         self.is_confirming
     }
@@ -59,8 +60,8 @@ impl Restorability {
     }
 
     /// Returns the log sequence number up to which a checkpoint must cover the frames to be worth
-    /// storing. The first one replaces the previous generation, which may have acknowledged the
-    /// frames of a gap.
+    /// storing. A generation's first checkpoint must cover any gap in the uploaded frames, because
+    /// it replaces the previous generation, which may have acknowledged them.
     pub(super) fn checkpoint_lsn_min(&self) -> u64 {
         self.run.as_ref().filter(|_| !self.has_checkpoint).map_or(0, |run| run.start)
     }

@@ -59,8 +59,8 @@ impl UploadTiming {
         self.is_flush_requested = true;
     }
 
-    /// Returns whether a chunk should be read now. If a producer waits, that is at once when
-    /// nothing is in flight; otherwise the writes are batched for the short interval.
+    /// Returns whether a WAL chunk should be read now. If a producer waits, a chunk is read at once
+    /// when no upload is in flight; otherwise writes are batched for `URGENT_UPLOAD_INTERVAL`.
     pub(super) fn should_read(&self, now: Instant, has_in_flight: bool) -> bool {
         let is_urgent =
             self.is_flush_requested && (!has_in_flight || now >= self.short_interval_end());
@@ -83,17 +83,17 @@ impl UploadTiming {
         }
     }
 
-    /// Returns when the short interval after the last read ends.
+    /// Returns when the batching interval, `URGENT_UPLOAD_INTERVAL`, ends after the last read.
     pub(super) fn short_interval_end(&self) -> Instant {
         self.read_at + URGENT_UPLOAD_INTERVAL
     }
 
-    /// Returns whether a requested flush waits for the end of the short interval.
+    /// Returns whether a requested flush waits for the end of the batching interval.
     pub(super) fn is_flush_delayed(&self, now: Instant) -> bool {
         self.is_flush_requested && now < self.short_interval_end()
     }
 
-    /// Returns whether heavy load makes a read due at the end of the short interval.
+    /// Returns whether heavy load makes a read due at the end of the batching interval.
     pub(super) fn is_busy(&self) -> bool {
         self.read_at < self.busy_until && !self.is_due
     }
