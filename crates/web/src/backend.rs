@@ -117,7 +117,8 @@ impl Backend {
         if self.access.security().tokens.is_none() {
             return peer.establish_as_client();
         }
-        // A valid token establishes the connection. The call's own authorization reports a failure.
+        // A valid token makes the connection count as a client's. An invalid one is ignored here,
+        // because the call's own authorization reports it.
         is_authenticated(&self.access, credentials);
         Ok(())
     }

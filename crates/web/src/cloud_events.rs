@@ -9,7 +9,8 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// The ASCII characters that are encoded. All others that are not ASCII are encoded too.
+/// The ASCII characters that are percent-encoded in a header value. All non-ASCII characters are
+/// encoded too.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
 /// Returns whether a header or a message attribute holds a CloudEvents attribute.
@@ -17,8 +18,9 @@ pub(crate) fn is_attribute(name: &str) -> bool {
     name.starts_with("ce-")
 }
 
-/// Returns whether publishes store decoded values. Until a cluster's upgrade is finalized they do
-/// not, because the webhooks of older brokers would not encode them again.
+/// Returns whether publishes store CloudEvents attributes percent-decoded. Until a cluster's
+/// upgrade is finalized they do not, because the webhooks of older brokers would not encode them
+/// again.
 pub(crate) fn stores_decoded(view: &Catalog) -> bool {
     view.accepts_level(WEBHOOK_STATE_LEVEL)
 }

@@ -74,7 +74,8 @@ impl RecentDigests {
     pub(crate) fn md5_of(&self, topic: TopicId, offset: Offset, body: &[u8]) -> Md5Digest {
         let entry = *self.slot(topic, offset);
         let entry = entry.filter(|entry| entry.topic == topic && entry.offset == offset);
-        // After a failover that has lost messages, their offsets belong to other messages.
+        // Compare the body's checksum too, because other messages can get the offsets of those that
+        // a failover has lost.
         let entry = entry.filter(|entry| entry.digest.crc == crc32c::crc32c(body));
         entry.map_or_else(|| Md5Digest::of(body), |entry| entry.digest.md5)
     }

@@ -54,7 +54,7 @@ impl WebServer {
         }))
     }
 
-    /// Counts the response against the caller's budget.
+    /// Handles a request, and counts its response against the caller's memory budget.
     async fn handle_within_budget(&self, protocol: Protocol, request: Request) -> Response {
         let Some(peer) = request.extensions().get::<Peer>() else {
             return protocol.denial(Fault::internal("the request has no connection"));
@@ -87,7 +87,8 @@ impl WebServer {
             .get::<Peer>()
             .filter(|_| request.version() < Version::HTTP_2)
             .cloned();
-        // Only until the response begins, so an event stream leaves the allowance to other calls.
+        // Charge the request's memory only until the response begins, so that a long event stream
+        // does not keep that part of the caller's budget from other calls.
         let head_memory = budget.count_head(&request);
         let mut response = match (protocol, &head_memory) {
             _ if is_preflight => cors::preflight_response(request.headers()),

@@ -61,9 +61,9 @@ pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     }))
 }
 
-/// Returns whether an autoscaler may act on the count. It would stop workers that are needed if
-/// partitions were missing that they can reach. But a broker that stays down must not keep it from
-/// starting workers for the other partitions.
+/// Returns whether an autoscaler may act on the queue depth. If the count lacked partitions that
+/// workers can reach, the autoscaler would stop workers that are needed. It may lack those of a
+/// broker that is down, so that workers are still started for the other partitions.
 fn is_usable(response: &GetDepthResponse) -> bool {
     let unknown = response.unknown_partitions;
     unknown == 0 || (unknown == response.unavailable_partitions && unknown < response.partitions)

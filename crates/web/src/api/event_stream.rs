@@ -1,8 +1,8 @@
 //! Sends server-sent events from a source that is read page by page.
 //!
 //! The next page is read only when the client has consumed the previous one, and each read is
-//! authorized again. A stream whose caller has its share of unread responses waits, and holds no
-//! page meanwhile.
+//! authorized again. If the caller has used up its memory quota for unread responses, the stream
+//! waits, and holds no page meanwhile.
 
 use super::call::Call;
 use super::json::error::ErrorResponse;
@@ -30,8 +30,8 @@ pub(super) const KEEPALIVE: &str = ":\n\n";
 const PAGE_LEN: usize = 3 << 20;
 /// After a page of this size, a stream is taken to have a backlog of full pages.
 const LARGE_PAGE_LEN: usize = 256 << 10;
-/// The delay before a failed read is repeated, or one whose page got no memory when it was
-/// forwarded.
+/// The delay before a read of events is retried, after it has failed or after this broker has
+/// dropped another broker's response to it for lack of memory.
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// A position in a source of events.
@@ -50,7 +50,7 @@ pub(super) trait Cursor: Sized + Send + Sync + 'static {
 /// A page of encoded events.
 pub(super) struct Events<C> {
     pub text: String,
-    /// `None` if the stream ends with these events.
+    /// The position after these events, or `None` if the stream ends with them.
     pub next: Option<C>,
 }
 
@@ -75,7 +75,7 @@ pub(super) fn last_event_id(call: &Call) -> Option<String> {
 /// What the headers of a request show about its client.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum StreamClient {
-    /// It has sent `Last-Event-ID`.
+    /// A client that resumes a stream with `Last-Event-ID`.
     Resuming,
     /// An `EventSource` that has had no event yet.
     EventSource,
@@ -88,7 +88,8 @@ impl StreamClient {
         if headers.get("last-event-id").is_some_and(|id| !id.is_empty()) {
             return StreamClient::Resuming;
         }
-        // An `EventSource` always sends the first two, and cannot send the third.
+        // A browser's `EventSource` always sends these values of `Accept` and `Cache-Control`, and
+        // cannot send `Authorization`.
         let is_event_source = text("accept") == Some("text/event-stream")
             && text("cache-control") == Some("no-cache")
             && !headers.contains_key(header::AUTHORIZATION);
@@ -124,7 +125,7 @@ fn error_event(fault: Fault) -> String {
 pub(super) struct Follower<C> {
     call: Call,
     budget: CallBudget,
-    /// `None` after the last event.
+    /// The position of the next read, or `None` after the stream's last event.
     cursor: Option<C>,
     /// The memory to reserve before the next read; `None` at the end of the source, where the read
     /// waits for events.
@@ -173,8 +174,8 @@ impl<C: Cursor> Follower<C> {
         event_response(Body::from_stream(pages.flat_map(stream::iter).map(Ok::<_, Infallible>)))
     }
 
-    /// Counts a page and moves past it. Returns `None` if there is no room for it, and it must be
-    /// read again.
+    /// Charges a page of events to the caller's memory budget, and advances the cursor. Returns
+    /// `None` if the page does not fit, and so must be read again.
     pub(super) fn accept(
         &mut self,
         page: Events<C>,
@@ -192,7 +193,7 @@ impl<C: Cursor> Follower<C> {
         events
     }
 
-    /// Returns `None` after the last event.
+    /// Returns the next page of events or a keep-alive comment, or `None` after the last event.
     async fn next_events(&mut self) -> Result<Option<Unread>, Fault> {
         let keepalive = || Ok(Some(Unread::uncounted(KEEPALIVE.into())));
         while let Some(cursor) = &self.cursor {
@@ -234,13 +235,15 @@ impl<C: Cursor> Follower<C> {
         if !C::OUTLASTS_OUTAGES || !is_transient(&fault) || is_stopping {
             return Err(fault);
         }
-        // The first repeat is immediate, since it often finds the new owner or the final error.
+        // The first retry is immediate, since it often finds the topic's new owner or a permanent
+        // error.
         let delay = BACKOFF * self.failures.min(10);
         self.failures = self.failures.saturating_add(1);
         Ok(delay)
     }
 
-    /// Returns `None` if a keep-alive comment is due first.
+    /// Waits to reserve `len` bytes of the caller's memory budget. Returns `None` if a keep-alive
+    /// comment is due first.
     async fn reserve(&self, len: usize) -> Result<Option<Reservation>, Fault> {
         let backend = &self.call.backend;
         let reserving = backend.unless_stopping(self.budget.reserve(&backend.access, len));

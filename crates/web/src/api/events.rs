@@ -39,7 +39,8 @@ pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Positio
 }
 
 async fn open(call: Call, from: Position) -> Result<Response, Fault> {
-    // This read authorizes the call, and has messages only if they are published meanwhile.
+    // Read at the end of the log to authorize the call. The response has messages only if they are
+    // published during the read.
     let latest = read(&call, Position::Latest, 0).await?;
     let end = latest.messages.first().map_or(latest.next, |first| first.offset);
     if let Position::Offset(offset) = from

@@ -13,14 +13,17 @@ use danube_catalog::{Catalog, STEPS_LEVEL, WORKFLOWS_LEVEL};
 use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, FaultKind, Reason, SubscriptionName, TopicName};
 
-// This option is a header, because a broker of an earlier release refuses an unknown field.
+// With this header, a worker says that it runs suspects (tasks that may be killing their workers)
+// alone. It is not a JSON field, because a broker of an earlier release refuses an unknown field.
 pub(super) const ISOLATES_SUSPECTS: &str = "X-Danube-Isolates-Suspects";
 
-/// The response header that names the options of a pull which earlier releases refuse.
+/// The response header that advertises the newer pull options, which earlier releases refuse.
 const PULL_OPTIONS: &str = "x-danube-pull-options";
-/// The response header that says that every broker accepts steps and output.
+/// The response header that says that every broker accepts the recorded steps and the streamed
+/// output of tasks.
 const KNOWS_STEPS: &str = "x-danube-steps";
-/// The response header that says that every broker accepts workflows, holds and deferred tasks.
+/// The response header that says that every broker supports workflows, held tasks and deferred
+/// tasks.
 const KNOWS_WORKFLOWS: &str = "x-danube-knows-workflows";
 
 /// Handles the HTTP route `:pull`. The pull RPC must run in this future, which the server drops

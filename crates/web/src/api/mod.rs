@@ -60,7 +60,8 @@ async fn dispatch(backend: &Arc<Backend>, request: Request) -> Result<Response, 
     let path = path.as_deref().map_err(Fault::clone)?;
     let route = route.ok_or_else(|| {
         if url::task_name(name).is_some() {
-            // A 404 would read as "no task has this name".
+            // Report the unknown route as invalid, because a client would take a 404 to mean "no
+            // task has this name".
             return Fault::invalid(format!(
                 "`{path}` is not a route; write a colon in a task's name as `%3A`"
             ));

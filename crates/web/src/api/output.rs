@@ -55,7 +55,8 @@ struct After(String);
 impl Cursor for After {
     const OUTLASTS_OUTAGES: bool = true;
 
-    /// Returns no text if the reader already has the event `end`.
+    /// Reads the next page of the task's output. The page is empty if the client has already
+    /// received the final event, `end`.
     async fn read(&self, call: &Call, wait_ms: u64) -> Result<Events<After>, Fault> {
         let request = proto::ReadOutputRequest {
             task: call.name.clone(),

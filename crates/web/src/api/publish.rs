@@ -79,8 +79,8 @@ pub(super) async fn send(call: &Call, topic: &str, draft: Draft) -> Result<Publi
     Ok(call.backend.queues.publish(&call.credentials, request).await?)
 }
 
-/// Refuses `Danube-Expires-Ms` during an upgrade. This cannot be left to the topic's owner, which
-/// may be a broker that would run the task at any time.
+/// Refuses `Danube-Expires-Ms` during a cluster's upgrade. The check cannot be left to the topic's
+/// owner, which may be an older broker that would ignore the expiry.
 fn check_expiry_header(call: &Call) -> Result<(), Fault> {
     if call.headers.contains_key(EXPIRES_HEADER)
         && !call.backend.catalog.view().accepts_level(EXPIRY_LEVEL)
@@ -128,7 +128,7 @@ fn is_form(payload: &[u8]) -> bool {
         && !is_padded_base64(payload)
 }
 
-/// Accepts both the standard and the URL-safe alphabet.
+/// Returns whether `payload` is padded base64, in the standard or the URL-safe alphabet.
 fn is_padded_base64(payload: &[u8]) -> bool {
     let digits = payload.strip_suffix(b"==").or_else(|| payload.strip_suffix(b"="));
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/-_".contains(byte);

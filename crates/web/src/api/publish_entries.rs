@@ -24,19 +24,19 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const RPC: Access = of_method("Queues", "publish");
 /// Maximum number of messages in all entries of a request.
 const MESSAGES_MAX: usize = 1_000;
-/// How long the first result of a request waits for the others.
+/// How long a request waits for its remaining publishes once the first has completed.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Entry {
-    /// Not yet validated.
+    /// The topic name from the request, not yet validated.
     topic: String,
     draft: Draft,
 }
 
 pub(super) async fn handle(call: Call) -> Result<Response, Fault> {
     let access = &call.backend.access;
-    // The entries of a small body can take more memory than a connection's allowance, and the
-    // response lists the brokers. Neither is for a caller who may publish nowhere.
+    // Refuse a caller that may publish to no topic before parsing. The entries of a small body can
+    // take more memory than a connection is allowed, and the response lists the brokers.
     access.admit_head(&call.credentials, CallHead { call: RPC.call, topic: None }).await?;
     let entries = parse(call.body.json()?, &call.headers)?;
     let budget = CallBudget::of(access, &call.credentials)?;

@@ -53,7 +53,7 @@ pub(super) async fn start(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&StartResponse { task: started.task, is_new: started.is_new }))
 }
 
-/// Returns the id in the request's path, or that of the task which has the name there.
+/// Returns the id of the task in the request's path. If the path has a task name, resolves it.
 pub(super) async fn task_id(call: &Call) -> Result<TaskId, Fault> {
     if let TaskRef::Id(id) = call.name.parse()? {
         return Ok(id);

@@ -146,7 +146,8 @@ fn step(record: Record, position: usize) -> Result<Step, Fault> {
     }
     let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();
     let children = |Spawn { topic, messages, on, is_successor }| {
-        // An empty list would publish a compensation at once.
+        // Refuse an empty list of the task outcomes that trigger a deferred task. The broker would
+        // take it for an ordinary spawn, and publish the compensation at once.
         if on.as_ref().is_some_and(Vec::is_empty) {
             return Err(Fault::invalid(format!("`{place}.spawn.on` is empty; name an end")));
         }

@@ -64,8 +64,9 @@ pub(super) async fn results(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&json::ResultsResponse { tasks, unknown: found.unknown }))
 }
 
-/// Reports a lost task as expired, with its error. The released TypeScript package, which waits for
-/// results by this route, promises `ResultExpired` for it, and throws that only for `done`.
+/// Reports a lost task as `done` and expired, with its error. The released TypeScript package waits
+/// for results by this route. It promises `ResultExpired` for a lost task, but throws that only in
+/// the state `done`.
 fn lost_as_expired(task: proto::Task) -> proto::Task {
     let reason =
         task.error.as_ref().and_then(|error| DiscardReason::from_error_type(&error.r#type));

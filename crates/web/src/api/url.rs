@@ -42,7 +42,7 @@ impl Target<'_> {
     }
 }
 
-/// Returns the text of `QUEUE@name:TEXT`, which need not be a valid name.
+/// Returns the `TEXT` of a task address `QUEUE@name:TEXT`, without validating it as a name.
 pub(super) fn task_name(task: &str) -> Option<&str> {
     task.split_once('@')?.1.strip_prefix(TaskName::PREFIX)
 }

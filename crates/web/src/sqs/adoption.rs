@@ -1,4 +1,4 @@
-//! Decides what a topic, new or adopted, needs to keep the promises of an SQS queue.
+//! Decides which settings a new or existing topic needs to give the guarantees of an SQS queue.
 
 use super::error::{SqsError, invalid};
 use super::params::TextMap;
@@ -32,8 +32,8 @@ pub(super) fn check_dedup_scope(
     Ok(())
 }
 
-/// Returns where the queue's subscription starts, or `None` for the topic's default. That default
-/// is kept where it skips only jobs that another subscription has had.
+/// Returns where the queue's subscription starts, or `None` for the topic's default position. The
+/// default is used if it skips only messages that another subscription has received.
 pub(super) fn start_position(view: &Catalog, topic: &TopicName) -> Option<String> {
     let record = first_partition(view, topic)?;
     let is_task_queue =
@@ -43,7 +43,7 @@ pub(super) fn start_position(view: &Catalog, topic: &TopicName) -> Option<String
 }
 
 /// Returns the WAL sync mode to set on a topic for which neither an intent nor an operator has
-/// chosen one. That is how the broker recreates a deleted dead-letter topic.
+/// chosen one. The broker makes such a topic when it recreates a deleted dead-letter topic.
 pub(super) fn sync_mode(view: &Catalog, topic: &TopicName) -> Option<String> {
     let record = first_partition(view, topic)?;
     let is_chosen = record.settings.is_some() || record.overrides.wal_sync_mode.is_some();

@@ -99,9 +99,9 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Checks that the caller may make all `changes` to `topic`, and that `view` accepts them in
-    /// this order. Call it before an action's first change, so that a refusal leaves nothing
-    /// behind. A refusal is written to the audit log as one of the RPC of `rule`.
+    /// Checks that the caller may make all `changes` to `topic`, and that the catalog `view`
+    /// accepts them in this order. Call it before an SQS action's first change, so that a refusal
+    /// leaves nothing behind. A refusal is audited under the RPC that `rule` describes.
     pub(super) async fn check_changes(
         &self,
         rule: &'static Access,

@@ -24,7 +24,8 @@ pub(super) enum ErrorCode {
     InvalidParameterValue,
     MalformedQueryString,
     MessageNotInflight,
-    /// Only a reason for which a move task fails. SQS has no such code.
+    /// A move task has failed because the remaining messages could not be received. It is used only
+    /// as that task's failure reason, and SQS has no such code.
     MessagesHeldBack,
     MissingAction,
     MissingParameter,
@@ -33,7 +34,8 @@ pub(super) enum ErrorCode {
     ReceiptHandleIsInvalid,
     RequestThrottled,
     ResourceNotFoundException,
-    /// Only a reason for which a move task fails: workflows remain that need `tasks retry`.
+    /// A move task has failed because workflows remain that need `tasks retry`. It is used only as
+    /// that task's failure reason.
     RetryNeedsFromStep,
     ServiceUnavailable,
     TooManyEntriesInBatchRequest,

@@ -6,10 +6,11 @@ use std::sync::LazyLock;
 
 /// The number of bytes that are checked together.
 const BLOCK_LEN: usize = 32;
-/// Fits the longest escape sequence, such as `\u001f`, and is copied with one instruction.
+/// The length to which escape sequences are padded. It fits the longest, such as `\u001f`, and can
+/// be copied with one instruction.
 const PADDED_LEN: usize = 8;
 
-/// What stands for each byte in a JSON string.
+/// A lookup table of each byte's representation in a JSON string.
 struct Escapes {
     padded: [[u8; PADDED_LEN]; 256],
     lens: [u8; 256],

@@ -1,7 +1,7 @@
 //! Stores a queue's tags and attributes as the labels of its topic.
 //!
-//! A tag is the label of the same name. An attribute is the label `sqs.NAME`, and a long one
-//! continues in `sqs.NAME.1`, `sqs.NAME.2` and so on.
+//! A queue's tag is stored as the topic label of the same name. A queue attribute is stored as the
+//! label `sqs.NAME`, and a long one continues in `sqs.NAME.1`, `sqs.NAME.2` and so on.
 
 use super::error::{SqsError, invalid};
 use super::params::TextMap;
@@ -70,8 +70,9 @@ impl LabelChange {
         self.remove.iter().map(|key| format!("labels.{key}")).collect()
     }
 
-    /// Like [`check`](Self::check), but first gives up the [`REDRIVE_ARN`] if the labels do not
-    /// fit. The queue works without it, and earlier releases left its label to the application.
+    /// Checks the topic's number of labels, and first drops the [`REDRIVE_ARN`] if there are too
+    /// many. The queue works without it, and earlier releases left that label's space to the
+    /// application.
     pub(super) fn fit(&mut self, current: &TextMap) -> Result<(), SqsError> {
         if self.check(current).is_ok() {
             return Ok(());

@@ -50,7 +50,7 @@ pub(crate) async fn handle(backend: &Arc<Backend>, codec: Codec, request: Reques
     serve(backend, codec, request).await.unwrap_or_else(|error| codec.failure(error))
 }
 
-/// Returns the budget against which the response to `request` counts.
+/// Returns the caller's memory budget, against which the response to `request` counts.
 pub(crate) fn budget_of(backend: &Backend, peer: &Peer, request: &Request) -> CallBudget {
     let in_url = UrlCredentials::parse(request.uri().query().unwrap_or_default());
     let token = aws_token(request.headers(), &in_url).or_else(|| bearer_token(request.headers()));
@@ -152,7 +152,7 @@ impl<'a> Reply<'a> {
         self.with_json(handler, |result| serde_json::to_vec(result).expect("all keys are strings"))
     }
 
-    /// Like [`with`](Self::with), for a result that has its own writer for the JSON protocol.
+    /// Encodes a handler's result that has its own serializer for the JSON protocol.
     fn with_json<T: Serialize + 'a>(
         self,
         handler: impl Future<Output = Result<T, SqsError>> + Send + 'a,

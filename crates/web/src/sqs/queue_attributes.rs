@@ -94,7 +94,8 @@ pub(super) const CONTENT_DEDUP: StoredAttribute =
 pub(super) const DEDUP_SCOPE: StoredAttribute =
     stored("DeduplicationScope", Kind::OneOf(&["queue", "messageGroup"]), "queue");
 const KMS_KEY: StoredAttribute = stored("KmsMasterKeyId", Kind::Text, "");
-/// Its default is reported only for a queue that has a [`KMS_KEY`].
+/// The reuse period of KMS data keys. Its default is reported only for a queue that has a
+/// [`KMS_KEY`].
 const KMS_REUSE: StoredAttribute =
     stored("KmsDataKeyReusePeriodSeconds", Kind::Number(60, 86_400), "300");
 
@@ -149,7 +150,7 @@ pub(super) fn report(queue: &Queue, region: &str) -> TextMap {
     let created = (queue.created_ms() / 1_000).to_string();
     let redrive = queue.redrive_target().map(|target| {
         let count = u64::from(policy.max_redelivery_count) + 1;
-        // Another API may have changed the target since the ARN was stored.
+        // Another API may have changed the dead-letter topic since its ARN was stored.
         let given = labels::attribute(labels, REDRIVE_ARN)
             .filter(|given| given.rsplit(':').next() == Some(target.topic()));
         let target_arn = given.unwrap_or_else(|| arn(region, target));

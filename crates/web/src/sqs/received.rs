@@ -28,7 +28,7 @@ pub(super) struct ReceivedMessage {
     pub receipt_handle: LeaseReceipt,
     #[serde(rename = "MD5OfBody")]
     pub body_md5: Md5Digest,
-    /// Invariant: it is UTF-8.
+    /// Invariant: the body is UTF-8.
     #[serde(serialize_with = "serialize_body")]
     pub body: Bytes,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,8 @@ impl ReceiveResponse {
         if self.messages.is_empty() {
             return b"{}".to_vec();
         }
-        // A quarter more fits the backslashes of most bodies that are JSON themselves.
+        // Reserve a quarter more than each body's length, which fits the escapes of most bodies
+        // that are JSON themselves.
         let len_of = |message: &ReceivedMessage| ENVELOPE_LEN + message.body.len() * 5 / 4;
         let len = self.messages.iter().map(len_of).sum();
         let mut out = Vec::with_capacity(len);
@@ -71,7 +72,8 @@ impl ReceiveResponse {
 
 impl ReceivedMessage {
     fn write_json(&self, out: &mut Vec<u8>) {
-        // The id, the receipt and the digest have only letters, digits and `-`.
+        // The id, the receipt and the digest need no escaping: they have only letters, digits and
+        // `-`.
         out.extend_from_slice(br#"{"MessageId":""#);
         out.extend_from_slice(self.message_id.as_str().as_bytes());
         out.extend_from_slice(br#"","ReceiptHandle":""#);

@@ -21,7 +21,7 @@ pub(super) enum Operation {
     ChangeVisibility,
 }
 
-/// The response to a settlement, which is an empty object.
+/// The response to a deletion or a visibility change, which is an empty object.
 #[derive(Serialize)]
 pub(super) struct Done {}
 
@@ -76,9 +76,10 @@ async fn settle(
     Ok(outcomes)
 }
 
-/// Applies the settlements. A nack that comes after its timeout is repeated behind the shortest
-/// extension. A standard queue may accept that from an earlier receipt: its nack is stale again,
-/// but the shortened lease expires.
+/// Applies the acks, nacks and lease extensions. A nack that comes after its visibility timeout is
+/// sent again, preceded by the shortest possible lease extension. A standard queue may accept that
+/// extension even with the receipt of an earlier delivery. The nack is then stale again, but the
+/// shortened lease expires.
 async fn apply(call: &Call<'_>, settlements: Vec<Settlement>) -> Result<Vec<Settled>, SqsError> {
     let queues = &call.backend.queues;
     let nacks: Vec<_> = settlements
@@ -122,7 +123,8 @@ fn parse(
         Operation::Delete => Action::Ack(Ack {
             result: None,
             may_be_late: true,
-            // The next message of a FIFO group must wait for the client that has this one now.
+            // A FIFO queue does not accept the receipt of an earlier delivery, because the group's
+            // next message must wait for the client that has this message now.
             may_be_superseded: !is_fifo(&queue.topic),
         }),
         Operation::ChangeVisibility => {

@@ -16,7 +16,8 @@ use tokio::time::timeout;
 /// Maximum time to spend reading and discarding the body of a webhook's response, so that the
 /// connection can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
-/// Maximum size of a response's body that is read for that purpose.
+/// Maximum number of bytes of a response's body that are read and discarded, so that the connection
+/// can be reused.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 /// How long an idle connection is kept for reuse. It is short because many servers close idle
 /// connections after a few seconds.
@@ -49,12 +50,13 @@ pub(super) struct Failure {
     /// Why the request failed. It quotes neither the URL nor the response's body, which may hold
     /// secrets.
     pub reason: String,
-    /// The response's `Retry-After`.
+    /// The delay that the response's `Retry-After` header asks for.
     pub delay_ms: Option<u64>,
 }
 
 impl WebhookClient {
-    /// Builds the client, so that the first request does not spend its lease on that.
+    /// Builds the HTTP client in advance, so that building it does not use up the first message's
+    /// lease.
     pub(super) async fn prepare(&self) -> Result<(), Fault> {
         self.get(Connection::Any).await.map(drop)
     }

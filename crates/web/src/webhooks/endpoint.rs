@@ -1,5 +1,6 @@
-//! Admits the requests of one webhook, for all its partitions on this broker: as many as the
-//! endpoint's health and the share of the webhook's holder allow.
+//! Admits the requests of one webhook, for all its partitions on this broker. Their number is
+//! limited by the endpoint's health, and by the share of the broker's concurrent webhook requests
+//! that belongs to the webhook's *holder*: the tenant to which they are charged.
 
 use super::health::{Health, Observation, Round, State};
 use danube_broker_access::push::{PushActivity, WebhookName};
@@ -11,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// How often a webhook whose requests are all slow checks whether its holder may have more.
+/// How often a webhook whose requests are all slow checks whether its tenant's quota allows more
+/// concurrent requests.
 const SHARE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the partitions of one webhook share.
@@ -20,15 +22,15 @@ pub(super) struct Endpoint {
     activity: Arc<PushActivity>,
     clock: Clock,
     ledger: watch::Sender<Ledger>,
-    /// Makes the partitions reserve in turn.
+    /// Lets only one partition at a time reserve request slots.
     turn: Mutex<()>,
 }
 
 struct Ledger {
     health: Health,
-    /// The webhook to which `health` applies, without its pause.
+    /// The webhook settings to which `health` applies, with `paused_at` cleared.
     webhook: Webhook,
-    /// The amount that the webhook's slots have of the holder's share.
+    /// How much of its tenant's request quota this webhook currently uses.
     held: u64,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct Slot {
     endpoint: Arc<Endpoint>,
     round: Round,
     permit: Permit,
-    /// The weight that `permit` covers. It exceeds the amount if that is the holder's whole share.
+    /// The request's cost in units of the tenant's quota, which grows with the payload's size.
+    /// `permit` holds less than this if the whole quota is smaller.
     weight: u64,
     /// Whether the request tests an endpoint that has been failing.
     pub is_probe: bool,
@@ -50,7 +53,7 @@ impl Endpoint {
         Endpoint { name, activity, clock: Clock::start(), ledger, turn: Mutex::new(()) }
     }
 
-    /// Ends a backoff or a pause if the webhook has been set again.
+    /// Ends the endpoint's backoff or pause if the webhook has been reconfigured.
     pub(super) fn follow(&self, webhook: &Webhook) {
         let webhook = unpaused(webhook);
         self.ledger.send_if_modified(|ledger| {
@@ -64,15 +67,17 @@ impl Endpoint {
         });
     }
 
-    /// See [`Health::cancel_pause`].
+    /// Makes a paused endpoint receive probe requests again. See [`Health::cancel_pause`].
     pub(super) fn cancel_pause(&self) {
         self.ledger.send_modify(|ledger| ledger.health.cancel_pause(self.clock.now()));
     }
 
-    /// Waits until a request may start, and returns up to `wanted` slots of `weight` each.
+    /// Waits until a request may start, and returns slots for up to `wanted` requests. Each takes
+    /// `weight` units of the tenant's quota in `account`.
     ///
-    /// A webhook without requests waits in line for its holder's share. It gets further slots only
-    /// while much of the share is free, so slow endpoints leave room for the holder's others.
+    /// A webhook with no request in flight queues for its tenant's quota. It gets further slots
+    /// only while much of the quota is free, so slow endpoints cannot starve the tenant's other
+    /// webhooks.
     pub(super) async fn reserve(
         self: &Arc<Self>,
         account: &Account,
@@ -122,7 +127,7 @@ impl Endpoint {
                 let round = ledger.health.begin();
                 slot = Some(Slot { endpoint: Arc::clone(self), round, permit, weight, is_probe });
             }
-            // No waiting partition gains from this.
+            // Do not wake the waiting partitions, because admitting a request frees nothing.
             false
         });
         slot
@@ -145,7 +150,8 @@ impl Slot {
         self.endpoint.ledger.borrow().health.round() == self.round
     }
 
-    /// Changes the slot's weight without waiting. Returns false if the share has no room for it.
+    /// Changes how much of the tenant's quota the request takes, without waiting. Returns false if
+    /// too little of the quota is free.
     pub(super) fn resize(&mut self, weight: u64) -> bool {
         let before = self.permit.amount();
         if weight <= self.weight {
@@ -186,7 +192,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let amount = self.permit.amount();
-        // The partition that this wakes must find the share free.
+        // Release the quota first, so that the partition that is woken below finds it free.
         self.permit.shrink_to(0);
         self.endpoint.ledger.send_modify(|ledger| {
             ledger.held -= amount;

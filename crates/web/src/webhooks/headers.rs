@@ -21,7 +21,7 @@ const DATA_CONTENT_TYPE: &str = "ce-datacontenttype";
 
 /// Returns the headers that describe a message. Omits a key or attribute that HTTP cannot carry,
 /// because the message could otherwise never be delivered. Unless `is_decoded`, its CloudEvents
-/// attributes may be header values already.
+/// attributes may be percent-encoded already.
 pub(super) fn metadata(
     message: &Message,
     task_id: &str,

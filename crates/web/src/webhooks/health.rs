@@ -11,10 +11,12 @@ use danube_core::Tick;
 
 /// The number of failures in a row from which an endpoint counts as down.
 const OUTAGE_FAILURES: u32 = 3;
-/// The same for errors such as 500, which some messages are as likely to cause as the endpoint.
+/// The number of server errors in a row, such as status 500, from which an endpoint counts as down.
+/// It is high because particular messages are as likely a cause as the endpoint.
 const ERROR_FAILURES: u32 = 20;
-/// The number of probes between two backoffs after such errors. Good messages may wait behind a
-/// long run of bad ones, and single probes would take hours to reach them.
+/// The number of probes (trial requests) between two backoffs after errors such as 500. Good
+/// messages may wait behind a long run of bad ones, and single probes would take hours to reach
+/// them.
 const ERROR_PROBES: usize = 16;
 /// The delay before the first probe. It doubles with each one that finds the endpoint down.
 const FIRST_PROBE_DELAY_MS: u64 = 1_000;
@@ -43,7 +45,7 @@ pub(super) enum Signal {
     Gone,
 }
 
-/// The end of a request that was sent.
+/// The outcome of a webhook request that was sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Observation {
     pub signal: Signal,
@@ -52,7 +54,8 @@ pub(super) struct Observation {
     pub jitter: Jitter,
 }
 
-/// Counts the changes of state. A request belongs to the round in which it was admitted.
+/// A *round*: the number of the period between two changes of an endpoint's state. A request
+/// belongs to the round in which it was admitted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Round(u64);
 
@@ -73,9 +76,10 @@ const FULLY_HEALTHY: State = State::Healthy { window: usize::MAX, failures: 0 };
 pub(super) struct Health {
     state: State,
     round: Round,
-    /// The round in which the webhook was last set. Earlier requests may have gone to another URL.
+    /// The value of `round` when the webhook was last configured. Requests that were admitted
+    /// earlier may have gone to another URL.
     first_round: Round,
-    /// The requests of the current round that have not ended.
+    /// The number of unfinished requests that were admitted since the last change of state.
     in_progress: usize,
 }
 
@@ -104,7 +108,7 @@ impl Health {
         window.saturating_sub(self.in_progress)
     }
 
-    /// Returns when the allowance grows without any other event.
+    /// Returns when the current backoff ends, so that a probe request may start.
     pub(super) fn next_probe(&self, now: Tick) -> Option<Tick> {
         match self.state {
             State::BackingOff { probe_at, .. } if probe_at > now => Some(probe_at),
@@ -112,7 +116,8 @@ impl Health {
         }
     }
 
-    /// Admits one request of the allowance. The caller must [`end`](Self::end) it.
+    /// Counts the start of a request that `allowance` permits. The caller must [`end`](Self::end)
+    /// it.
     pub(super) fn begin(&mut self) -> Round {
         self.in_progress += 1;
         self.round
@@ -125,14 +130,14 @@ impl Health {
         }
     }
 
-    /// Forgets the past, because the webhook was set again.
+    /// Forgets the endpoint's failures, because the webhook was reconfigured.
     pub(super) fn reset(&mut self) {
         self.enter(FULLY_HEALTHY);
         self.first_round = self.round;
     }
 
-    /// Falls back to probing, because the catalog could not record the pause. An operator would
-    /// have no way to see or end it.
+    /// Turns the endpoint's pause into a backoff with probes, because the catalog could not record
+    /// the pause. An operator would have no way to see or end it.
     pub(super) fn cancel_pause(&mut self, now: Tick) {
         if self.state == State::Paused {
             let delay_ms = PROBE_DELAY_MS_MAX;
@@ -140,7 +145,7 @@ impl Health {
         }
     }
 
-    /// Applies what a request of `round` has shown.
+    /// Updates the endpoint's health with the outcome of a request that was admitted in `round`.
     pub(super) fn observe(&mut self, now: Tick, round: Round, observation: Observation) {
         if round < self.first_round || self.state == State::Paused {
             return;
@@ -166,7 +171,8 @@ impl Health {
                 self.state = State::Healthy { window: window.saturating_add(1), failures: 0 };
                 return;
             }
-            // The message may be one that always fails.
+            // A failed redelivery does not count against the endpoint, because the message may be
+            // one that always fails.
             Signal::Error | Signal::Unavailable if seen.is_retry => return,
             Signal::Error => ERROR_FAILURES,
             Signal::Unavailable | Signal::Unreachable => OUTAGE_FAILURES,
@@ -195,7 +201,8 @@ impl Health {
         }
     }
 
-    /// Handles a request from before the last change of state. Only its `Retry-After` is news.
+    /// Handles the outcome of a request from before the endpoint's last change of state. Only its
+    /// `Retry-After` still matters.
     fn observe_late(&mut self, now: Tick, signal: Signal) {
         let Some(requested_ms) = requested_delay_ms(signal) else { return };
         let requested = now.after_ms(requested_ms);

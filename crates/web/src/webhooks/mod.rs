@@ -57,7 +57,7 @@ struct Tasks {
 }
 
 impl Tasks {
-    /// Starts and stops the tasks of one partition.
+    /// Starts and stops the webhook delivery tasks of one partition to match the catalog `view`.
     fn update(&mut self, view: &Catalog, id: TopicId) {
         let mut before = self.running.remove(&id).unwrap_or_default();
         let node = self.deps.catalog.node();
@@ -82,7 +82,8 @@ impl Tasks {
         }
     }
 
-    /// Returns the endpoint of a webhook, which has seen its current settings.
+    /// Returns the endpoint state that a webhook's partitions share, updated to the webhook's
+    /// current settings.
     fn endpoint(&mut self, name: WebhookName, webhook: &Webhook) -> Arc<Endpoint> {
         if let Some(endpoint) = self.endpoints.get(&name).and_then(Weak::upgrade) {
             endpoint.follow(webhook);

@@ -15,11 +15,11 @@ use tokio::time::sleep;
 
 /// Maximum number of concurrent webhook requests for one subscription of one partition.
 const PARTITION_REQUESTS_MAX: usize = 16;
-/// A request counts against its holder's share once for each started multiple of this payload size,
+/// A request takes one unit of its tenant's request quota for this many payload bytes, rounded up,
 /// so the limit on requests also bounds their memory.
 const WEIGHT_BYTES: u64 = 256 << 10;
-/// The number of messages among which a probe takes the one with the fewest attempts. That spreads
-/// the attempts, and gets past messages that always fail.
+/// A probe of a failing endpoint leases this many messages, and sends the one with the fewest
+/// attempts. That spreads the attempts, and gets past messages that always fail.
 const PROBE_CANDIDATES: u32 = 64;
 /// How long a pull waits for a message that was ready, but is held back by a rate limit.
 const PULL_WAIT_MS: u64 = 1_000;
@@ -53,7 +53,8 @@ pub(super) async fn run(source: Source) {
 struct Pusher {
     source: Arc<Source>,
     requests: JoinSet<()>,
-    /// The largest weight in the last pull, which the next one reserves for each message.
+    /// The size of the last pull's largest message, in units of `WEIGHT_BYTES`. The next pull
+    /// reserves this much quota for each message.
     weight: u64,
 }
 
@@ -112,7 +113,8 @@ impl Pusher {
         Ok(self.source.endpoint.reserve(&account, wanted, self.weight).await)
     }
 
-    /// Leases messages for `slots`, the preferred ones first. A probe gets more than it needs.
+    /// Leases messages for the request `slots`. To probe a failing endpoint of an unordered
+    /// subscription, leases extra messages, and returns those with the fewest attempts first.
     async fn pull(&self, slots: &mut Vec<Slot>, is_ordered: bool) -> Result<Vec<Lease>, Fault> {
         let Source { deps, topic, subscription, .. } = &*self.source;
         let one = Pull {

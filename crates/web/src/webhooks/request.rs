@@ -28,7 +28,7 @@ pub(super) async fn send(source: Arc<Source>, lease: Lease, slot: Slot, pass: Ar
     }
 }
 
-/// Returns the ack or the nack, or `None` if the attempt does not count.
+/// Posts the message. Returns its ack or nack, or `None` if the attempt does not count.
 async fn attempt(
     source: &Arc<Source>,
     lease: Lease,
@@ -36,7 +36,8 @@ async fn attempt(
     pass: &GatePass,
 ) -> Option<Action> {
     let receipt = lease.receipt;
-    // The pull went by name, and the topic or the subscription may have been replaced.
+    // Compare ids, because the pull addressed the topic and the subscription by name, and either
+    // may have been recreated.
     let is_own = receipt.topic == source.topic_id && receipt.subscription == source.subscription_id;
     if !is_own || !slot.is_current() {
         return None;
@@ -61,14 +62,15 @@ async fn attempt(
     };
     let jitter = Jitter::random();
     if slot.finish(Observation { signal, is_retry, jitter }, &reason) {
-        // The other partitions depend on it, so it must outlive this one's task.
+        // Record the webhook's pause in a separate task. The other partitions depend on that
+        // record, so it must be written even if this partition's task stops.
         tokio::spawn(record_pause(Arc::clone(source), destination.webhook.set_at));
     }
     if signal == Signal::Gone {
         return None;
     }
     let backoff_ms = jittered_backoff_ms(&destination, receipt.attempt, jitter);
-    // A delay of 0 stands for the failure policy's backoff.
+    // In a nack, a delay of 0 stands for the failure policy's backoff.
     let delay_ms = delay_ms.unwrap_or(0).max(backoff_ms.unwrap_or(0)).min(DURATION_MS_MAX);
     Some(Action::Nack(Nack { delay_ms, reason, ..Nack::default() }))
 }
@@ -100,7 +102,8 @@ fn build_post(source: &Source, destination: &Destination, lease: Lease) -> Post 
     Post { url: target.url.clone(), headers, body: message.payload, limit }
 }
 
-/// Returns the failure policy's backoff with jitter, or `None` for a webhook from before jitter.
+/// Returns the failure policy's backoff with jitter, or `None` for a webhook that was created
+/// before brokers added jitter.
 fn jittered_backoff_ms(destination: &Destination, attempt: u32, jitter: Jitter) -> Option<u64> {
     let has_jitter = destination.webhook.origin.is_some();
     let policy = destination.failure_policy.as_ref().filter(|_| has_jitter)?;

@@ -45,15 +45,16 @@ impl WebhookDeps {
         }
     }
 
-    /// Notices the end of a cluster's upgrade. Call it after each change of the catalog.
+    /// Records when publishes are first seen to decode CloudEvents headers, which they do once the
+    /// cluster's upgrade is finalized. Call it after each change of the catalog.
     pub(super) fn note_level(&self) {
         if cloud_events::stores_decoded(&self.catalog.view()) {
             self.decoding_seen_at.get_or_init(Clock::wall);
         }
     }
 
-    /// Returns whether a message is known to be newer than the releases that stored CloudEvents
-    /// headers as they came.
+    /// Returns whether a message is new enough that its CloudEvents attributes are known to be
+    /// percent-decoded. Earlier releases stored the header values unchanged.
     pub(super) fn is_decoded(&self, webhook: &Webhook, published_at: WallMs) -> bool {
         let created_at = webhook.origin.map(|origin| origin.at);
         let seen_at = self.decoding_seen_at.get().copied();

@@ -55,7 +55,8 @@ pub(crate) struct NewMessage {
 }
 
 impl NewMessage {
-    /// Decodes the messages of a request. An error names one as an item of `list`.
+    /// Decodes the messages of a request. `list` is the name of their JSON field, for error
+    /// messages.
     pub(crate) fn parse_all(
         messages: Vec<NewMessage>,
         list: impl Display,
@@ -67,7 +68,7 @@ impl NewMessage {
         Ok(parsed)
     }
 
-    /// Decodes the message. An error names it as `place`.
+    /// Decodes the message. `place` is its location in the request, for error messages.
     pub(crate) fn parse(self, place: impl Display) -> Result<stream::Message, Fault> {
         let NewMessage { text, base64, key, attributes, schema_id, schema_version } = self;
         Ok(stream::Message {

@@ -58,7 +58,7 @@ impl Payload {
     }
 
     /// Returns the bytes of a request's payload, which must have exactly one of `text` and
-    /// `base64`. An error names the payload as `place`.
+    /// `base64`. `place` is its location in the request, for error messages.
     pub(crate) fn into_bytes(self, place: impl Display) -> Result<Vec<u8>, Fault> {
         match (self.text, self.base64) {
             (Some(text), None) => Ok(text.into_bytes()),

@@ -150,7 +150,7 @@ pub(crate) struct NewResult {
 }
 
 impl NewResult {
-    /// Decodes the value. An error names it as `place`.
+    /// Decodes the value. `place` is its location in the request, for error messages.
     pub(crate) fn parse(self, place: impl fmt::Display) -> Result<TaskResult, Fault> {
         let NewResult { text, base64, content_type, allow_large } = self;
         let payload = Payload { text, base64 }.into_bytes(place)?;

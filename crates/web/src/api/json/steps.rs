@@ -22,7 +22,8 @@ pub(crate) struct SignalRequest {
 }
 
 impl SignalRequest {
-    /// Decodes the signal, and leaves its task empty. An error names its value as `place`.
+    /// Converts the signal to an RPC request with an empty `task` field. `place` is the location of
+    /// the signal's value in the request, for error messages.
     pub(crate) fn parse(self, place: &str) -> Result<proto::SignalTaskRequest, Fault> {
         let SignalRequest { name, value, id, subscription } = self;
         let value = value.map(|value| value.parse(place)).transpose()?.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The SQS actions that move the messages of a dead-letter queue back, or to another queue.
 //!
-//! A task runs at the broker that has received its start, with the caller's token. Any broker can
-//! list or cancel it through its [record].
+//! A move task runs at the broker that received `StartMessageMoveTask`, with the caller's token.
+//! Any broker can list or cancel it through its [record] in the topic's labels.
 
 mod mover;
 mod record;
@@ -74,7 +74,7 @@ pub(super) async fn start(call: &Call<'_>, mut params: Params) -> Result<Value, 
         }
     }
     let guard = StartGuard::acquire(call.backend, &topic).ok_or_else(|| already_running(&topic))?;
-    // Another start may have stored its record since the first lookup.
+    // Look the queue up again, because a concurrent request may have started a move task since.
     let source = Queue::find(call.backend.catalog.view(), &topic).unwrap_or(source);
     let previous = tasks_of(call.backend, &source).into_iter().next();
     if previous.as_ref().is_some_and(|task| task.status.is_active()) {

@@ -5,8 +5,8 @@
 //! its age and its deduplication id, and so could expire or be dropped at once. The replay of dead
 //! letters then records the message as done, so that `replay-dlq` does not publish it again.
 //!
-//! A workflow whose retry is refused stays leased while the other messages move. It then becomes
-//! visible again, and the task fails.
+//! If the broker refuses to retry a dead-lettered workflow, its message stays leased while the
+//! others move. It then becomes visible again, and the move task fails.
 //!
 //! Invariant: a message is deleted only after its copy is stored. An interruption can therefore
 //! duplicate one batch, and loses nothing.
@@ -50,15 +50,15 @@ const BATCHES_PER_SECOND: u64 = 10;
 const LEASE_MS: u64 = 60_000;
 /// How long a pull waits for a message.
 const PULL_WAIT_MS: u64 = 2_000;
-/// How long waiting messages may be held back, as by a message of their FIFO group that is in
-/// flight. It outlasts the leases of a stopped task.
+/// How long a move task waits for messages that cannot be received yet, such as those behind an
+/// in-flight message of their FIFO group. It outlasts the leases of a stopped move task.
 const HELD_BACK_TIMEOUT: Duration = Duration::from_millis(2 * LEASE_MS);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long transient errors, such as those of a failover, are retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum number of refused retries that a task passes over.
+/// Maximum number of dead letters that a move task skips because the broker refuses to retry them.
 const REFUSED_RETRIES_MAX: usize = 1_000;
 
 /// For each message whose retry was refused, the settlement that makes it visible again.
@@ -69,14 +69,15 @@ enum Step {
     Moved(u64),
     /// Messages wait, but none can be received yet.
     HeldBack,
-    /// No message waits.
+    /// The dead-letter queue has no more waiting messages.
     Drained,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyOutcome {
     Stored,
-    /// An operator has to decide which of the task's steps run again, or its name is taken.
+    /// The broker refuses to retry the dead-lettered task: an operator has to decide which of its
+    /// steps run again, or another task has its name.
     Refused,
 }
 
@@ -85,7 +86,7 @@ pub(super) struct Mover {
     credentials: CallContext,
     source: TopicName,
     destination: Option<TopicName>,
-    /// The progress, which is ahead of the stored record.
+    /// The move task's current progress, which is ahead of what the topic's labels record.
     task: watch::Sender<MoveTask>,
     _memory: Permit,
 }
@@ -103,8 +104,8 @@ impl Mover {
         Mover { backend, credentials, source, destination, task, _memory: memory }
     }
 
-    /// Stores the task's record as a call of `requester`, and then runs the task until it ends or
-    /// the broker stops. Both go on if the client disconnects.
+    /// Stores the move task's record with the credentials of `requester`, and then runs the task
+    /// until it ends or the broker stops. A disconnect of the client interrupts neither.
     pub(super) async fn start(
         self,
         requester: CallContext,
@@ -124,8 +125,8 @@ impl Mover {
         started_rx.await.map_err(|_| Fault::retry("the broker is stopping; try again"))?
     }
 
-    /// Stores the first record. Concurrent starts at different brokers write the same label, and
-    /// the last one runs.
+    /// Stores the move task's first record. Tasks that start concurrently at different brokers
+    /// write the same topic label, and only the last writer runs.
     async fn claim(&self, requester: CallContext) -> Result<(), SqsError> {
         self.report(&requester).await?;
         self.backend.catalog.catch_up().await;
@@ -151,8 +152,8 @@ impl Mover {
         Ok(task.status)
     }
 
-    /// Reports regularly, and at the end. Once reports have failed for long enough, the record
-    /// counts as abandoned, which ends this loop and the task.
+    /// Stores the move task's progress regularly, and at its end. Once that has failed for long
+    /// enough, the task's record counts as abandoned, which ends this loop and the task.
     async fn report_until_ended(&self) {
         let mut task = self.task.subscribe();
         loop {
@@ -242,7 +243,7 @@ impl Mover {
     async fn move_next(&self, len: u32, refused: &mut Refused) -> Result<Step, SqsError> {
         let moved_before = self.task.borrow().moved;
         if self.move_batch(len, refused).await? > 0 {
-            // Refusals do not count against the rate.
+            // Messages whose retry was refused do not count against the rate limit.
             return Ok(Step::Moved(self.task.borrow().moved - moved_before));
         }
         let partitions = self.queue(&self.source)?.view.partitions(&self.source);
@@ -326,8 +327,8 @@ impl Mover {
         }
     }
 
-    /// Returns a queue, or the partition in which the message has failed, because only there is a
-    /// task linked to its retry.
+    /// Returns the destination queue of a dead letter. If that is its source queue, returns the
+    /// partition in which it failed, because only there can a task be linked to its retry.
     fn destination_of(&self, lease: &Lease) -> Option<TopicName> {
         let origin = lease.message.attributes.get(ORIGINAL_TOPIC);
         let origin = origin.and_then(|name| TopicName::parse(name).ok());
@@ -397,8 +398,9 @@ impl Mover {
 fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
-    // The producer's time can precede the queue's creation, which would make the id look reused.
-    // Only the dead letters of earlier releases rely on it.
+    // Only for the dead letters of earlier releases does the publish time decide whether the failed
+    // task's id was reused. The producer sets that time, and one from before the queue's creation
+    // would make the id look reused.
     let may_be_reused = published.0 > 0
         && retry::predates_unique_ids(|name| copy.attributes.get(name).map(String::as_str));
     retry::continue_task(

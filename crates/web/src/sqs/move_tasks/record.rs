@@ -37,7 +37,8 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MoveTask {
     pub id: u64,
-    /// Counts the queue's tasks, and selects the label of this one.
+    /// The task's sequence number among the queue's move tasks. It selects the label that stores
+    /// this record.
     pub number: u64,
     /// The broker that runs the task.
     pub node: u64,

@@ -24,7 +24,7 @@ pub(in crate::sqs) struct QueryRequest {
     pub params: Params,
 }
 
-/// The parameters whose names begin with the same parts.
+/// A node in the tree of dotted parameter names. It holds the parameters with one common prefix.
 #[derive(Default)]
 struct Node {
     text: Option<String>,
@@ -119,14 +119,15 @@ impl Node {
     fn into_fields(self) -> Result<Map<String, Value>, SqsError> {
         let mut fields = Map::new();
         for (name, node) in self.children {
-            // `QueueUrl` is an item only in responses.
+            // `QueueUrl` names a list item only in responses. In a request it is a plain parameter.
             let collection = COLLECTIONS.iter().find(|of| of.item == name && name != "QueueUrl");
             if let Some(collection) = collection {
                 fields.insert(collection.member.to_owned(), node.into_collection(collection)?);
             } else if !COLLECTIONS.iter().any(|of| of.member == name) {
                 fields.insert(name, node.into_value()?);
             } else if !node.children.is_empty() || node.text.is_some_and(|text| !text.is_empty()) {
-                // Only an empty collection has its JSON name: botocore sends `Entries=`.
+                // A collection may appear under its name in the JSON protocol only if it is empty,
+                // as when botocore sends `Entries=`.
                 return Err(malformed(format!(
                     "`{name}` is not a parameter of the Query protocol; number each item, as in \
                      `AttributeName.1`"

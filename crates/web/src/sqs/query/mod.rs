@@ -16,7 +16,7 @@ const FORM: &[u8] = b"application/x-www-form-urlencoded";
 
 /// A list or map of the JSON protocol, and how the Query protocol spells it.
 struct Collection {
-    /// The member of the JSON object.
+    /// The collection's field name in the JSON protocol.
     member: &'static str,
     /// The name of each item, in a form and in XML.
     item: &'static str,
