@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut config = prost_build::Config::new();
     config.service_generator(Box::new(services::Generator));
-    // Most settlements have neither.
+    // Box `record` and `emit` to keep `Settlement` small, because most settlements have neither.
     config.boxed(".danube.queue.v1.Settlement.record");
     config.boxed(".danube.queue.v1.Settlement.emit");
     for name in HANDWRITTEN {

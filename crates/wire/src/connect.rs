@@ -25,8 +25,8 @@ use tonic::{Request, Status};
 pub const STREAM_WINDOW_LEN: u32 = 4 * 1024 * 1024;
 /// HTTP/2 receive window of a whole connection, in bytes.
 const CONNECTION_WINDOW_LEN: u32 = 8 * 1024 * 1024;
-/// The same between brokers. The connection carries the relayed streams of all clients, and each
-/// one that stalls keeps up to a stream's window of it.
+/// HTTP/2 receive window of a connection between brokers, in bytes. The connection carries the
+/// relayed streams of all clients, and each stalled one occupies up to a stream's window of it.
 const BROKER_CONNECTION_WINDOW_LEN: u32 = 1024 * 1024 * 1024;
 /// Time to wait for the reply to an HTTP/2 ping before the connection is considered broken.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

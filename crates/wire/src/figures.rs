@@ -3,7 +3,7 @@
 use crate::proto::control::{Figures, TaskTimes};
 
 impl TaskTimes {
-    /// Returns the sums over the attempts of both.
+    /// Adds the task attempt statistics of `self` and `other`.
     #[must_use]
     pub fn plus(self, other: TaskTimes) -> TaskTimes {
         TaskTimes {
@@ -15,7 +15,7 @@ impl TaskTimes {
         }
     }
 
-    /// Adds up the times that are present.
+    /// Adds two optional sets of task attempt statistics, skipping one that is `None`.
     pub fn sum(one: Option<TaskTimes>, other: Option<TaskTimes>) -> Option<TaskTimes> {
         one.into_iter().chain(other).reduce(TaskTimes::plus)
     }
@@ -40,8 +40,9 @@ impl Figures {
         Some(times.failed as f64 / times.ended as f64)
     }
 
-    /// Returns how long the ready messages that have a consumer take at the current rate, which
-    /// outlasts a consumer that has left. Returns `None` if there are none, or the rate is 0.
+    /// Estimates the time to consume the ready messages at the current rate. Only messages with a
+    /// consumer count, because the measured rate persists after a consumer has left. Returns `None`
+    /// if there are no such messages, or the rate is 0.
     pub fn drain_ms(&self) -> Option<u64> {
         let depth = self.depth?;
         let ready = depth.ready.saturating_sub(depth.unattended);

@@ -34,7 +34,7 @@ pub const REQUEST_LEN_MAX: usize = 16 * 1024 * 1024;
 /// memory once it is decoded.
 const REQUEST_ENTRIES_MAX: usize = 200_000;
 
-/// The same for a frame of a stream, with the entries of its requests.
+/// Maximum number of list entries in one frame of a stream, including those within its requests.
 const FRAME_ENTRIES_MAX: usize = 1_000_000;
 
 /// The tag and length of an empty entry, in bytes.
@@ -87,7 +87,8 @@ pub fn check_request_entries(request: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Counts the entries of a stream's frame before they are decoded, if it can have too many.
+/// Counts the list entries of a stream's frame before they are decoded, if the frame is large
+/// enough to exceed the limit.
 pub(crate) struct FrameEntries {
     is_counted: bool,
     count: usize,
@@ -98,7 +99,8 @@ impl FrameEntries {
         FrameEntries { is_counted: frame_len > FRAME_ENTRIES_MAX * ENTRY_LEN_MIN, count: 0 }
     }
 
-    /// Adds the entries of encoded `fields`. See [`protobuf::count_entries`].
+    /// Counts the list entries in the encoded `fields` towards the frame's limit. See
+    /// [`protobuf::count_entries`].
     pub(crate) fn add(
         &mut self,
         fields: &[u8],

@@ -54,7 +54,7 @@ impl fmt::Display for Process {
     }
 }
 
-/// Keeps the characters that a value may have.
+/// Removes the characters that are not allowed in a value of the header.
 fn clean(value: &str) -> String {
     value.chars().filter(|c| c.is_ascii_graphic() && *c != ';').take(VALUE_LEN_MAX).collect()
 }

@@ -121,8 +121,8 @@ fn parse_varint(bytes: &[u8]) -> Result<(u64, usize), &'static str> {
 
 /// An iterator over the fields of one encoded message. Ranges are relative to the whole buffer.
 ///
-/// Its steps are always inlined. As calls, which return their results in memory, they cost several
-/// times as much as the parsing.
+/// The iterator's parsing methods are always inlined. As calls, which return their results in
+/// memory, they cost several times as much as the parsing.
 pub(crate) struct Fields<'a> {
     /// The buffer, up to the end of the message.
     bytes: &'a [u8],

@@ -7,6 +7,6 @@
 pub const HEADER: &str = "x-danube-receipt";
 /// The receipt of a topic that stores no messages.
 pub const VOLATILE: &str = "volatile";
-/// In the response to a `TopicPartitions` that asked for a receipt, the subject whose schema id
-/// every message must carry.
+/// The response header of `TopicPartitions` that names the schema subject whose schema id every
+/// message must carry. It is sent only if the request has the header `x-danube-receipt`.
 pub const ENFORCED_SUBJECT: &str = "x-danube-enforced-subject";

@@ -8,20 +8,21 @@ use danube_core::Fault;
 use danube_core::delivery::task_log::{ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX};
 use prost::Message;
 
-/// Maximum number of steps to which one retry gives new keys.
+/// Maximum number of steps to which one retry gives new idempotency keys.
 const NEW_KEYS_MAX: usize = 100;
 
-/// The default continues at the failure.
+/// The options of a task's retry. By default, the retry continues where the task failed.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RetryOptions {
     #[prost(bool, tag = "1")]
     pub from_start: bool,
-    /// `NAME`, or `TAG:NAME`.
+    /// The step from which the task runs again, as `NAME` or `TAG:NAME`.
     #[prost(string, optional, tag = "2")]
     pub from_step: Option<String>,
     #[prost(string, repeated, tag = "3")]
     pub new_keys: Vec<String>,
-    /// Whether the dead letter may have an earlier retry, whose new keys this one must not share.
+    /// Whether the dead letter may have been retried before. This retry must then not share the
+    /// earlier retry's new idempotency keys.
     #[prost(bool, tag = "4")]
     pub is_repeat: bool,
 }
@@ -51,7 +52,7 @@ impl RetryOptions {
         self.from_step.is_some() || !self.new_keys.is_empty()
     }
 
-    /// Returns the value of [`RETRY_OPTIONS`].
+    /// Encodes the options as the value of the attribute [`RETRY_OPTIONS`].
     pub fn to_attribute(&self) -> String {
         BASE64_STANDARD.encode(self.encode_to_vec())
     }

@@ -1,5 +1,6 @@
-//! The stored forms of sessions: the keys of the name table, the message of a successor, and the
-//! entries with which its log begins. See `docs/formats/task-log.md`.
+//! The stored forms of sessions (named, long-lived workflows): the keys of the table of task names,
+//! the message of a successor (a task that continues another), and the entries with which its step
+//! log begins. See `docs/formats/task-log.md`.
 
 use crate::proto::stream::Message;
 use crate::proto::task::StepEntry;
@@ -15,10 +16,11 @@ use danube_core::task::attribute::{
 use danube_core::task::{KeyHash, TaskId, lineage};
 use std::collections::BTreeMap;
 
-/// The name of an `origin` entry. A library that ignores the tag must not mistake it for an
-/// application's signal.
+/// The name of the step log entry, tagged `origin`, that names a session's previous task. It is
+/// stored as a signal, and a library that ignores the tag must not mistake it for an application's.
 const ORIGIN_NAME: &str = "x-danube-origin";
-/// The attributes that describe one message or its start, and so stay behind.
+/// The attributes that a task does not pass on to the task that continues it, because they describe
+/// one message or how it starts.
 const NOT_INHERITED: [&str; 8] = [
     "content-type",
     TRACEPARENT,
@@ -30,12 +32,13 @@ const NOT_INHERITED: [&str; 8] = [
     DEDUP_WINDOW,
 ];
 
-/// Returns the key of a name. Users choose names, so the hash must resist collisions.
+/// Returns the key of a task name in the name table. Users choose names, so the hash must resist
+/// collisions.
 pub fn name_key(name: &str) -> KeyHash {
     KeyHash(hash_fields(["name", name]))
 }
 
-/// Returns the key of the chain that begins with the task `first`.
+/// Returns the name table's key for a chain: the task `first` and the tasks that continue it.
 pub fn chain_key(first: Offset) -> KeyHash {
     KeyHash(hash_fields(["chain", &first.to_string()]))
 }
@@ -54,12 +57,14 @@ pub fn signal_hash(signal: &StepEntry) -> Option<u64> {
     (!signal.id.is_empty()).then(|| short_hash([&signal.name, &signal.id]))
 }
 
-/// Returns the first task of the chain of a successor that has these attributes.
+/// Returns the offset of the first task in a chain, from the attributes of a task that continues
+/// it.
 pub fn first_task(attributes: &BTreeMap<String, String>) -> Option<Offset> {
     attributes.get(FIRST_TASK)?.parse().ok().map(Offset)
 }
 
-/// Adds to a worker's `successor` what it keeps of the task `id`, whose message is `task`.
+/// Completes `successor`, the message with which a worker continues the task `id`: adds the
+/// attributes and the routing key that it inherits from that task's message, `task`.
 pub fn complete_successor(successor: &mut Message, id: &TaskId, task: &Record) {
     let attributes = &mut successor.attributes;
     attributes
@@ -70,7 +75,8 @@ pub fn complete_successor(successor: &mut Message, id: &TaskId, task: &Record) {
             attributes.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
-    // One cancellation of the first task thus reaches a chain of any length.
+    // Make the chain's first task an ancestor of all tasks that continue it, so that one
+    // cancellation reaches a chain of any length.
     if !attributes.contains_key(FIRST_TASK) {
         attributes.insert(FIRST_TASK.to_owned(), id.offset.to_string());
         let ancestors = attributes.entry(ANCESTORS.to_owned()).or_default();
@@ -83,7 +89,7 @@ pub fn complete_successor(successor: &mut Message, id: &TaskId, task: &Record) {
 }
 
 impl StoredStep {
-    /// Returns the first entry of a task that follows `previous` in a session.
+    /// Returns the first step log entry of a task that follows the task `previous` in a session.
     pub fn origin(previous: &TaskId, at: u64, recent_signals: Vec<u64>) -> StoredStep {
         let entry = StepEntry {
             kind: kind::SIGNAL.to_owned(),
@@ -96,7 +102,8 @@ impl StoredStep {
         StoredStep { recent_signals, ..StoredStep::of(entry) }
     }
 
-    /// Returns a deferral as its task's successor has it, at `index`. No call matches it.
+    /// Converts an entry that defers tasks for use at `index` in the step log of the task's
+    /// successor. It is tagged `void`, so that no call of the handler matches it in a replay.
     #[must_use]
     pub fn inherited_at(self, index: u32) -> StoredStep {
         let tag = tag::VOID.to_owned();

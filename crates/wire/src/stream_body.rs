@@ -12,11 +12,13 @@ use tonic::Status;
 use tonic::codec::{EncodeBody, Encoder, SingleMessageCompressionOverride};
 use tonic::codegen::tokio_stream::Stream;
 
-/// The size of a large chunk. It must be at least each encoder's yield threshold: tonic returns
-/// such a chunk without polling the source again, so the replaced body holds nothing of the stream.
+/// The chunk size from which tonic's body is replaced to free its buffer. It must be at least each
+/// encoder's yield threshold: tonic returns such a chunk without polling the source again, so no
+/// data is lost with the replaced body.
 pub(crate) const LARGE_CHUNK_LEN: usize = 128 << 10;
 
-/// A stream that outlives the bodies that encode it, one after the other.
+/// A shared handle on the message stream, which outlives the successive tonic bodies that encode
+/// it.
 struct Source<S>(Arc<Mutex<Pin<Box<S>>>>);
 
 impl<S: Stream> Stream for Source<S> {

@@ -25,7 +25,8 @@ pub mod kind {
     pub const OUTCOME: &str = "outcome";
 }
 
-/// The values of [`StepEntry::tag`] that retries and timelines know. See `docs/design/steps.md`.
+/// The values of [`StepEntry::tag`] that have a meaning when a task is retried or its timeline is
+/// shown. See `docs/design/steps.md`.
 pub mod tag {
     use super::{StepEntry, kind};
 
@@ -49,8 +50,8 @@ pub mod tag {
     pub const CONTINUE: &str = "continue";
     pub const ORIGIN: &str = "origin";
 
-    /// Returns the tag by which to treat an entry. Tags are free text, so a plain worker's entry
-    /// with a tag of workflows or of the broker is an ordinary step.
+    /// Returns the effective tag of a step log entry. Tags are free text, so an entry counts as an
+    /// ordinary step if its tag is meant for workflows or the broker but a plain worker wrote it.
     pub fn of(entry: &StepEntry) -> &str {
         let has_meaning = match entry.tag.as_str() {
             KEY | VOID => is_from_retry(entry),
@@ -62,7 +63,8 @@ pub mod tag {
         if has_meaning { &entry.tag } else { STEP }
     }
 
-    /// Returns whether the broker has written the entry for a retry. A worker's has an attempt.
+    /// Returns whether the broker has written the entry for a task's retry. Such an entry has
+    /// attempt 0, unlike those that workers write.
     pub fn is_from_retry(entry: &StepEntry) -> bool {
         entry.kind == kind::STEP && entry.attempt == 0
     }
@@ -71,42 +73,49 @@ pub mod tag {
 /// An entry of a step log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredStep {
-    /// Its position is not stored.
+    /// The entry as clients see it, except that its position in the log is not stored.
     #[prost(message, required, tag = "1")]
     pub entry: StepEntry,
-    /// The children of a spawn or the deferred tasks, each an encoded `danube.stream.v1.Message`.
+    /// The child tasks that the entry spawns or the tasks that it defers, each an encoded
+    /// `danube.stream.v1.Message`.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub messages: Vec<Bytes>,
     #[prost(uint64, tag = "3")]
     pub producer: u64,
     #[prost(uint64, tag = "4")]
     pub first_sequence: u64,
-    /// The number of partitions that a spawn's topic had when the spawn was recorded.
+    /// The number of partitions that the child tasks' topic had when the entry was recorded.
     #[prost(uint32, tag = "5")]
     pub partitions: u32,
-    /// The [`RetryWait`] of a `spawned` entry, in Unix milliseconds, or 0.
+    /// In a `spawned` entry of a retried task, this field and the next hold the [`RetryWait`] in
+    /// Unix milliseconds. Otherwise they are 0.
     #[prost(uint64, tag = "6")]
     pub retried_at: u64,
     #[prost(uint64, tag = "7")]
     pub waits_until: u64,
-    /// Set if its `messages` [inherit](Self::inherits).
+    /// What the tasks in `messages` get from their parent, if they [inherit](Self::inherits)
+    /// anything.
     #[prost(message, optional, tag = "10")]
     pub inherited: Option<Inherited>,
-    /// Whether its one message continues the task.
+    /// Whether `messages` holds the task's successor: one task that continues it.
     #[prost(bool, tag = "11")]
     pub is_successor: bool,
-    /// With a successor: the task's deferrals whose entries a seek has taken out of its log.
+    /// In an entry that starts a successor: the task's entries with deferred tasks that a seek of
+    /// the subscription has removed from its step log.
     #[prost(message, repeated, tag = "12")]
     pub detached: Vec<StoredStep>,
-    /// For a signal: the encoded message that it publishes if its task succeeds without taking it.
+    /// For a signal: the encoded message of a new task, which is published if the signalled task
+    /// succeeds without consuming the signal.
     #[prost(bytes = "bytes", optional, tag = "13")]
     pub start: Option<Bytes>,
-    /// For an `origin`: the hashed ids of the signals that earlier tasks have taken, oldest first.
+    /// For an entry tagged `origin`: the hashed ids of the signals that the session's earlier tasks
+    /// have consumed, oldest first.
     #[prost(fixed64, repeated, tag = "14")]
     pub recent_signals: Vec<u64>,
 }
 
-/// The time in which the retry of a parent waits for an operator to retry its dead children too.
+/// The period in which a retried parent task waits for an operator to retry its dead-lettered
+/// children too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryWait {
     /// When the parent was retried. It does not wait for a child that dies later.
@@ -127,12 +136,14 @@ impl StoredStep {
         !self.messages.is_empty() && !self.entry.on.is_empty()
     }
 
-    /// Returns whether it has a workflow's children, deferred tasks or a successor.
+    /// Returns whether the entry's messages inherit from their parent task, as a workflow's
+    /// children, deferred tasks and a successor do.
     pub fn inherits(&self) -> bool {
         self.defers() || self.is_successor || (self.entry.is_workflow && !self.messages.is_empty())
     }
 
-    /// Returns what the entry defers, if anything.
+    /// Returns the terms of the entry's deferred tasks, which are published when their parent ends,
+    /// or `None` if it has none.
     pub fn deferral(&self) -> Option<DeferralTerms> {
         let on = EndSet::parse(&self.entry.on).ok().filter(|_| self.defers())?;
         let names = [&self.entry.name, &self.entry.topic].map(|name| Bytes::from(name.clone()));
@@ -211,18 +222,20 @@ struct StoredRecord {
     origins: Vec<u64>,
 }
 
-/// Consecutive entries of one log of a task.
+/// Consecutive entries of a task's step log or of its output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
     pub task: Offset,
     /// When the record was written.
     pub at: WallMs,
     pub links: RecordLinks,
-    /// Each is an encoded [`StoredStep`], or an encoded `danube.stream.v1.Output`.
+    /// The record's entries, each an encoded [`StoredStep`] or `danube.stream.v1.Output`.
     pub entries: Vec<Bytes>,
-    /// Whether it is a workflow's output, whose age counts from the end of its task.
+    /// Whether the record is a workflow's output, whose age for retention counts from the end of
+    /// its task.
     pub is_kept: bool,
-    /// In a copy of output, the offset at which each entry was first written.
+    /// If the record is a copy of a task's output, the offset at which each entry was first
+    /// written.
     pub origins: Vec<Offset>,
 }
 
@@ -254,7 +267,8 @@ impl LogRecord {
         )
     }
 
-    /// Returns `None` if `stored` is not such a record.
+    /// Decodes a record of a task's step log or output. Returns `None` if `stored` is anything
+    /// else.
     pub fn parse(stored: Bytes) -> Option<LogRecord> {
         let record =
             Record::parse(stored).ok().filter(|record| record.producer_id() == ProducerId(0))?;
@@ -278,7 +292,8 @@ impl LogRecord {
     }
 }
 
-/// Returns the heads that a task's logs had at an event of its history.
+/// Returns the last offset and the length that a task's step log and output had at an event of its
+/// history.
 pub fn heads_of(event: &TaskEvent) -> LogHeads {
     let head = |last, len| (len > 0).then_some(LogHead { last: Offset(last), len });
     LogHeads {
@@ -287,7 +302,8 @@ pub fn heads_of(event: &TaskEvent) -> LogHeads {
     }
 }
 
-/// Stores the heads of a task's logs in an event of its history.
+/// Stores the last offset and the length of a task's step log and output in an event of its
+/// history.
 pub fn set_heads(event: &mut TaskEvent, heads: LogHeads) {
     event.steps = heads.steps_len();
     event.last_step = heads.steps.map_or(0, |head| head.last.0);

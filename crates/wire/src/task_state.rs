@@ -14,7 +14,8 @@ impl Task {
         state.as_str().clone_into(&mut self.state);
     }
 
-    /// Returns the cause that [`set_unknown_outcome`](Self::set_unknown_outcome) has encoded.
+    /// Returns why the task's outcome is unknown, if
+    /// [`set_unknown_outcome`](Self::set_unknown_outcome) has recorded a cause.
     pub fn unknown_outcome(&self) -> Option<UnknownOutcome> {
         if !self.is_expired || self.state() != TaskState::Discarded {
             return None;
@@ -48,7 +49,8 @@ impl TaskEvent {
 }
 
 impl StepEntry {
-    /// Returns the state in which the child of this outcome has ended.
+    /// Returns the state in which a child task has ended, from the outcome that its parent has
+    /// recorded.
     pub fn state(&self) -> TaskState {
         TaskState::from_name(&self.state)
     }

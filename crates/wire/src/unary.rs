@@ -335,7 +335,8 @@ impl ServerOptions {
         F: Future<Output = Result<Response<S>, Status>> + Send + 'static,
         S: Stream<Item = Result<C::Encode, Status>> + Send + 'static,
     {
-        // tonic reads the request and builds the response's head. The stream bypasses its body.
+        // tonic only reads the request and builds the response's headers. The response stream is
+        // passed out through this channel, so that it bypasses tonic's body.
         let (stream_tx, stream_rx) = mpsc::sync_channel::<S>(1);
         let head_only = Method(move |request: Request<C::Decode>| {
             let responding = method(request);

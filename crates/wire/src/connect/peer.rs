@@ -25,7 +25,8 @@ impl Connector {
         self.connect_to_peer_by(url, super::dial).await
     }
 
-    /// Like [`connect_to_peer`](Self::connect_to_peer), but `connect` opens the connection.
+    /// Connects to another broker as [`connect_to_peer`](Self::connect_to_peer) does, but opens the
+    /// connection with the function `connect`.
     ///
     /// # Errors
     /// See [`PeerConnectError`].

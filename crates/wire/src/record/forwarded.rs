@@ -11,8 +11,8 @@ use std::ops::Range;
 
 /// The field `messages` of `danube.stream.v1.Batch`.
 const MESSAGES: u32 = 3;
-/// The message with which an edge uses up a sequence number. It has only the `producer_name`
-/// `skip`, so it is invalid and never stored.
+/// The placeholder message that an edge broker forwards to use up a producer sequence number. Its
+/// only field is the `producer_name` `skip`, so it is invalid and never stored.
 pub const SKIP_MARKER: &[u8] = b"\x2a\x04skip";
 
 /// Appends [`SKIP_MARKER`] to the buffer of a batch.

@@ -22,20 +22,24 @@ pub const ORIGINAL_BROKER_ADDR: &str = "x-original-broker-addr";
 pub const ORIGINAL_IDEMPOTENCY_KEY: &str = "x-original-idempotency-key";
 /// Attribute of a dead letter and of its retry with the failed task's checkpoint, in Base64.
 pub const ORIGINAL_CHECKPOINT: &str = "x-original-checkpoint-b64";
-/// Attribute of a dead letter and of its retry with the failed task's answer, in Base64.
+/// Attribute of a dead letter and of its retry with the answer, such as an approval, with which the
+/// failed task had been resumed, in Base64.
 pub const ORIGINAL_ANSWER: &str = "x-original-answer-b64";
 /// Attribute of a dead letter and of its retry that says where the failed task's step log is.
 pub const ORIGINAL_STEPS: &str = "x-original-steps";
-/// Attribute of a workflow's dead letter and of its retry, which must not start over by default.
-/// It outlasts the step log. Its value is ignored.
+/// Attribute that marks a workflow's dead letter and its retry as needing the recorded steps, so
+/// that the retry does not start over by default. It stays when the step log is gone. Its value is
+/// ignored.
 pub const NEEDS_STEPS: &str = "x-replay-needs-steps";
 /// Attribute of a retry with its [options](crate::retry_options), unless they are the default.
 pub const RETRY_OPTIONS: &str = "x-replay-options";
-/// Attribute of a dead letter with the number of deferred tasks that its failure has released.
+/// Attribute of a dead letter with the number of deferred tasks, such as compensations, that the
+/// task's failure has triggered.
 pub const ORIGINAL_DEFERRED: &str = "x-original-deferred";
 /// Attribute with the name under which a task was started.
 pub const TASK_NAME: &str = "x-original-task-name";
-/// Attribute of a successor with the offset of the first task of its chain.
+/// Attribute of a successor (a task that continues another) with the offset of the first task in
+/// that chain of tasks.
 pub const FIRST_TASK: &str = "x-original-first-task";
 /// Attribute with the poison policy that dead-lettered the message.
 pub const POISON_POLICY: &str = "x-poison-policy";

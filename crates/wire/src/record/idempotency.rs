@@ -33,7 +33,8 @@ impl KeySeed {
         KeySeed(bytes)
     }
 
-    /// Returns `None` for the empty field of a broker that has no seeds.
+    /// Parses a topic's seed for idempotency keys. Returns `None` for the empty field of a broker
+    /// that does not support them.
     pub fn parse(bytes: &[u8]) -> Option<KeySeed> {
         bytes.try_into().ok().map(KeySeed)
     }
@@ -53,7 +54,7 @@ impl KeySeed {
         inherited(|name| record.attribute(name)).unwrap_or_else(|| self.derive(offset, &content))
     }
 
-    /// Like [`key_of_record`](Self::key_of_record), for a decoded message.
+    /// Returns the idempotency key of the task at `offset`, given its decoded message.
     pub fn key_of_message(self, offset: Offset, message: &Message) -> String {
         let content = Content {
             publish_time: message.publish_time,
@@ -85,7 +86,7 @@ impl KeySeed {
     }
 }
 
-/// Returns the first 16 bytes of the SHA-256 of `fields`, each of which follows its length.
+/// Returns the first 16 bytes of the SHA-256 of `fields`, each prefixed with its length.
 pub(crate) fn hash_fields(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> [u8; 16] {
     let mut hash = digest::Context::new(&digest::SHA256);
     for field in fields {
@@ -95,8 +96,9 @@ pub(crate) fn hash_fields(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) ->
     *hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 
-/// Returns the key that a copy has from its original. A dead letter only keeps it for the retry:
-/// to handle the dead letter is other work, with a key of its own.
+/// Returns the idempotency key that a copied message inherits from its original. Returns `None` for
+/// a dead letter, which only carries that key for the retry: handling the dead letter is different
+/// work, with a key of its own.
 fn inherited<'a>(attribute: impl Fn(&'static str) -> Option<&'a str>) -> Option<String> {
     let key = attribute(ORIGINAL_IDEMPOTENCY_KEY)?;
     attribute(POISON_POLICY).is_none().then(|| key.to_owned())

@@ -1,8 +1,10 @@
-//! The attributes through which a task continues in its retry, by way of its dead letter.
+//! The attributes that carry a failed task's state to its dead letter, and from there to its
+//! *retry*: the message that a replay of the dead letter publishes.
 //!
-//! A retry goes to every subscription of its topic, but a checkpoint, an answer and a step log
-//! belong to the one in which the task failed. They are therefore stored under names of their own,
-//! and the first two become the usual attributes in a delivery to that subscription.
+//! A retry goes to every subscription of its topic, but the task's checkpoint, the answer that
+//! resumed it and its step log belong to the subscription in which it failed. They are therefore
+//! stored in separate attributes. A delivery to that subscription gets the checkpoint and the
+//! answer in their usual attributes.
 
 use super::encode::message_len;
 use super::header::{
@@ -54,7 +56,8 @@ pub fn keep_saved_state(
     len_max: u32,
 ) {
     let attributes = &mut copy.attributes;
-    // What a consumer of dead letters has saved is no progress of the task.
+    // The failed message is itself a dead letter. What its consumer has saved must not replace the
+    // original task's state.
     if attributes.contains_key(POISON_POLICY) {
         return;
     }
@@ -89,7 +92,8 @@ pub fn has_steps(attributes: &Attributes) -> bool {
     attributes.contains_key(ORIGINAL_STEPS) || may_be_refused(attributes)
 }
 
-/// Returns whether the retry of a dead letter can need options, or find its name taken.
+/// Returns whether the broker might refuse to retry this dead letter, because the retry needs
+/// options from an operator or another task has taken its name.
 pub fn may_be_refused(attributes: &Attributes) -> bool {
     [NEEDS_STEPS, ORIGINAL_DEFERRED, TASK_NAME, FIRST_TASK]
         .iter()
@@ -103,8 +107,8 @@ pub fn forget_steps(attributes: &mut Attributes) {
     attributes.remove(RETRY_OPTIONS);
 }
 
-/// Returns a record with only those attributes of a retry that decide which steps it inherits, and
-/// whether it can take its name.
+/// Returns a record with only those attributes of a retry that decide which recorded steps it
+/// inherits, and whether it can take over the failed task's name.
 pub fn steps_only(attributes: &Attributes) -> Bytes {
     let names = [
         ORIGINAL_STEPS,
@@ -125,14 +129,16 @@ pub fn steps_only(attributes: &Attributes) -> Bytes {
     encode_trusted(ProducerId(0), &StreamMessage { attributes, ..StreamMessage::default() })
 }
 
-/// Leaves [`NEEDS_STEPS`], so that the retry of a workflow without its steps is refused.
+/// Removes the failed task's checkpoint, answer and step log location. Leaves [`NEEDS_STEPS`], so
+/// that the retry of a workflow without its steps is refused.
 fn forget_saved_state(attributes: &mut Attributes) {
     attributes.remove(ORIGINAL_CHECKPOINT);
     attributes.remove(ORIGINAL_ANSWER);
     attributes.remove(ORIGINAL_STEPS);
 }
 
-/// Returns whether a dead letter was written by a release whose task ids could name a later task.
+/// Returns whether a dead letter was written by a release that could reuse a task's id for a later
+/// task.
 pub fn predates_unique_ids<'a>(attribute: impl Fn(&'static str) -> Option<&'a str>) -> bool {
     attribute(ORIGINAL_IDEMPOTENCY_KEY).is_none()
 }
@@ -146,7 +152,7 @@ pub fn continue_task(
     is_reused: impl FnOnce(&TaskId) -> bool,
 ) {
     let Some(subscription) = attributes.get(ORIGINAL_SUBSCRIPTION).cloned() else { return };
-    // The task has started in time.
+    // The expiry is a deadline for starting, which the failed task has already met.
     attributes.remove(EXPIRES_AT);
     let failed = failed_id(|name| attributes.get(name).map(String::as_str));
     if failed.as_ref().is_some_and(is_reused) {
@@ -160,7 +166,8 @@ pub fn continue_task(
         let failed = failed.to_string();
         let ancestors = attributes.entry(ANCESTORS.to_owned()).or_default();
         *ancestors = lineage::of_child(&failed, ancestors);
-        // An SQS client would take the root for an attribute of its own.
+        // Leave out the root task's id for SQS, whose clients would take it for an application's
+        // message attribute.
         if subscription != SubscriptionName::SQS {
             attributes.entry(ROOT.to_owned()).or_insert(failed);
         }
@@ -168,9 +175,9 @@ pub fn continue_task(
     attributes.insert(REPLAYED_SUBSCRIPTION.to_owned(), subscription);
 }
 
-/// Removes the checkpoint and the answer from a retry that goes to `topic`, unless its task has
-/// failed there. Call it if the caller may not consume from `topic`, because only a consumer can
-/// otherwise give a task a checkpoint, or park it for an answer.
+/// Removes the checkpoint and the answer from a retry that goes to `topic`, unless the task failed
+/// in that topic. Call it if the client may not consume from `topic`, because otherwise only a
+/// consumer can give a task a checkpoint, or park it for an answer.
 pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
     let failed = failed_id(|name| attributes.get(name).map(String::as_str));
     if failed.is_none_or(|failed| failed.topic.base() != topic.base()) {
@@ -200,8 +207,8 @@ pub fn forget_origin(attributes: &mut Attributes) {
 }
 
 impl Record {
-    /// Returns whether this task has a name or is a successor. A dead letter only keeps those
-    /// attributes for its retry.
+    /// Returns whether this task has a name or continues another task. That is false for a dead
+    /// letter, which only keeps those attributes for its retry.
     pub fn is_in_session(&self) -> bool {
         let has = |name| self.attribute(name).is_some();
         (has(TASK_NAME) || has(FIRST_TASK)) && !has(POISON_POLICY)
@@ -221,7 +228,7 @@ impl Record {
         Some(FailedTask { id: self.failed_task()?, subscription })
     }
 
-    /// Returns the earliest task of which this retry is a descendant through retries alone.
+    /// Returns the task that failed first in the series of retries that led to this message.
     pub fn first_failed_task(&self) -> Option<TaskId> {
         let last = self.retry_of()?.id;
         let ancestors = self.attribute(ANCESTORS).unwrap_or_default();

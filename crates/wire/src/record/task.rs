@@ -18,7 +18,8 @@ impl Record {
         self.is_task.then(|| {
             let mut task = TaskOptions { published: self.publish_time, ..TaskOptions::default() };
             self.entries().for_each(|(name, value)| drop(task.apply_attribute(name, value)));
-            // A dead letter has started, and so has its retry.
+            // The deadline for starting does not apply to a dead letter or its retry, because the
+            // task has already started once.
             let has_started =
                 || [POISON_POLICY, REPLAY_COUNT].iter().any(|name| self.attribute(name).is_some());
             task.expires_at = task.expires_at.filter(|_| !has_started());

@@ -61,7 +61,8 @@ pub struct Delivered {
 }
 
 impl Delivered {
-    /// Creates a delivery that is neither a last attempt nor a suspect's.
+    /// Creates a delivery that is marked neither as a last attempt nor as a suspect (a task that
+    /// may be killing its workers).
     pub fn new(offset: Offset, attempt: u32, record: Record) -> Delivered {
         Delivered { offset, attempt, terms: AttemptTerms::default(), record }
     }

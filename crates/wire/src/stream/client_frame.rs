@@ -12,7 +12,7 @@ use std::ops::Range;
 
 // Field numbers of `ClientFrame` and `Batch`, pinned by the golden test of the protobuf API.
 const BATCHES: u32 = 2;
-/// All fields of `ClientFrame` up to this one hold messages.
+/// All fields of `ClientFrame` up to this field number hold nested protobuf messages.
 const WATCHES: u32 = 10;
 const PRODUCER: u32 = 1;
 const FIRST_SEQUENCE: u32 = 2;

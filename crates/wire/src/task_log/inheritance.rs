@@ -1,8 +1,8 @@
 //! What a workflow's children and all deferred tasks get from their parent. See
 //! `docs/formats/idempotency-key.md`.
 //!
-//! It is stored with their entry, because the parent's message may be deleted before they are
-//! published.
+//! The inherited values are stored in the step log entry that creates those tasks, because the
+//! parent's message may be deleted before they are published.
 
 use super::{StoredStep, tag};
 use crate::proto::stream::Message;
@@ -15,7 +15,7 @@ use danube_core::Offset;
 use danube_core::task::attribute::{FAIRNESS_KEY, PRIORITY};
 use std::collections::BTreeMap;
 
-/// What the children of one entry inherit. An empty field passes nothing on.
+/// What the child tasks of one step log entry inherit. An empty field passes nothing on.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Inherited {
     /// Each child's idempotency key derives from this one.
@@ -28,7 +28,8 @@ pub struct Inherited {
 }
 
 impl Inherited {
-    /// Gives the child with this `number` its key, and what else it does not name itself.
+    /// Gives the child with this `number` its idempotency key, and the parent's priority and
+    /// fairness key unless it has its own.
     pub fn add_to(&self, number: usize, child: &mut Message) {
         let attributes = &mut child.attributes;
         let key = derive_key(&[self.key.as_bytes(), number.to_string().as_bytes()]);
@@ -42,12 +43,13 @@ impl Inherited {
     }
 }
 
-/// A task, as far as its children inherit from it.
+/// The properties of a task that determine what its children inherit.
 pub struct Parent {
     own: Inherited,
-    /// Tells a dead task and each of its retries apart.
+    /// A value that differs between a dead-lettered task and each of its retries.
     run: String,
-    /// The value of the last `key` entry of each name.
+    /// The salt for each step's idempotency key, by step name: the value of its last entry tagged
+    /// `key`.
     salts: BTreeMap<String, Vec<u8>>,
 }
 
@@ -65,7 +67,8 @@ impl Parent {
         }
     }
 
-    /// Takes the next entry of the parent's log.
+    /// Processes the next entry of the parent's step log, and keeps any salt for idempotency keys
+    /// in it.
     pub fn note(&mut self, entry: &StepEntry) {
         if tag::of(entry) == tag::KEY {
             self.salts.insert(entry.name.clone(), entry.value.clone());
@@ -75,9 +78,10 @@ impl Parent {
     /// Returns what the children of `step` inherit.
     pub fn pass_on(&self, step: &StoredStep) -> Inherited {
         let entry = &step.entry;
-        // A deferred task must not suppress that of a retry, or one with other data.
+        // A deferred task's idempotency key must differ between the parent's retries and between
+        // payloads, so that one such task is not taken for a duplicate of another.
         let run = step.deferral().map(|terms| [self.run.as_bytes(), &terms.digest.0].concat());
-        // Only a workflow's names are unique.
+        // Step names are unique only in a workflow, so other tasks add the step's index to the key.
         let index = if entry.is_workflow { String::new() } else { entry.index.to_string() };
         let key = derive_key(&[
             self.own.key.as_bytes(),
