@@ -1,7 +1,7 @@
 //! The client of the Iceberg REST catalog, for the few calls that an export makes.
 //!
-//! The library's own client drops the `storage-credentials` of a table, and can send only commits
-//! that the library has built, so only its types are used.
+//! The `iceberg` library's own client drops the `storage-credentials` of a table, and can send only
+//! commits that the library has built, so only its types are used.
 
 mod session;
 mod sigv4;
@@ -30,13 +30,14 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One table's entry in an Iceberg catalog.
 #[async_trait]
 pub trait Catalog: Send + Sync {
-    /// Returns `None` if the table does not exist.
+    /// Loads the table. Returns `None` if it does not exist.
     async fn load(&self) -> Result<Option<Table>>;
 
     /// Creates the table and its namespace, unless they exist.
     async fn create(&self, creation: TableCreation) -> Result<()>;
 
-    /// Fails with [`Error::Overtaken`] if the catalog reports that a requirement does not hold.
+    /// Commits updates to the table. Fails with [`Error::Overtaken`] if the catalog reports that
+    /// one of the commit's requirements does not hold.
     async fn commit(
         &self,
         requirements: Vec<TableRequirement>,
@@ -48,7 +49,8 @@ pub struct Rest {
     config: CatalogConfig,
     ident: TableIdent,
     store: Arc<Store>,
-    /// Dropped after a failure, so that the next request gets a new OAuth token.
+    /// The HTTP session. It is dropped after a failure, so that the next request gets a new OAuth
+    /// token.
     session: Mutex<Option<Arc<Session>>>,
 }
 
@@ -65,13 +67,14 @@ impl Rest {
         Rest { config: catalog, ident, store, session: Mutex::default() }
     }
 
-    /// Loads the table whenever its vended keys have used half of their lifetime. It runs beside
-    /// the export, which does not reload the table during a long upload or cleanup.
+    /// Reloads the table whenever the storage credentials that the catalog sent with it have used
+    /// half of their lifetime. It runs beside the export, which does not reload the table during a
+    /// long upload or cleanup.
     pub async fn renew_keys(&self) -> Infallible {
         loop {
             tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             if self.store.needs_new_keys(SystemTime::now()) {
-                // The export's own next reload reports a failure.
+                // Ignore a failure, which the export reports when it next reloads the table.
                 let _ = self.load().await;
             }
         }
@@ -181,7 +184,8 @@ impl Catalog for Rest {
             properties: creation.properties,
         };
         let mut response = self.post(&path, &request).await?;
-        // Glue does not choose a location, while other catalogs refuse one that a client chooses.
+        // AWS Glue does not choose a new table's location, while other catalogs refuse one that a
+        // client chooses.
         if response.status == StatusCode::BAD_REQUEST
             && let Some(parent) = namespace_location
         {

@@ -155,7 +155,8 @@ impl Session {
 pub struct Response {
     pub status: StatusCode,
     body: Bytes,
-    /// The request's tokens. AWS repeats them when it rejects a signature.
+    /// The request's tokens, to be redacted from errors. AWS echoes them when it rejects a
+    /// signature.
     secrets: Vec<String>,
 }
 
@@ -165,7 +166,8 @@ impl Response {
         if self.status.is_success() {
             return Ok(());
         }
-        // Encoding the JSON again removes optional escapes, which would hide a token.
+        // Encoding the JSON again removes optional escapes, which would keep a token from being
+        // redacted.
         let text = match serde_json::from_slice::<Value>(&self.body) {
             Ok(json) => json.to_string(),
             Err(_) => String::from_utf8_lossy(&self.body).into_owned(),

@@ -30,7 +30,8 @@ impl Signer {
         *signed.uri_mut() =
             request.url().as_str().parse().map_err(|_| Error::Refused(failure("invalid URL")))?;
         *signed.headers_mut() = std::mem::take(request.headers_mut());
-        // Iceberg's Java and Python clients move an OAuth token to the same header.
+        // The signature needs `Authorization`, so move an OAuth token to the header that Iceberg's
+        // Java and Python clients use for it.
         if let Some(token) = signed.headers_mut().remove(AUTHORIZATION) {
             signed.headers_mut().insert("original-authorization", token);
         }

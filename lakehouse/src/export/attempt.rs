@@ -235,7 +235,8 @@ impl<'a> Attempt<'a> {
         self.context.metrics.error_rows.inc_by(error_rows);
         self.reload().await?;
         self.settle().await;
-        // A cleanup can take longer than a shutdown may. The next one continues it.
+        // Cancel the table's cleanup on shutdown, because it can take too long. The next cleanup
+        // continues the work.
         let context = self.context;
         if let Some(Err(error)) = context.shared.stop.run_until_cancelled(self.maintain()).await {
             context.report(&error);

@@ -28,7 +28,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 pub use vended::Vended;
 
-/// Maximum number of S3 clients that a table keeps. Each vended prefix can need its own.
+/// Maximum number of S3 clients that a table keeps. Each path prefix for which the catalog issues
+/// credentials can need its own.
 const CLIENTS_MAX: usize = 8;
 
 type Client = (Options, Arc<dyn ObjectStore>);
@@ -59,7 +60,8 @@ impl Store {
         Store { settings: Arc::new(settings), vended: Arc::default(), clients: Arc::default() }
     }
 
-    /// Replaces the vended settings, also for the files that are already open.
+    /// Replaces the storage settings that the catalog has sent, also for the files that are already
+    /// open.
     pub fn set_vended(&self, vended: Vended) {
         *self.vended.lock() = vended;
     }

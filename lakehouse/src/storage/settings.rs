@@ -14,7 +14,7 @@ pub type Options = HashMap<Key, String>;
 #[derive(Clone, Default)]
 pub struct Settings {
     configured: Options,
-    /// Keys that win only over those of the environment.
+    /// Fallback AWS access keys, which take precedence only over those of the environment.
     default_keys: Options,
     default_region: Option<String>,
     allows_instance_credentials: bool,
@@ -66,13 +66,14 @@ impl Settings {
         Ok(())
     }
 
-    /// Returns the identity of settings from [`for_signing`](Self::for_signing). Sends no request.
+    /// Returns the AWS keys and region of settings that were built by
+    /// [`for_signing`](Self::for_signing). Sends no request.
     pub fn identity(&self) -> Result<Identity, String> {
         let options = self.merge(&environment(), &HashMap::new(), "rest")?;
         let region = options.get(&Key::Region).cloned();
         let region =
             region.ok_or("no region: set `rest.signing-region` in `catalog.properties`")?;
-        // The library offers its sources of keys only through an S3 client.
+        // `object_store` exposes its AWS credential providers only through an S3 client.
         let builder = AmazonS3Builder::new().with_bucket_name("unused");
         let builder = options.iter().fold(builder, |to, (key, value)| to.with_config(*key, value));
         let client = builder.build().map_err(|error| error.to_string())?;
@@ -91,7 +92,8 @@ impl Settings {
         self.merge(environment, vended, "s3")
     }
 
-    /// Merges all sources. If they have no keys, the error names the properties of `group`.
+    /// Merges all sources of S3 settings. If none has access keys, the error names the properties
+    /// with the prefix `group`.
     fn merge(
         &self,
         environment: &BTreeMap<String, String>,

@@ -10,7 +10,8 @@ const EXPIRY: &str = "s3.session-token-expires-at-ms";
 pub struct Vended {
     config: HashMap<String, String>,
     credentials: Vec<StorageCredential>,
-    /// When the first of the keys will have used half of its remaining lifetime.
+    /// When to renew the credentials: the earliest time at which one of them has used half of its
+    /// remaining lifetime.
     pub(super) renew_at: Option<SystemTime>,
 }
 

@@ -1,8 +1,8 @@
 //! Deletes the files that only expired snapshots need.
 //!
-//! Invariant: a file is deleted only if no snapshot of a table that was loaded after the expiry
-//! reaches it, and before the manifest or list that names it. A cleanup that stops at any point can
-//! thus be repeated.
+//! Invariant: a file is deleted only if no snapshot references it in table metadata that was loaded
+//! after the expiry. It is deleted before the manifest or manifest list that names it, so a cleanup
+//! that stops at any point can be repeated.
 
 use super::garbage::Garbage;
 use super::location::{identity, is_in_table};
@@ -13,7 +13,8 @@ use iceberg::spec::{Manifest, ManifestList};
 use iceberg::table::Table;
 use std::collections::{BTreeMap, HashSet};
 
-/// The number of data and delete files at which those found so far are checked and deleted.
+/// The cleanup checks and deletes Iceberg data files and delete files whenever it has collected
+/// this many.
 const CANDIDATES_MAX: usize = 100_000;
 const READS_IN_FLIGHT_MAX: usize = 4;
 
@@ -45,7 +46,7 @@ impl Candidates {
     }
 }
 
-/// Deletes everything that `garbage` leads to and no snapshot of `table` needs.
+/// Deletes the files of the expired snapshots in `garbage` that no snapshot of `table` needs.
 pub async fn delete_garbage(table: &Table, garbage: &Garbage) -> Result<()> {
     let version = table.metadata().format_version();
     let mut expired = Candidates::default();
@@ -116,7 +117,8 @@ async fn keep_retained_manifests(
             }
         }
     }
-    // If manifests were only merged, the rewritten ones have all files, and the search ends early.
+    // Put the rewritten manifests first. If the expired manifests were only merged, these list all
+    // their files, and the search for files that are still needed ends early.
     rewritten.append(&mut others);
     Ok(rewritten)
 }
@@ -146,7 +148,7 @@ fn for_each_live_file(manifest: &[u8], mut visit: impl FnMut(&str)) -> Result<()
     Ok(())
 }
 
-/// Returns `None` if an earlier or a concurrent cleanup has deleted the file.
+/// Reads a file. Returns `None` if an earlier or a concurrent cleanup has deleted it.
 async fn read_unless_deleted(table: &Table, location: &str) -> Result<Option<Bytes>> {
     let file = table.file_io().new_input(location)?;
     match file.read().await {

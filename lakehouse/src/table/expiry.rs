@@ -1,6 +1,7 @@
 //! Decides which snapshots and references of a table expire. No I/O.
 //!
-//! A branch's or tag's own setting wins over the table's property, and that over the exporter's.
+//! A branch's or tag's own retention setting overrides the table's property, which overrides the
+//! exporter's configuration.
 
 use super::progress::{self, lineage};
 use crate::error::{Error, Result};

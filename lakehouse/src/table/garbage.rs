@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 
 pub const GARBAGE: &str = "danube.expired";
-/// Maximum number of paths that one expiry adds to the record. Other snapshots wait for the next.
+/// Maximum number of paths that one expiry adds to the record of files to delete. Further snapshots
+/// wait for the next expiry.
 const NEW_PATHS_MAX: usize = 100;
-/// Maximum number of paths of each kind in the record, which grows while the cleanup fails.
+/// Maximum number of paths of each kind in the record of files to delete, which grows while the
+/// cleanup fails.
 const PATHS_MAX: usize = 200;
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +43,8 @@ impl Garbage {
     }
 
     /// Records the snapshots that are about to expire, and removes from `snapshots` those that do
-    /// not fit. Returns the manifest lists that need no record: an export keeps all manifests of
-    /// its parent, so that parent leaves only its list behind.
+    /// not fit the record. Returns the manifest lists that need no record: a snapshot made by an
+    /// exporter keeps all manifests of its parent, so that parent leaves only its list to delete.
     pub fn add(&mut self, table: &TableMetadata, snapshots: &mut Vec<SnapshotRef>) -> Vec<String> {
         let exports = table.snapshots().filter(|snapshot| is_export(snapshot));
         let parents: HashSet<i64> = exports.filter_map(|of| of.parent_snapshot_id()).collect();
@@ -78,8 +80,9 @@ impl Garbage {
     }
 
     /// Returns the retained snapshots that must be read to find every recorded file that is still
-    /// needed, oldest first. That leaves out each later export whose parent is retained: it has
-    /// only its parent's files, and files that did not exist when the expired snapshots were made.
+    /// needed, oldest first. That leaves out each later snapshot that an exporter has made from a
+    /// retained parent: it has only its parent's files, and files that did not exist when the
+    /// expired snapshots were made.
     pub fn snapshots_to_check<'a>(&self, table: &'a TableMetadata) -> Vec<&'a SnapshotRef> {
         let is_implied = |snapshot: &SnapshotRef| {
             let parent = snapshot.parent_snapshot_id().and_then(|id| table.snapshot_by_id(id));

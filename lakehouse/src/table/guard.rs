@@ -84,7 +84,7 @@ impl iceberg::Catalog for Guard<'_> {
         Ok(table)
     }
 
-    /// Returns the table as it was before the commit. Callers reload it.
+    /// Sends the commit, but returns the table as it was before. Callers reload it.
     async fn update_table(&self, mut commit: TableCommit) -> Result<Table> {
         let Some(table) = self.loaded.lock().take() else { return outside_transaction() };
         let references = references(table.metadata())?;

@@ -159,7 +159,8 @@ impl Destination {
             return Ok(());
         }
         match self.expire_latest(configured_age_ms, now_ms).await {
-            // The next append is followed by another try.
+            // Another writer has changed the table. The expiry is tried again after the next
+            // append.
             Err(Error::Overtaken) => Ok(()),
             outcome => outcome,
         }
@@ -168,7 +169,8 @@ impl Destination {
     async fn expire_latest(&self, configured_age_ms: Option<u64>, now_ms: u64) -> Result<()> {
         let mut table = self.load_same_table().await?;
         let before = table.metadata_ref();
-        // Until the next append, only the snapshots that were rolled back have the offsets.
+        // Expire nothing between a rollback and the next append, because only the rolled-back
+        // snapshots have the offsets at which the export must resume.
         if Progress::of(&before)?.is_rolled_back() {
             return Ok(());
         }
@@ -204,7 +206,7 @@ impl Destination {
             return Ok(());
         }
         cleanup::delete_garbage(&table, &garbage).await?;
-        // Another exporter may have added to the record in the meantime.
+        // Another exporter may have added to the record of files to delete in the meantime.
         if Garbage::of(self.load_same_table().await?.metadata()) != garbage {
             return Ok(());
         }
@@ -213,7 +215,7 @@ impl Destination {
         self.catalog.commit(vec![same_table], vec![done]).await
     }
 
-    /// Fails with [`Error::Overtaken`] if the table was dropped or replaced.
+    /// Loads the table again. Fails with [`Error::Overtaken`] if it was dropped or replaced.
     async fn load_same_table(&self) -> Result<Table> {
         let uuid = self.table.metadata().uuid();
         let table = self.catalog.load().await?;

@@ -17,7 +17,7 @@ const DEFAULT_ROW_GROUP_LEN: usize = 32 << 20;
 /// bounds are left out.
 const BOUND_LEN_MAX: usize = 256;
 
-/// What a manifest says about a column.
+/// The statistics that an Iceberg manifest stores for a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metrics {
     None,
@@ -61,7 +61,7 @@ impl Metrics {
     }
 }
 
-/// Shortens `text` to `len` characters so that it is still a bound on that side.
+/// Shortens `text` to `len` characters so that it is still a lower or upper bound, as `side` says.
 fn truncate(text: &str, len: usize, side: Side) -> Option<String> {
     let Some((end, _)) = text.char_indices().nth(len) else { return Some(text.into()) };
     let mut prefix = text[..end].to_owned();
