@@ -4,7 +4,8 @@ use crate::tour::{Action, Block};
 use anyhow::{Context, Result};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-/// A port without a listener, which the system gives only to a server that names it.
+/// A port without a listener, which the operating system gives only to a server that binds it by
+/// number.
 ///
 /// An open connection holds the port. A port that was merely free a moment ago could go to another
 /// test before the page's server starts, or while it restarts.

@@ -308,7 +308,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-meta",
             "danube-keys",
             "danube-broker",
-            // Only for the tests, which enable its fault points.
+            // Only the tests depend on this crate, to enable its fault injection points.
             "danube-broker-node",
             "danube-ops",
             "danube-console",

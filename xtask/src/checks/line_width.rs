@@ -7,7 +7,8 @@ use super::{Finding, Repository};
 
 const COLUMNS: usize = 100;
 const REMEDY: &str = "break it; a string continues on the next line after a backslash";
-/// These programs are kept as they were written for a release.
+/// The folder of the programs that are exempt because they are kept as they were written for a
+/// release.
 const RELEASED_PROGRAMS: &str = "/api_surface/programs/";
 
 pub fn check(repo: &Repository) -> Vec<Finding> {

@@ -1,5 +1,6 @@
 //! Checks that the broker has no semaphore, pool or queue that one caller could exhaust for all the
-//! others. The pools of a `Resource` have their cases in `interop/http/greedy/`.
+//! others. The pools of a `Resource`, a limit of which each caller gets a share, are tested in
+//! `interop/http/greedy/`.
 
 use super::repository::TextFile;
 use super::{Finding, Repository};
@@ -8,16 +9,17 @@ use Scope::{Fair, InTurn, Internal, Own};
 /// Folders whose code does not run in a broker.
 const CLIENTS: [&str; 3] = ["crates/danube/", "crates/sdk/", "crates/sim/"];
 
-/// Why a semaphore, pool or queue needs no `Resource` of its own.
+/// Why a semaphore, pool or queue need not be a `Resource`, of which each caller gets a share.
 #[derive(Clone, Copy)]
 enum Scope {
-    /// Only the broker's own work, other brokers or the cluster's administrators take it.
+    /// Only the broker's own work, other brokers or the cluster's administrators use the capacity.
     Internal,
-    /// Each holder, stream or topic has its own.
+    /// Each tenant, stream or topic has its own semaphore, pool or queue.
     Own,
-    /// Callers wait in order of arrival, and their own shares pay for the waiting calls.
+    /// Callers wait in order of arrival, and each waiting call counts against its caller's own
+    /// quota.
     InTurn,
-    /// It is divided among the callers, as the test with this name proves.
+    /// The capacity is divided among the callers, as the test with this name proves.
     Fair(&'static str),
 }
 
@@ -121,7 +123,8 @@ fn is_broker_source(path: &str) -> bool {
         && !CLIENTS.iter().any(|folder| path.starts_with(folder))
 }
 
-/// Returns the numbers of the lines outside the file's tests that create a limit.
+/// Returns the numbers of the lines, outside the file's tests, that create a semaphore, pool or
+/// queue.
 fn limit_lines(file: &TextFile) -> Vec<usize> {
     let mut found = Vec::new();
     let mut is_test = false;
@@ -129,7 +132,7 @@ fn limit_lines(file: &TextFile) -> Vec<usize> {
         if line == "#[cfg(test)]" {
             is_test = true;
         } else if is_test {
-            // The item ends with its first unindented line that ends in one of these.
+            // A `#[cfg(test)]` item ends with its first unindented line that ends in `}` or `;`.
             is_test = line.starts_with(' ') || !line.ends_with(['}', ';']);
         } else if creates_limit(line) {
             found.push(number);
@@ -147,7 +150,7 @@ fn creates_limit(line: &str) -> bool {
             .iter()
             .any(|name| path.starts_with(name) || path.contains(&format!("::{name}")))
     };
-    // A method of that name returns a gRPC channel.
+    // Ignore the method `.channel()`, which returns a gRPC channel and not a queue.
     let is_queue = line
         .split_once("channel(")
         .is_some_and(|(before, len)| !before.ends_with('.') && len.contains("_MAX"));

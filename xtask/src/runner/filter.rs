@@ -10,7 +10,7 @@ const MARKER_VARIABLE: &str = "XTASK_TEST_MATCHED";
 /// Selects the tests whose names contain a text.
 pub struct TestFilter {
     pub text: String,
-    /// A file that exists once any step has found such a test.
+    /// A file that exists once any step has found a test that matches the filter.
     marker: PathBuf,
 }
 

@@ -43,7 +43,7 @@ pub struct Options {
 }
 
 /// Runs the selected steps and prints a summary. Fails if a step fails or changes the checkout.
-/// With `test`, the steps run only the tests whose names contain it, and one must.
+/// With `test`, the steps run only the tests whose names contain it, and at least one must match.
 pub fn run(
     workspace: &Workspace,
     suite: &Suite,

@@ -220,7 +220,8 @@ pub fn setup_twins(workspace: &Workspace) -> Result<()> {
     PythonSuite::new(workspace, "twins").map(drop)
 }
 
-/// Runs the tests of the twins' checks, and one small wave of stories.
+/// Runs `interop/twins`, which compares a standalone broker with a cluster: the unit tests of its
+/// checks, and then a few short random series of operations.
 pub fn twins(workspace: &Workspace) -> Result<()> {
     let PythonSuite { shell, python } = PythonSuite::new(workspace, "twins")?;
     unittest(&shell, &python)?;

@@ -47,7 +47,8 @@ pub fn disasters(workspace: &Workspace) -> Result<()> {
 pub fn replica_simulation(workspace: &Workspace) -> Result<()> {
     let shell = build::shell(workspace)?;
     shell.set_var("DANUBE_TEST_HISTORIES", REPLICA_HISTORIES);
-    // Eight times as fast, and unlike `--release` it keeps openraft's assertions.
+    // Optimising the dev profile makes the simulation eight times as fast and, unlike `--release`,
+    // keeps openraft's assertions.
     shell.set_var("CARGO_PROFILE_DEV_OPT_LEVEL", "2");
     Ok(cmd!(shell, "cargo test --quiet --locked -p danube-replica").run()?)
 }
@@ -59,7 +60,8 @@ pub fn crashes(workspace: &Workspace) -> Result<()> {
     build::matching_tests(&shell, "crash")
 }
 
-/// Uses an optimised broker, because a debug cluster spends most of its time in openraft.
+/// Runs the long comparison of a standalone broker with a cluster. Uses an optimised broker,
+/// because a debug cluster spends most of its time in openraft.
 pub fn twins(workspace: &Workspace) -> Result<()> {
     programs::cargo_build(workspace, &["--release"])?;
     interop::twins_operations(workspace, &workspace.target.join("release/danube"), TWIN_OPERATIONS)

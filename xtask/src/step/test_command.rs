@@ -1,7 +1,8 @@
 //! Runs Rust, Python and TypeScript tests: those that `verify --test` selects, or else all but the
 //! [long ones](long_tests).
 //!
-//! A step may run several of these commands, so only the runner can tell that nothing has matched.
+//! A step may run several test commands, so only the runner of all steps can tell that `--test` has
+//! matched nothing.
 
 use super::long_tests;
 use crate::node::Node;

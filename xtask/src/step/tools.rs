@@ -20,12 +20,13 @@ pub fn virtualenv(workspace: &Workspace, name: &str, dir: &str) -> Result<PathBu
     virtualenv_of(workspace, Path::new("python3"), name, dir)
 }
 
-/// Like [`virtualenv`], with the interpreter `base`.
+/// Prepares a Python environment as [`virtualenv`] does, with the interpreter `base`.
 pub fn virtualenv_of(workspace: &Workspace, base: &Path, name: &str, dir: &str) -> Result<PathBuf> {
     combined_virtualenv(workspace, base, name, &[dir])
 }
 
-/// Like [`virtualenv_of`], with the requirements of several directories.
+/// Prepares a Python environment as [`virtualenv_of`] does, with the requirements of several
+/// directories.
 pub fn combined_virtualenv(
     workspace: &Workspace,
     base: &Path,

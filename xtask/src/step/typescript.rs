@@ -40,7 +40,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     run_all(&test_shell(workspace, &node)?, &node)
 }
 
-/// Runs the same tests against secured brokers. With `ca`, the client has another transport.
+/// Runs the package's tests against brokers with TLS, because the client uses another transport
+/// when its option `ca` is set.
 pub fn run_over_tls(workspace: &Workspace) -> Result<()> {
     let node = tools::node(workspace)?;
     let shell = test_shell(workspace, &node)?;

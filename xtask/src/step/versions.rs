@@ -22,7 +22,8 @@ const PACKAGE_TESTS: &[&str] = &[
 /// The tests in `interop/outbox` that use each database driver and Django.
 const DRIVER_TESTS: &[&str] =
     &["test_connections", "test_django_backend", "test_django_connections", "test_relay.Rows"];
-/// The variables of `telemetry.test.js`, each with the packages of the project that it names.
+/// Environment variables that point `telemetry.test.js` at npm projects, each with the lowest
+/// supported package versions to install there.
 const LOWEST_NPM_PACKAGES: [(&str, &[&str]); 2] = [
     ("SENTRY_SOURCE", &["@sentry/node@8.0.0"]),
     ("OPENTELEMETRY_SOURCE", &["@opentelemetry/api@1.0.2", "@opentelemetry/sdk-trace-node@1.0.0"]),

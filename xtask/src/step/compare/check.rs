@@ -1,4 +1,5 @@
-//! Step `compare` of `verify`: keeps the comparisons compiling. It installs and measures no peer.
+//! Step `compare` of `verify`: keeps the comparisons compiling. It installs and measures no other
+//! system.
 
 use super::LOAD_MANIFEST;
 use crate::step::{interop, test_command};
@@ -10,7 +11,7 @@ use xshell::cmd;
 pub fn setup(workspace: &Workspace) -> Result<()> {
     interop::tasks_python(workspace)?;
     let shell = workspace.shell()?;
-    // In a separate target directory, it does not wait for Cargo's lock on the main one.
+    // In a separate target directory, Clippy does not wait for Cargo's lock on the main one.
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("compare/lints"));
     Ok(cmd!(shell, "cargo clippy --locked --manifest-path {LOAD_MANIFEST} -- -D warnings").run()?)
 }

@@ -108,7 +108,8 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Finds or builds the programs that the groups need, and returns the variables that name them.
+/// Finds or builds the programs that the groups of comparisons need, and returns the environment
+/// variables that name them.
 fn programs(workspace: &Workspace, options: &Options) -> Result<Vec<(&'static str, PathBuf)>> {
     let build = |manifest: &str, name: &str| -> Result<PathBuf> {
         let (profile, dir) = if options.quick { ("dev", "debug") } else { ("release", "release") };

@@ -1,4 +1,4 @@
-//! Installs the systems that a group is compared with, under the target directory.
+//! Installs the other systems that a group of comparisons measures, under the target directory.
 //!
 //! A server that is already on the PATH is used instead, which is how to compare another version.
 
@@ -10,13 +10,14 @@ use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use xshell::Shell;
 
-/// Debian 14. The NATS 2.10 of Debian 13 syncs each replicated message alone, which makes it ten
-/// times slower than a current one, and conda-forge has none.
+/// The Debian release (14) from which NATS is installed. The NATS 2.10 of Debian 13 syncs each
+/// replicated message alone, which makes it ten times slower than a current one, and conda-forge
+/// has no NATS.
 const NATS_RELEASE: &str = "forky";
 
-/// What a group runs in.
+/// The shell and the Python interpreter with which a group of comparisons runs.
 pub struct Environment {
-    /// Has the group's programs on its PATH.
+    /// A shell that has the compared systems' programs on its PATH.
     pub shell: Shell,
     pub python: PathBuf,
 }
@@ -33,7 +34,8 @@ pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
         Group::Typescript => {
             let packed = shell.create_dir(workspace.target.join("compare/npm"))?;
             npm::build(workspace, &packed)?;
-            // In the copy of the package, because the benchmark imports what was compiled there.
+            // Install into the build copy of the TypeScript package, because the benchmark imports
+            // what was compiled there.
             install_npm(workspace, &shell, "typescript/bench", "npm/typescript/bench")?;
             vec![redis(workspace)?]
         }
@@ -52,13 +54,15 @@ pub fn install(workspace: &Workspace, group: Group) -> Result<Environment> {
             vec![tools::programs(workspace, "mosquitto", &["mosquitto"])?, nats(workspace)?]
         }
     };
-    // They go last, so that a directory such as `/usr/bin` does not hide the chosen Node.js.
+    // The programs' directories go last on the PATH, so that one such as `/usr/bin` does not hide
+    // the chosen Node.js.
     let path = shell.var_os("PATH").unwrap_or_default();
     shell.set_var("PATH", std::env::join_paths(std::env::split_paths(&path).chain(program_dirs))?);
     Ok(Environment { shell, python: python(workspace, group)? })
 }
 
-/// Returns an interpreter with the dependencies of `danube-tasks`, and with the group's peers.
+/// Returns an interpreter with the dependencies of `danube-tasks`, and with the packages of the
+/// systems that `group` compares it with.
 fn python(workspace: &Workspace, group: Group) -> Result<PathBuf> {
     let peers = match group {
         Group::Python => "python/bench",

@@ -28,7 +28,7 @@ pub fn latest_tests(workspace: &Workspace) -> Result<()> {
     run(workspace, &LATEST, Packages::Current)
 }
 
-/// Runs the tests of the releases before it on the current packages.
+/// Runs the tests of all releases but the last on the current packages.
 pub fn older_tests(workspace: &Workspace) -> Result<()> {
     for release in OLDER {
         setup(workspace, release, Packages::Current)?;
@@ -51,7 +51,7 @@ pub fn older_upgrades(workspace: &Workspace) -> Result<()> {
     let shell = build::shell(workspace)?;
     for release in OLDER {
         shell.set_var("DANUBE_TEST_UPGRADE_FROM", release.commit);
-        // Not `durable_tasks`, because these releases have no steps.
+        // Leave out the `durable_tasks` tests, because these releases cannot record a task's steps.
         build::matching_tests(&shell, "upgraded_and_rolled_back")?;
         build::matching_tests(&shell, "cluster::upgrade::reunion::")?;
     }
@@ -111,8 +111,8 @@ fn setup(workspace: &Workspace, release: &Release, packages: Packages) -> Result
 
 /// Moves the peer ports of the release's TypeScript clusters to a loopback address of their own.
 ///
-/// The test of 829d86ec chooses them before the brokers start, so on 127.0.0.1 another listener
-/// could take one. Only Linux treats all of 127.0.0.0/8 as loopback.
+/// The cluster test of release 829d86ec chooses the ports before the brokers start, so on 127.0.0.1
+/// another listener could take one. Only Linux treats all of 127.0.0.0/8 as loopback.
 fn use_own_peer_address(shell: &Shell, test_dir: &Path) -> Result<()> {
     if cfg!(target_os = "linux") {
         let [.., high, low] = std::process::id().to_be_bytes();

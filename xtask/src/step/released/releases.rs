@@ -1,10 +1,11 @@
-//! The releases with both packages, and their tests that use only the public API.
+//! The releases that have the Python and TypeScript packages, and their tests that use only the
+//! public API.
 
 pub struct Release {
     pub commit: &'static str,
     pub python: &'static [PythonTests],
     pub typescript_files: &'static [&'static str],
-    /// The tests in those files that use private modules.
+    /// The tests in `typescript_files` that are skipped because they use private modules.
     pub typescript_without: &'static [&'static str],
 }
 
@@ -13,7 +14,7 @@ pub struct PythonTests {
     pub directory: &'static str,
     /// The names of tests, and `--without=METHOD` for each of them that uses private names.
     pub arguments: &'static [&'static str],
-    /// The selected scenarios, for tests that consist of such.
+    /// The scenarios to run, for a suite that consists of named scenarios.
     pub scenarios: &'static [&'static str],
 }
 
