@@ -1,10 +1,11 @@
-"""Builds the wheel of `danube-tasks`, and `danube-broker` around a Linux binary, for `cargo xtask dist` and `wheel`."""
+"""Builds the wheel of `danube-tasks`, and `danube-broker` around a binary, for `cargo xtask dist` and `wheel`."""
 
 import argparse
 import base64
 import hashlib
 import re
 import stat
+import struct
 import subprocess
 import sys
 import tempfile
@@ -15,15 +16,34 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # By the `e_machine` field of the ELF header.
 ARCHITECTURES = {62: "x86_64", 183: "aarch64"}
+# The start of a Mach-O header: its magic number and the processor type.
+MACH_O_ARM64 = b"\xcf\xfa\xed\xfe\x0c\0\0\x01"
+MACH_O_HEADER_LEN = 32
+LC_BUILD_VERSION = 0x32
+
+
+def oldest_macos(binary: Path) -> int:
+    """Returns the first major version on which the binary always runs. pip ignores tags with a minor version."""
+    content, offset = binary.read_bytes(), MACH_O_HEADER_LEN
+    (command_count,) = struct.unpack_from("<I", content, 16)
+    for _ in range(command_count):
+        command, size = struct.unpack_from("<II", content, offset)
+        if command == LC_BUILD_VERSION:
+            minor_and_patch, major = struct.unpack_from("<HH", content, offset + 12)
+            return int(major) + bool(minor_and_patch)
+        offset += size
+    sys.exit(f"error: {binary} does not state which version of macOS it needs")
 
 
 def platform_tag(binary: Path) -> str:
-    """Returns a tag with the binary's architecture and the glibc that it needs, so that pip refuses it elsewhere."""
+    """Returns a tag with the binary's architecture and the glibc or macOS that it needs, so that pip refuses it elsewhere."""
     with binary.open("rb") as file:
         header = file.read(20)
+    if header.startswith(MACH_O_ARM64):
+        return f"macosx_{oldest_macos(binary)}_0_arm64"
     architecture = ARCHITECTURES.get(int.from_bytes(header[18:], "little"))
     if not header.startswith(b"\x7fELF") or not architecture:
-        sys.exit(f"error: {binary} is not a Linux binary for {' or '.join(ARCHITECTURES.values())}")
+        sys.exit(f"error: {binary} is not a Linux binary for {' or '.join(ARCHITECTURES.values())}, or a macOS binary for arm64")
     symbols = subprocess.check_output(["readelf", "--dyn-syms", "--wide", binary], text=True)
     minors = [int(minor) for minor in re.findall(r"@GLIBC_2\.(\d+)", symbols)]
     return f"manylinux_2_{max(17, *minors)}_{architecture}" if minors else f"linux_{architecture}"
@@ -32,7 +52,12 @@ def platform_tag(binary: Path) -> str:
 def stripped(binary: Path) -> bytes:
     with tempfile.TemporaryDirectory() as directory:
         copy = Path(directory, "danube")
-        subprocess.run(["objcopy", "--strip-all", binary, copy], check=True)
+        if sys.platform == "darwin":
+            subprocess.run(["strip", "-o", copy, binary], check=True)
+            # Apple silicon runs only signed code, and stripping can invalidate the signature.
+            subprocess.run(["codesign", "--force", "--sign", "-", copy], check=True)
+        else:
+            subprocess.run(["objcopy", "--strip-all", binary, copy], check=True)
         return copy.read_bytes()
 
 
@@ -67,13 +92,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("output", type=Path)
+    parser.add_argument("--no-client", action="store_true", help="build only danube-broker")
     options = parser.parse_args()
     if not options.binary.is_file():
         sys.exit(f"error: there is no file {options.binary}")
     build_broker_wheel(options.binary, options.output)
-    subprocess.run(
-        [sys.executable, "-m", "build", "--wheel", "--no-isolation", "-o", options.output, ROOT / "python"], check=True
-    )
+    if not options.no_client:
+        subprocess.run(
+            [sys.executable, "-m", "build", "--wheel", "--no-isolation", "-o", options.output, ROOT / "python"], check=True
+        )
     print(*sorted(options.output.glob("*.whl")), sep="\n")
 
 

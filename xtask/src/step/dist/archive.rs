@@ -1,4 +1,4 @@
-//! Builds the `.tar.gz` archive, for Linux systems that do not use Debian packages.
+//! Builds the `.tar.gz` archive, for systems that do not use Debian packages.
 
 use super::Compression;
 use super::programs::StrippedPrograms;
@@ -19,7 +19,7 @@ pub fn build(
     output: &Path,
 ) -> Result<PathBuf> {
     let shell = workspace.shell()?;
-    let name = format!("danube-{version}-linux-{}", std::env::consts::ARCH);
+    let name = format!("danube-{version}-{}-{}", std::env::consts::OS, std::env::consts::ARCH);
     let contents = shell.create_dir(stripped.target.join(&name))?;
     let programs = stripped.programs.paths();
     cmd!(shell, "ln {programs...} {contents}").run()?;
@@ -32,6 +32,14 @@ pub fn build(
     };
     let archive = output.join(format!("{name}.tar.gz"));
     shell.change_dir(&stripped.target);
+    if cfg!(target_os = "macos") {
+        // BSD tar has other options, and would add Apple's metadata as hidden files.
+        cmd!(shell, "chmod -R u=rwX,go=rX {name}").run()?;
+        cmd!(shell, "tar -czf {archive} --uid 0 --gid 0 --numeric-owner --no-xattrs {name}")
+            .env("COPYFILE_DISABLE", "1")
+            .run()?;
+        return Ok(archive);
+    }
     // Without these options, the archive would record the builder's user and umask.
     let ownership = ["--owner=0", "--group=0", "--numeric-owner", "--mode=u=rwX,go=rX"];
     cmd!(shell, "tar --create --file {archive} --use-compress-program {gzip} --sort=name")

@@ -12,7 +12,12 @@ pub fn write(dir: &Path) -> Result<()> {
     shell.change_dir(dir);
     let files = shell.read_dir(dir)?;
     let names = files.iter().filter_map(|file| file.file_name());
-    let sums = cmd!(shell, "sha256sum -- {names...}").read()?;
+    let hasher = if cfg!(target_os = "macos") {
+        cmd!(shell, "shasum -a 256")
+    } else {
+        cmd!(shell, "sha256sum")
+    };
+    let sums = hasher.arg("--").args(names).read()?;
     Ok(shell.write_file(FILE, format!("{sums}\n"))?)
 }
 

@@ -24,6 +24,9 @@ pub struct Options {
     /// Package `danube` and `danube-lakehouse` from this directory, instead of building them.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Leave out the Python and TypeScript clients, which are the same on every platform.
+    #[arg(long)]
+    no_clients: bool,
 }
 
 /// Whether the archive and the Debian package are compressed for size or for speed.
@@ -41,7 +44,8 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         check_tag(tag, &version)?;
     }
     let shell = workspace.shell()?;
-    if !debian::has_dpkg(&shell) {
+    let is_linux = cfg!(target_os = "linux");
+    if is_linux && !debian::has_dpkg(&shell) {
         bail!("the Debian package cannot be built without dpkg; run this on Debian 12");
     }
     let programs = match &options.binaries {
@@ -49,16 +53,22 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         None => Programs::build(workspace)?,
     };
     programs.check(&shell, &version)?;
-    debian::install_cargo_deb(workspace)?;
 
     let output = workspace.target.join("packages");
     shell.remove_path(&output)?;
     shell.create_dir(&output)?;
     let stripped = StrippedPrograms::new(workspace, &programs)?;
     archive::build(workspace, &stripped, &version, Compression::Small, &output)?;
-    debian::build(workspace, &stripped, Compression::Small, &output)?;
-    wheel::build(workspace, &stripped.programs.broker, &output)?;
-    npm::build(workspace, &output)?;
+    if is_linux {
+        debian::install_cargo_deb(workspace)?;
+        debian::build(workspace, &stripped, Compression::Small, &output)?;
+    }
+    if options.no_clients {
+        wheel::build_broker_only(workspace, &stripped.programs.broker, &output)?;
+    } else {
+        wheel::build(workspace, &stripped.programs.broker, &output)?;
+        npm::build(workspace, &output)?;
+    }
     checksums::write(&output)?;
     for file in shell.read_dir(&output)? {
         println!("{}", file.display());

@@ -33,8 +33,8 @@ impl Programs {
         [&self.broker, &self.exporter]
     }
 
-    /// Checks that both programs can run on a minimal Debian 12, report `version`, and have no
-    /// fault points.
+    /// Checks that both programs can run on a minimal Debian 12 or on macOS, report `version`, and
+    /// have no fault points.
     pub fn check(&self, shell: &Shell, version: &str) -> Result<()> {
         for program in self.paths() {
             check_libraries(shell, program)
@@ -60,7 +60,13 @@ impl StrippedPrograms {
         shell.remove_path(&target)?;
         let programs = Programs::in_dir(&shell.create_dir(target.join("release"))?);
         for (original, copy) in originals.paths().into_iter().zip(programs.paths()) {
-            cmd!(shell, "objcopy --strip-all {original} {copy}").run()?;
+            if cfg!(target_os = "macos") {
+                cmd!(shell, "strip -o {copy} {original}").run()?;
+                // Apple silicon runs only signed code, and stripping can invalidate the signature.
+                cmd!(shell, "codesign --force --sign - {copy}").run()?;
+            } else {
+                cmd!(shell, "objcopy --strip-all {original} {copy}").run()?;
+            }
         }
         Ok(StrippedPrograms { target, programs })
     }
@@ -111,6 +117,9 @@ fn check_no_fault_points(binary: &[u8]) -> Result<()> {
 
 /// Checks the binary's shared libraries and the glibc version that it requires.
 fn check_libraries(shell: &Shell, binary: &Path) -> Result<()> {
+    if cfg!(target_os = "macos") {
+        return check_macos_libraries(&cmd!(shell, "otool -L {binary}").read()?);
+    }
     let dynamic = cmd!(shell, "readelf --dynamic --wide {binary}").read()?;
     for line in dynamic.lines().filter(|line| line.contains("(NEEDED)")) {
         if !BASE_LIBRARIES.iter().any(|library| line.contains(library)) {
@@ -123,6 +132,16 @@ fn check_libraries(shell: &Shell, binary: &Path) -> Result<()> {
         bail!("the binary needs glibc {glibc}, and Debian 12 has {GLIBC_MAX}");
     }
     eprintln!("{} needs glibc {glibc}", binary.display());
+    Ok(())
+}
+
+/// Checks that the output of `otool -L` lists only libraries that are part of macOS.
+fn check_macos_libraries(listing: &str) -> Result<()> {
+    for library in listing.lines().skip(1).map(str::trim) {
+        if !library.starts_with("/usr/lib/") && !library.starts_with("/System/Library/") {
+            bail!("the binary needs a library that macOS does not have: {library}");
+        }
+    }
     Ok(())
 }
 
@@ -160,6 +179,13 @@ mod tests {
         let source = shell.read_binary_file("crates/node/src/fault_points.rs")?;
         assert!(check_no_fault_points(&source).is_err());
         check_no_fault_points(b"\x7fELF\xff danube ready")
+    }
+
+    #[test]
+    fn a_library_from_homebrew_is_refused() {
+        let system = "danube:\n\t/usr/lib/libSystem.B.dylib (compatibility version 1.0.0)\n";
+        assert!(check_macos_libraries(system).is_ok());
+        assert!(check_macos_libraries(&format!("{system}\t/opt/homebrew/lib/libz.dylib")).is_err());
     }
 
     #[test]

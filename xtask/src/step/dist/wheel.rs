@@ -33,3 +33,9 @@ pub fn build(workspace: &Workspace, binary: &Path, output: &Path) -> Result<()> 
     let python = interop::tasks_python(workspace)?;
     Ok(cmd!(shell, "{python} python/tools/wheels.py {binary} {output}").run()?)
 }
+
+/// Writes the broker's wheel to `output`, which needs no Python packages.
+pub fn build_broker_only(workspace: &Workspace, binary: &Path, output: &Path) -> Result<()> {
+    let shell = workspace.shell()?;
+    Ok(cmd!(shell, "python3 python/tools/wheels.py --no-client {binary} {output}").run()?)
+}
