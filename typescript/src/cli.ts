@@ -21,7 +21,7 @@ import { worker, type Worker } from "./worker.js";
 import { Working } from "./workers/group.js";
 
 async function work(command: Command): Promise<void> {
-  // These come first, because the application's modules may change what they read.
+  // Inspect the process before importing the application's modules, which may change its environment or open pipes.
   const launcher = findLauncher();
   const launch = currentLaunch();
   const signalPipes = findSignalPipes();

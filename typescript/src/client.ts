@@ -102,7 +102,7 @@ export type PublishOptions = Optional<{ key: string; attributes: Attributes; sch
 export type ScheduleOptions = Omit<Options, "delay" | "at" | "schema"> &
   Optional<{ cron: string; timezone: string; every: Duration }>;
 
-/** The options of a submit apply only if the signal starts a task. */
+/** The options of a signal that may start its task. Those shared with `submit` apply only if it does start one. */
 export type StartOptions<T = unknown> = { start: T } & Omit<SignalOptions, "subscription"> & Options;
 
 const DEFAULT_LOGGER: Logger = {
@@ -111,7 +111,10 @@ const DEFAULT_LOGGER: Logger = {
   error: (message) => console.error(`danube-tasks: ${message}`),
 };
 
-/** With a second argument, `console` and pino take a message for a format, and would garble a `%d0` that it quotes. */
+/**
+ * Wraps a logger so that it prints messages literally. Given a second argument, `console` and pino treat the message as
+ * a format string, and would garble a quoted `%d0`.
+ */
 function keepingText(logger: Logger): Logger {
   const at =
     (level: keyof Logger): Logger["info"] =>
@@ -213,7 +216,10 @@ export class Client implements AsyncDisposable {
     return events(this.#backend.transport, topicName(topic), options);
   }
 
-  /** Cancels a task with its descendants, or a tree, on `topics` or wherever it has tasks. Counts the interrupted. */
+  /**
+   * Cancels a task with its descendants, or a task tree, on `topics` or else on every topic where it has tasks. Returns
+   * the number of tasks that were interrupted.
+   */
   async cancel(
     root: string | TaskName,
     options: Optional<{ topics: readonly string[]; reason: string }> = {},
@@ -298,13 +304,19 @@ export class Client implements AsyncDisposable {
     return (await Listing.of(this.#backend.transport, topic, options)).first();
   }
 
-  /** Returns up to 1,000 of the same tasks, in a stable order. For more, repeat the call with the page's `nextCursor`. */
+  /**
+   * Returns a page of up to 1,000 tasks that the options select, in a stable order. For more, repeat the call with the
+   * page's `nextCursor`.
+   */
   async taskPage(topic = "", options: ListOptions & Optional<{ cursor: string }> = {}): Promise<TaskPage> {
     const { cursor, ...filters } = options;
     return (await Listing.of(this.#backend.transport, topic, filters)).page(cursor);
   }
 
-  /** Runs a failed task again. Throws `Refused` if it has not failed. After any other error, check the task. */
+  /**
+   * Runs a failed task again. Throws `Refused` if it has not failed. After any other error the retry may still have
+   * taken effect, so check the task's state.
+   */
   async retry(task: string | TaskName, options: RetryTaskOptions = {}): Promise<Retried> {
     return retryTask(this.#backend.transport, String(task), options);
   }

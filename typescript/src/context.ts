@@ -40,7 +40,7 @@ export interface Delivery {
   host?: StepHost;
 }
 
-/** The results of children, each with the type `Also` as an alternative. */
+/** Maps a tuple of child tasks to their result types, each in a union with `Also`. */
 type Results<Children extends readonly Child[], Also = never> = {
   -readonly [Index in keyof Children]: (Children[Index] extends Child<infer R> ? R : never) | Also;
 };
@@ -64,13 +64,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
   readonly #readInteger: IntegerReader;
   #checkpoint: string | undefined;
   #abort: AbortController | undefined;
-  /** Created by the first durable call. */
+  /** The state of this delivery's durable calls (steps, waits and spawns). Created by the first such call. */
   #steps: Steps | undefined;
-  /** Set by `drive`. A test may call a handler without that. */
+  /** The worker's subscription, which `drive` sets. Undefined if a test calls the handler directly. */
   #subscription: string | undefined;
   /** The calls of `progress`, `submit` and `request` that are under way. */
   #calls = 0;
-  /** Ends the innermost `leavable`. */
+  /** Rejects the innermost running `leavable` call with `Parked`, which abandons the handler. */
   #leave: ((parked: Parked) => void) | undefined;
   #isLeft = false;
   #hasReturned = false;
@@ -89,9 +89,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /**
-   * Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler, and with `Parked` when
-   * the handler is left at a `sleep`, `wait` or `join`. Inside a step, it is also aborted by the step's `timeout`
-   * and by the loss of a race.
+   * A signal that is aborted with `LeaseLost` or `TimeoutError` when the attempt ends before the handler does, and with
+   * `Parked` when the task parks at a `sleep`, `wait` or `join`. Inside a step, it is also aborted by the step's
+   * `timeout` and by the loss of a race.
    */
   get signal(): AbortSignal {
     const { signal } = (this.#abort ??= new AbortController());
@@ -108,7 +108,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
   get isLastAttempt(): boolean {
-    // Retries count from the last attempt that has recorded a step. If the first attempt is the last, there are none.
+    // Recording a step resets the retry count, unless the task has no retries, so that its first attempt is its last.
     if (this.#steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
     return this.#delivery.message.is_last_attempt ?? false;
   }
@@ -131,7 +131,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return this.attributes[TASK_NAME];
   }
 
-  /** How the task that has deferred this one has ended. */
+  /** For a task submitted with `ctx.defer`: the id and the final state of the task that deferred it. */
   get parentEnd(): ParentEnd | undefined {
     const task = this.attributes[`${PREFIX}deferred-by`];
     const state = this.attributes[`${PREFIX}parent-end`];
@@ -263,8 +263,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /**
-   * Waits without a worker. Like `wait` and `join`, it leaves the handler where it is, so no `catch` or `finally` runs.
-   * The handler is later called again from the top.
+   * Sleeps without occupying a worker. Like `wait` and `join`, it abandons the handler at this call, so no `catch` or
+   * `finally` runs. The handler is later called again from the top.
    */
   sleep(name: string, duration: Duration): Promise<void> {
     return this.#durable((steps) => steps.waits.sleep(name, duration));
@@ -357,9 +357,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /**
-   * Has this task's ack start a successor with `data` and an empty log. It gets the name, the key, the deferred tasks
-   * and the signals that were not taken. Write `return ctx.continueWith(data)`: a further durable call fails the task.
-   * It resolves to nothing, with a type that fits the result of any handler.
+   * Has this task's ack start a successor task with `data` and an empty step log. The successor inherits the name, the
+   * key, the deferred tasks and the unconsumed signals. Write `return ctx.continueWith(data)`: a further durable call
+   * fails the task. The promise resolves to undefined, with a type that fits the result of any handler.
    */
   continueWith(data: T): Promise<never> {
     if (this.#hasReturned) {
@@ -389,7 +389,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
     const emit = async () => {
       currentStep()?.limit?.signal.throwIfAborted();
       this.#abort?.signal.throwIfAborted();
-      // Readers get a chain as one output, in which a successor's parts must not replace the earlier ones.
+      // Readers get the output of a task and its successors as one stream. The suffix keeps a successor's parts from
+      // replacing those of earlier tasks.
       await this.#ownSteps().emit(chunk, options, FIRST_TASK in this.attributes ? `@${this.offset}` : "");
     };
     return handled(emit());
@@ -409,7 +410,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     } catch (reason) {
       ending = { status: "rejected", reason };
     }
-    // A handler that no longer makes any durable call has left its path too.
+    // Check the step log even if the handler has made no durable call, because it may have skipped recorded ones.
     const checksLog = this.#delivery.message.steps && (this.workflow ?? this.#delivery.host?.dryRun);
     if (this.#steps || checksLog) await this.#finishSteps(this.#ownSteps(), ending);
     if (this.parked?.isHold) throw this.parked;
@@ -474,7 +475,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** @internal */
   countOwnWait(change: number): void {
-    // The attempt of a child process may have ended.
+    // Ignore a failure: in a child process, the call rejects once the attempt has ended.
     this.#delivery.countOwnWait?.(change).catch(() => undefined);
   }
 
@@ -516,7 +517,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
       isOldBroker: !!this.#delivery.message.isFromOldBroker,
       workflow: () => this.workflow,
       allowTime: (ms) => {
-        // The attempt of a child process may have ended.
+        // Ignore a failure: in a child process, the call rejects once the attempt has ended.
         if (this.workflow?.options.timeout) this.#delivery.allowTime?.(ms).catch(() => undefined);
       },
       hold: (held) => {
@@ -538,10 +539,11 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   #durable<R>(call: (steps: Steps) => Promise<R>): Promise<R> {
     const steps = this.#ownSteps();
-    // A step that is still running gets the error for its misuse.
+    // After the handler's end a durable call never settles, except inside a running step, where it is refused as a
+    // misuse.
     if (steps.run.hasEnded && steps.calls.current === undefined) return this.#never();
     const checked = async () => {
-      // The handler has caught what `park` has thrown.
+      // Throw `Parked` again if the handler has caught it and continued.
       if (this.parked) throw this.parked;
       steps.continuation.checkCall();
       return call(steps);
@@ -549,13 +551,16 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return handled(steps.races.track(checked));
   }
 
-  /** Stops a branch that has outlived its handler. If it is a middleware, the attempt must not wait for it. */
+  /**
+   * Returns a promise that never settles, to stop code that has outlived its handler. If that code is a middleware, the
+   * attempt must not wait for it.
+   */
   #never(): Promise<never> {
     if (this.parked) this.#leave?.(this.parked);
     return never();
   }
 
-  /** Keeps the task from parking during a call, after which its branch may have another step. */
+  /** Runs `call`, and keeps the task from parking meanwhile, because the caller may run another step afterwards. */
   async #counted<R>(call: () => Promise<R>): Promise<R> {
     if (this.#isLeft || this.parked?.isHold) return this.#never();
     currentStep()?.limit?.signal.throwIfAborted();
@@ -575,7 +580,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     try {
       await steps.finish(this.parked || this.cancelled ? undefined : ending);
       const loss = steps.run.writer.unreportedLoss(undefined);
-      // The error of a handler that has failed says more.
+      // Report dropped output only if the handler has not failed, because its own error says more.
       if (loss && (ending.status === "fulfilled" || this.parked)) throw loss;
     } catch (error) {
       this.parked = undefined;

@@ -1,4 +1,4 @@
-// The task on whose behalf code runs. It follows promises, timers and callbacks.
+// Tracks the task on whose behalf code runs, across promises, timers and callbacks.
 
 import type { Context } from "./context.js";
 
@@ -47,13 +47,13 @@ export interface CurrentStep {
   owner: object;
   name: string;
   isRunning: boolean;
-  /** Aborted when the time of this try is up, or it loses a race. */
+  /** Aborted when this try of the step exceeds its timeout, or the step loses a `ctx.race`. */
   limit?: AbortController;
   /** Combines `limit` with the signal of the task. Created on first use. */
   signal?: AbortSignal;
 }
 
-/** Costs nothing until the first step runs. */
+/** The async-local storage of the current step. It costs nothing until the first step runs. */
 const steps = hooks && new hooks.AsyncLocalStorage<CurrentStep>();
 
 export function runAsStep<T>(step: CurrentStep, work: () => T): T {
@@ -78,7 +78,7 @@ export function runAsContestant<T>(contestant: Contestant, work: () => T): T {
   return contestants ? contestants.run(contestant, work) : work();
 }
 
-/** Returns the function in a race of `owner` that has started the running code. */
+/** Returns the function passed to `ctx.race` that has started the running code, if that race belongs to `owner`. */
 export function currentContestant(owner: object): Contestant | undefined {
   const contestant = contestants?.getStore();
   return contestant?.owner === owner ? contestant : undefined;

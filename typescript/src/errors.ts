@@ -90,7 +90,10 @@ export class ResultExpired extends DanubeError {
   override name = "ResultExpired";
 }
 
-/** A step has used up its retries or thrown a `PermanentError`, or its value cannot be stored. That is recorded. */
+/**
+ * A step has used up its retries or thrown a `PermanentError`, or its value cannot be stored. The step log records the
+ * failure.
+ */
 export class StepFailed extends PermanentError {
   override name = "StepFailed";
   /** The stack trace of the last try. Empty for a step without a retry policy. */
@@ -111,7 +114,10 @@ export class StepFailed extends PermanentError {
   }
 }
 
-/** Nothing was recorded, because of a limit, a permission, an old broker or a misuse. `type` says which. */
+/**
+ * A step or another durable call was not recorded, because of a limit, a permission, an old broker or a misuse. `type`
+ * says which.
+ */
 export class StepRefused extends PermanentError {
   override name = "StepRefused";
 
@@ -173,7 +179,10 @@ export class Parked extends Error {
   }
 }
 
-/** The replay of a workflow has left its recorded path. The task waits for other code, or for an operator. */
+/**
+ * The replay of a workflow has diverged from its step log. The task waits for a deploy of other code, or for an
+ * operator.
+ */
 export class Held extends Parked {
   override name = "Held";
   override readonly isHold = true;

@@ -100,7 +100,7 @@ export class LocalBroker implements AsyncDisposable {
     return new Promise((resolve, reject) => {
       const options = { env: this.#env, maxBuffer: Infinity };
       execFile(this.#program, ["ctl", ...args, "--endpoint", this.grpcUrl], options, (error, stdout, stderr) => {
-        // With JSON output, the last line repeats a refusal.
+        // With JSON output, the last line of stderr repeats the error as JSON, so remove it.
         if (error) reject(new DanubeError(stderr.trim().replace(/\n\{"error":.*$/, "") || error.message));
         else resolve(stdout);
       }).stdin?.end();

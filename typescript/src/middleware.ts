@@ -19,7 +19,7 @@ export interface Middleware {
 
 type Around<Subject> = (subject: Subject, next: () => Promise<unknown>) => unknown;
 
-/** The middleware of one kind. The first is the outermost. */
+/** The registered middleware around either submits or handlers. The first one added is the outermost. */
 class Chain<Subject> {
   #layers: readonly { around: Around<Subject> }[] = [];
 
@@ -51,7 +51,7 @@ async function runLayer<Subject, T>(around: Around<Subject>, subject: Subject, i
   await around(subject, () => {
     if (outcome) throw new Error(`middleware ${name} calls \`next\` more than once`);
     outcome = (async () => inner())();
-    // The middleware may await something else first.
+    // Avoid an unhandled rejection if the middleware awaits something else before the result of `next()`.
     outcome.catch(() => undefined);
     return outcome;
   });

@@ -14,12 +14,12 @@ const VALUE_LEN_MAX = 1 << 20;
 const KEY_LEN_MAX = 512;
 const TOPIC_LEN_MAX = 1_024;
 const PART_LEN_MAX = 255;
-/** The end of the year 2199. */
+/** The latest allowed delivery time: the end of the year 2199. */
 const TIME_MS_MAX = 7_258_118_399_999;
-/** 100 years. */
+/** The longest allowed duration: 100 years. */
 const DURATION_MS_MAX = 36_525 * 86_400_000;
 
-/** Bytes that encode an attribute besides its texts, at most. */
+/** The most bytes that an encoded attribute takes beyond its name and value. */
 const ATTRIBUTE_OVERHEAD = 12;
 /** Bytes for what the relay adds: `outbox-id`, the publish time and the schema. */
 const RELAY_OVERHEAD = 256;
@@ -61,11 +61,11 @@ export function storedLength(what: string, text: string): number {
   return byteLength(text);
 }
 
-/** Checks a result of `topicName`. */
+/** Refuses an invalid topic name. `topicName` must have expanded the name already. */
 export function checkTopic(topic: string): void {
   if (storedLength("the topic's name", topic) > TOPIC_LEN_MAX)
     throw new Refused(`the topic's name has more than ${TOPIC_LEN_MAX} bytes`);
-  // The broker decides which other characters are letters.
+  // Accept all non-ASCII characters here. The broker decides which of them are letters.
   if (!/^(\/[-.\w\u0080-\uffff]+){2,}$/.test(topic)) {
     const form = "write /namespace/topic, with letters, digits, `_`, `-` and `.`";
     throw new Refused(`${JSON.stringify(topic)} is not a topic name; ${form}`);
@@ -74,7 +74,7 @@ export function checkTopic(topic: string): void {
     throw new Refused(`topic ${topic} has a part of more than ${PART_LEN_MAX} bytes`);
 }
 
-/** Checks the size and the attributes. */
+/** Refuses a task that is too large, or has invalid attributes. */
 export function checkTask(topic: string, payloadLength: number, attributes: Attributes): void {
   const entries = Object.entries(attributes);
   if (entries.length >= ATTRIBUTES_MAX)
@@ -83,7 +83,7 @@ export function checkTask(topic: string, payloadLength: number, attributes: Attr
       "invalid",
       TOO_MANY_ATTRIBUTES,
     );
-  // The fairness key is also the routing key.
+  // The fairness key counts twice towards the size, because it is also stored as the routing key.
   let size = payloadLength + RELAY_OVERHEAD + byteLength(attributes[`${PREFIX}fairness-key`] ?? "");
   for (const [name, value] of entries) size += checkedLength(name, value) + ATTRIBUTE_OVERHEAD;
   if (size > MESSAGE_LEN_MAX) {

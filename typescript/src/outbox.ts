@@ -24,7 +24,7 @@ export interface Database {
 
 export type SubmitOptions = Options &
   Optional<{
-    /** Whether `taskId` finds the task by its ticket. */
+    /** Whether `taskId` can later find the task by the ticket (a UUID) that `submit` returns. */
     track: boolean;
   }>;
 
@@ -33,11 +33,14 @@ const INSERT =
   "INSERT INTO danube_outbox (ticket, topic, attributes, payload, schema_subject, track) " +
   "VALUES ($1::text::uuid, $2::text, $3::text::jsonb, decode($4::text, 'base64'), $5::text, $6::text::boolean)";
 const LOOKUP = "SELECT task, error FROM danube_outbox WHERE ticket = $1::text::uuid AND track";
-/** Its value is not text, so a relay that knows no names refuses the row and keeps it. */
+/**
+ * The attribute that carries a task's name. Its value is an object, not text, so an older relay that does not know task
+ * names refuses the row and keeps it.
+ */
 const NAMED_TASK = `${PREFIX}named-task`;
 
 const WARNED_MAX = 1_024;
-/** The tickets without a row about which this process has warned. */
+/** The tickets for which this process has already warned that the outbox has no row. */
 const warned = new Set<string>();
 
 /**
@@ -88,7 +91,7 @@ export async function taskId(
 ): Promise<string | null> {
   checkNames(options, ["strict"]);
   checkDatabase(db);
-  // PostgreSQL would abort the transaction.
+  // Check the ticket here, because a malformed UUID would make PostgreSQL abort the caller's transaction.
   if (typeof ticket !== "string" || !/^[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}$/i.test(ticket))
     throw new Refused(`${JSON.stringify(ticket)} is not a ticket; pass the UUID that \`outbox.submit\` has returned`);
   const result = await run(db, LOOKUP, [ticket]);
@@ -100,7 +103,7 @@ export async function taskId(
     throw new Refused(
       `the task with ticket ${ticket} was refused, and waits for \`danube-tasks outbox retry\`: ${error}`,
       "invalid",
-      // The relay appends the code, because the table has no column for it.
+      // The relay appends the reason code to the error text, because the table has no column for it.
       reasonCode(error, / \[reason: ([a-z0-9_]+)\]$/.exec(error)?.[1]),
     );
   return task;

@@ -14,14 +14,14 @@ export type TaskId<R = unknown> = string & { readonly "~result"?: [R] };
 export interface Target<T, R> {
   readonly topic: string;
   readonly subscription: string;
-  /** Only for the compiler. */
+  /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
 }
 
 /** Keeps the compiler from inferring a type from this use, as `NoInfer` does since TypeScript 5.4. */
 export type Given<T> = [T][T extends unknown ? 0 : never];
 
-/** The data of a call and its options. The data may be left out only if its type allows for nothing. */
+/** The data and options arguments of a call. The data may be left out only if its type allows `null` or `undefined`. */
 export type DataAnd<T, O> = [Extract<null | undefined, T>] extends [never]
   ? [data: Given<T>, options?: O]
   : [data?: Given<T>, options?: O];
@@ -38,7 +38,7 @@ export class Queue<T = unknown, R = unknown> implements Target<T, R> {
   readonly topic: string;
   readonly subscription: string;
   readonly dataType: DataType<T> | undefined;
-  /** Only for the compiler. */
+  /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
 
   constructor(topic: string, options: QueueOptions<T> = {}) {
@@ -62,7 +62,7 @@ export class TaskName<T = unknown, R = unknown> {
   readonly text: string;
   readonly #spelling: string;
   readonly #target: Named;
-  /** Only for the compiler. */
+  /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
 
   constructor(queue: string | Target<T, R>, text: string) {
@@ -93,7 +93,7 @@ export function named<T = unknown, R = unknown>(topic: string | Target<T, R>, te
   return new TaskName(topic, text);
 }
 
-/** What names a queue in a call. */
+/** The ways to name a queue in a call: by text, by a worker or by a `Queue`. */
 export type Named = string | (Target<never, unknown> & { readonly dataType?: DataType<unknown> | undefined });
 
 /** Returns the topic of a worker or a `Queue`, or the given name. */
@@ -106,16 +106,20 @@ export function nameOf(target: Named): string {
   return topic;
 }
 
-/** Returns the topic of a call. Throws `InvalidPayload` if the worker would. */
+/**
+ * Returns the target's topic. Throws `InvalidPayload` if the data does not fit the target's `dataType`, as its worker
+ * would.
+ */
 export function resolve(target: Named, data: unknown, options: Options | undefined): string {
   const topic = nameOf(target);
-  // Only the broker knows what a value becomes under a schema.
+  // Skip the type check for data with a schema, because only the broker knows how that converts the value.
   if (typeof target === "string" || !target.dataType || options?.schema) return topic;
   const attributes = { ...options?.attributes };
   try {
     convertExactly(decode(encodeLabelled(data, attributes), contentTypeOf(attributes), BigInt), target.dataType);
   } catch (error) {
-    // If JSON cannot hold the value, the topic's schema may. Otherwise the call itself refuses it.
+    // Ignore an encoding error: the topic's schema may hold a value that JSON cannot. Otherwise sending refuses the
+    // value.
     if (error instanceof InvalidPayload)
       throw new InvalidPayload(`${topic} does not take this data: ${error.message}`, { cause: error.cause });
   }
@@ -124,7 +128,10 @@ export function resolve(target: Named, data: unknown, options: Options | undefin
 
 const REMEMBERED_IDS_MAX = 10_000;
 
-/** The subscriptions that run a client's latest tasks, which a string cannot carry. For others the broker chooses. */
+/**
+ * Remembers the subscription that runs each of a client's latest tasks, because a task id does not include it. For
+ * other tasks, the broker chooses the subscription.
+ */
 export class Subscriptions {
   readonly #byTask = new Map<string, string>();
 
@@ -142,6 +149,6 @@ export class Subscriptions {
 
 function subscriptionOf(target: Named): string {
   if (typeof target === "string") return "";
-  // Any program may work on a `Queue`, so its default says nothing.
+  // Ignore the default subscription of a `Queue`, because its workers may be in any program, and use another.
   return target instanceof Queue && target.subscription === DEFAULT_SUBSCRIPTION ? "" : target.subscription;
 }

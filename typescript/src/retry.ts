@@ -5,7 +5,9 @@ import { shortened } from "./values/codec.js";
 import { type Duration, expiryMs, millis } from "./values/duration.js";
 import { checkNames, type Optional } from "./values/options.js";
 
-/** A server may ask for any delay, and the broker refuses one that is too long. */
+/**
+ * The longest retry delay. A `Retry-After` header may ask for any delay, and the broker refuses one that is too long.
+ */
 const LONGEST_MS = 365 * 86_400_000;
 const HTTP_DATE = /^[A-Z][a-z]{2,8},? .*\d\d:\d\d:\d\d/;
 
@@ -18,7 +20,7 @@ export type RetryOptions = Optional<{
 /** Thrown by a handler to fail its attempt, and to have the next one wait for `delay` in place of the backoff. */
 export class Retry extends DanubeError {
   override name = "Retry";
-  /** In seconds. */
+  /** The delay before the next attempt, in seconds. Undefined if the queue's backoff applies. */
   readonly delay: number | undefined;
 
   constructor(options?: RetryOptions);
@@ -38,13 +40,13 @@ export class Retry extends DanubeError {
 
 function delayMsOf(delay: Duration | Date): number | undefined {
   if (typeof delay === "string" && HTTP_DATE.test(delay.trim())) {
-    // One of the three forms has no zone, and `Date` would take it for local time.
+    // One of the three HTTP date formats has no time zone, and `Date` would take it for local time.
     return delayMsOf(new Date(/GMT|UTC|[+-]\d{4}\s*$/.test(delay) ? delay : `${delay} GMT`));
   }
   try {
     if (!(delay instanceof Date)) return millis(delay);
   } catch {
-    // It may be a time.
+    // The text is not a duration, so try it as a point in time.
   }
   try {
     return Math.max(0, expiryMs(delay) - Date.now());

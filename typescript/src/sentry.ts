@@ -31,7 +31,7 @@ interface TracingScope {
   setPropagationContext(context: PropagationContext): unknown;
 }
 
-/** What the SDK's module has besides. An application may pass an object with only the members of `SentrySdk`. */
+/** The tracing functions of Sentry's SDK. They are absent if an application passes only the members of `SentrySdk`. */
 interface TracingSdk {
   continueTrace(
     headers: { sentryTrace: string | undefined; baggage: string | undefined },
@@ -62,7 +62,10 @@ class Sentry {
     this.#processTraceId = this.#guard.call(() => this.#currentTraceId());
   }
 
-  /** Beside another OpenTelemetry context manager, versions before 11 have one scope, which must stay as it is. */
+  /**
+   * Whether the SDK can fork scopes. With another OpenTelemetry context manager, Sentry before version 11 has a single
+   * scope, which must not be modified.
+   */
   get #hasScopes(): boolean {
     return this.sdk.withScope((outer) => this.sdk.withScope((inner) => inner !== outer));
   }
@@ -91,7 +94,7 @@ class Sentry {
     });
   }
 
-  /** Drops the events that an integration makes of what `log` writes. */
+  /** Calls `log`, and drops the Sentry events that a logging integration creates from its output. */
   muted(log: () => void): void {
     const enter = (inner: () => unknown) =>
       this.sdk.withScope((scope) => {
@@ -144,12 +147,15 @@ class Sentry {
       return work();
     };
     if (traceId) return begin();
-    // Without a valid header, this begins a new trace.
+    // Without a valid `sentry-trace` header, `continueTrace` begins a new trace.
     return sdk.continueTrace({ sentryTrace: sentryTraceOf(ctx.attributes), baggage: ctx.attributes.baggage }, begin);
   }
 }
 
-/** Falls back to the W3C context, without its sampling decision, which was made for another backend. */
+/**
+ * Returns a task's `sentry-trace` header. Falls back to the W3C trace context without its sampling decision, which was
+ * made for another backend.
+ */
 function sentryTraceOf(attributes: Attributes): string | undefined {
   return attributes[SENTRY_TRACE] ?? /^00-([0-9a-f]{32}-[0-9a-f]{16})-/.exec(attributes.traceparent ?? "")?.[1];
 }

@@ -29,14 +29,14 @@ export interface Attempt {
 
 /** Something that has happened to a task and is not an attempt. */
 export interface TaskEvent {
-  /** `parked`, `answered`, `timed_out`, `cancelled`, `unblocked` or `retried`. */
+  /** The kind of event: `parked`, `answered`, `timed_out`, `cancelled`, `unblocked` or `retried`. */
   kind: string;
   at: Date;
-  /** Who did it. Empty for a timeout, and if it was not recorded. */
+  /** The principal that caused the event. Empty for a timeout, and if it was not recorded. */
   principal: string;
-  /** The question, the answer, the reason, or the id of the retry. */
+  /** Depending on `kind`: a park's question, its answer, the reason, or the id of the retry. */
   detail: string;
-  /** The worker whose run a park has ended. That run began at `started`. */
+  /** For a `parked` event, the worker that was running the task. That run began at `started`. */
   worker: string;
   started: Date | undefined;
 }
@@ -61,21 +61,21 @@ export interface TaskInfo {
   history: Attempt[];
   /** The id of the task that runs instead of this duplicate. */
   duplicateOf?: string;
-  /** Absent if there are none. */
+  /** What has happened to the task besides its attempts, such as parks and retries. Absent if nothing has. */
   events?: TaskEvent[];
   /** Present if the task is parked with a yes-or-no question. */
   yesOrNo?: boolean;
   /** Present if the task is parked because its replay has left its recorded path. `detail` has the reason. */
   heldSince?: Date;
-  /** Its fairness key, or else its routing key. Absent if it has neither. */
+  /** The task's fairness key, or else its routing key. Absent if it has neither. */
   key?: string;
-  /** The names of the signals that it waits for. Absent if there are none. */
+  /** The names of the signals that the task waits for. Absent if there are none. */
   signals?: string[];
-  /** Present if it waits for more signals than `signals` names. */
+  /** Present if the task waits for more signals than `signals` lists. */
   hasUnnamedSignals?: boolean;
-  /** The name under which it was started, if any. */
+  /** The name under which the task was started, if any. */
   taskName?: string;
-  /** The id of its successor, if it has one. */
+  /** The id of the successor that the task has started with `continueWith`, if any. */
   continuedAs?: string;
   /** For a successor, the id of the first task of its chain. */
   firstTask?: string;

@@ -49,13 +49,13 @@ export type TestContextOptions = Optional<{
   checkpoint: unknown;
   answer: unknown;
   cancelled: boolean;
-  /** As the option of a `Client`. */
+  /** Whether a JSON integer that a `number` would round arrives as a `bigint`, as with a `Client`. */
   bigints: boolean;
   /** The result of a request or a child, or its error, by topic. */
   replies: Record<string, unknown>;
   /** The value of each signal that is there from the start. */
   signals: Record<string, unknown>;
-  /** They run the children that have no entry in `replies`. */
+  /** The workers that run the child tasks whose topic has no entry in `replies`. */
   workers: readonly Worker[];
   /** Becomes `ctx.client`. */
   client: Partial<Client> | Partial<CallsByName>;
@@ -66,7 +66,9 @@ export type TestContextOptions = Optional<{
   log: string | URL;
 }>;
 
-/** Gives types to the parameters of a stub, which a method with overloads does not. */
+/**
+ * The client's methods without their overloads, which would keep the compiler from inferring a stub's parameter types.
+ */
 interface CallsByName {
   submit(topic: string, data?: unknown, options?: SubmitOptions): Promise<string>;
   signal(task: string | TaskName, name: string, value?: unknown, options?: SignalOptions): Promise<unknown>;
@@ -80,7 +82,10 @@ interface CallsByName {
  */
 export class TestContext<T = unknown> extends Context<T> {
   readonly statuses: string[];
-  /** Also has the spawned children, the tasks of `submitWithAck`, and after the end of `run` the deferred ones. */
+  /**
+   * The tasks that the handler has submitted, including spawned children, those of `submitWithAck`, and after the end
+   * of `run` the deferred ones.
+   */
   readonly submitted: Submitted[];
   readonly #replies: Map<string, unknown>;
   readonly #readInteger: IntegerReader;
@@ -157,7 +162,7 @@ export class TestContext<T = unknown> extends Context<T> {
     return this.#task.log.entries.map((entry) => stepEntryOf(entry, this.#readInteger));
   }
 
-  /** The chunks of each part, as a reader has them. */
+  /** The emitted chunks of each output part, as a reader would see them. */
   get output(): Record<string, unknown[]> {
     const parse = (chunk: string) => parseJson(chunk, this.#readInteger);
     return Object.fromEntries([...this.#task.log.output].map(([part, chunks]) => [part, chunks.map(parse)]));
@@ -165,7 +170,7 @@ export class TestContext<T = unknown> extends Context<T> {
 
   /** After `continueWith`, the context of the next task, with the signals that are left. It has not run yet. */
   get successor(): TestContext<T> | undefined {
-    // A handler that is called directly has no ack.
+    // A handler that a test calls directly is never acknowledged, so look among the entries that its ack would store.
     const withAck = this.entriesWithAck() ?? [];
     const message = this.#task.successor ?? withAck.find(({ tag }) => tag === "continue")?.spawn?.messages[0];
     return message && (this.#successor ??= this.#handOver(message, withAck));
@@ -216,7 +221,7 @@ export class TestContext<T = unknown> extends Context<T> {
     return note(this.submitted, target, data, options);
   }
 
-  /** A handler that is called directly has no ack, so the task is listed at once. */
+  /** Adds the task to `submitted` at once, because a handler that a test calls directly is never acknowledged. */
   override submitWithAck(topic: string, data?: unknown, options?: Options): Promise<void>;
   override submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
   override async submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
@@ -271,7 +276,10 @@ export class TestContext<T = unknown> extends Context<T> {
     return convert(decode(content, content.content_type, this.#readInteger), resultType);
   }
 
-  /** Each delivery has a context of its own, so that a branch of an earlier one cannot act in it. */
+  /**
+   * Stubs `submit` and `request` in a delivery's context. Each delivery has its own, so that code left over from an
+   * earlier delivery cannot act in it.
+   */
   #stub(ctx: Context, task: TestTask): void {
     Object.assign(ctx, {
       submit: (target: Named, data?: unknown, options: SubmitOptions = {}) =>
@@ -285,7 +293,7 @@ export class TestContext<T = unknown> extends Context<T> {
 type SignalEntry = Omit<LogEntry, "position" | "at">;
 type Message = Delivery["message"];
 
-/** Takes from a saved task what the test has not given. */
+/** Returns the test's message, with the fields that the test has not given taken from a saved task. */
 function continued(saved: Message, given: Message, data: unknown, options: TestContextOptions): Message {
   if (data === undefined && saved.schema_id !== undefined)
     throw new RangeError(`task ${saved.id} has a schema, which only a broker knows; give its data to the test context`);
@@ -294,7 +302,7 @@ function continued(saved: Message, given: Message, data: unknown, options: TestC
   delete message.text;
   delete message.base64;
   const { text = "", base64, attributes } = data === undefined ? saved : given;
-  // The content type belongs to the payload that is used.
+  // Take the content type from the same message as the payload, whether saved or given.
   const isLabel = ([name]: [string, string]) => name === CONTENT_TYPE || name === PAYLOAD_TYPE;
   const others = Object.entries({ ...saved.attributes, ...given.attributes }).filter((each) => !isLabel(each));
   message.attributes = Object.fromEntries([...others, ...Object.entries(attributes).filter(isLabel)]);

@@ -35,7 +35,7 @@ export type WorkerOptions<T = unknown> = Optional<{
 /** Calling a worker with a context calls its handler. A client can submit a `T` to it, and gets an `R`. */
 export interface Worker<R = unknown, T = unknown> extends Readonly<WorkerOptions> {
   (ctx: Context): Promise<R>;
-  /** Only for the compiler. */
+  /** Carries the data and result types for the compiler. It does not exist at run time. */
   "~types"?(data: T): R;
   /** The name of the handler function, or "anonymous". */
   readonly name: string;
@@ -106,7 +106,7 @@ function define<T, R>(queue: string | Queue<T, R>, rest: Definition<T, R>, hasRu
   checkOptions(given);
   const topic = queue instanceof Queue ? queue.topic : queue;
   const options = queue instanceof Queue ? withQueue(given, queue) : given;
-  // The command wraps a workflow in order to override its options.
+  // Keep the policy of a wrapped workflow: `danube-tasks worker` wraps one in order to override its options.
   const wrapped = isWorker(handler) ? handler.policy : undefined;
   const policy = hasRules
     ? { options: { ...options }, names: stepNamesOf(handler, workflow), recentHolds: new RecentHolds() }

@@ -1,6 +1,7 @@
 // The command `danube-tasks check`.
 //
-// Invariant: its exit code is 0 only if it has replayed every unfinished task with a step log, and has found nothing.
+// Invariant: the command exits with 0 only if it has replayed every unfinished task with a step log, and has found no
+// problem.
 
 import { DanubeError } from "../errors.js";
 import { type CheckLimits, clientOf, type Command, loggerOf } from "../processes/command.js";
@@ -17,7 +18,7 @@ import { failIfBlocked, failOnEarlyExit } from "./watchdog.js";
 const NOTICE = "No step runs, and ctx sends nothing. All other code of the modules, middleware and handlers does run.";
 const HANGING: Finding[] = [{ kind: "unchecked", reason: "the replay has not ended within --timeout" }];
 
-/** Returns the exit code. */
+/** Checks each worker against its unfinished tasks, prints the reports, and returns the exit code. */
 export async function runCheck(command: Command, limits: CheckLimits): Promise<number> {
   let hasPassed = false;
   failOnEarlyExit(() => hasPassed);
@@ -54,7 +55,7 @@ async function check(transport: Transport, worker: Worker, report: Report, limit
     });
     for (const { id, findings } of await Promise.all(replays).finally(cancelTimer)) report.add(id, findings);
     if (timeout.isDone) {
-      // Each further one could cost the whole timeout, and would stay in memory.
+      // Stop here, because each further replay that hangs could cost the whole timeout, and would stay in memory.
       report.gap = "stopped at a replay that has not ended";
       return;
     }

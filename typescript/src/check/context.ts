@@ -34,7 +34,7 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
   };
   const ctx = new Context(dryClient(observer), { message: task, report: () => Promise.resolve(), host }, readInteger);
 
-  // A real join decodes the results only when it has all.
+  // Check the type of each child's result now, because a real join decodes results only when all children have ended.
   const decodeResults = (children: Child[], { resultType }: JoinOptions) => {
     const joined = new Set(children.map(({ name, number }) => `${number} ${name}`));
     for (const { state, name, child = 0, value } of task.entries) {
@@ -48,7 +48,7 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
   };
   const join = ctx.join.bind(ctx);
   return Object.assign(ctx, {
-    // The context would wait for its own call to end.
+    // Bypass `Context.request`, which would wait for the request to end. In a check, a request never ends.
     request: (topic: string) => ctx.client.request(topic),
     join: (children: Child[], options: JoinOptions = {}) => {
       if (Array.isArray(children)) decodeResults(children, options);
@@ -59,7 +59,7 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
 
 /** Returns a client that drops what a handler sends. It has no address, so no call can reach a broker. */
 function dryClient(observer: Observer): Client {
-  // A made-up result or error could lead down another branch.
+  // End the replay at a call that needs a response, because a made-up result or error could change the handler's path.
   const stop = () => {
     observer.needsBroker();
     return new Promise<never>(() => undefined);

@@ -1,4 +1,4 @@
-// Replays one task as its next delivery would, up to the first step that would run, and says what that shows.
+// Replays one task as its next delivery would, up to the first step that would run, and reports the problems found.
 
 import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
@@ -34,7 +34,7 @@ class DryRun implements Observer {
   readonly #ctx: Context;
   readonly #divergences: string[] = [];
   readonly #misfits: Finding[] = [];
-  /** Ends the replay without the handler. */
+  /** Settled to end the replay without waiting for the handler. */
   readonly #interrupted = new Deferred<undefined>();
   #hasNeededBroker = false;
   #error: Error | undefined;
@@ -48,12 +48,12 @@ class DryRun implements Observer {
   }
 
   diverged(reason: string): void {
-    // Otherwise the check itself has ended the handler early.
+    // Ignore a divergence from the log if the check itself has ended the handler early.
     if (!this.#hasNeededBroker) this.#divergences.push(reason);
   }
 
   misfit(tag: string, name: string, detail: string): void {
-    // A task that still waits has skipped the signal under the old code too.
+    // A signal of the wrong type is only a warning for a parked task, which has skipped it under the old code too.
     const kind = tag === "signal" && this.task.state === "parked" ? "warning" : "misfit";
     const reason = `${SUBJECTS[tag] ?? tag} \`${unnumbered(name)}\` does not fit its type`;
     this.#misfits.push({ kind, reason, detail });
@@ -64,7 +64,7 @@ class DryRun implements Observer {
     this.#interrupted.resolve(undefined);
   }
 
-  /** Middleware runs, since a handler may depend on it. The handler has no span and no Sentry scope. */
+  /** Calls the handler within its middleware, on which it may depend, but without a span or a Sentry scope. */
   async call(): Promise<void> {
     const ctx = this.#ctx;
     ctx.workflow = this.worker.policy;
@@ -72,7 +72,7 @@ class DryRun implements Observer {
     const handle = async () => {
       const handling = handlerMiddleware.run(ctx, () => ctx.leavable(() => this.worker(ctx)));
       await Promise.race([handling, this.#interrupted.promise]).catch((error: unknown) => {
-        // A handler that fails before the end of its log is held in place of this error.
+        // Note the error now: if the handler fails before the end of its log, `drive` throws `Held` instead.
         this.#noteError(error);
         throw error;
       });
@@ -111,26 +111,29 @@ class DryRun implements Observer {
       return [{ kind: "fails", reason: failure.type, detail: failure.message }];
     const reason = this.#ctx.laterHold();
     if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
-    // Such a call was removed, or now comes later. No replay can tell whether it then has another name.
+    // A recorded call that was not reached has been removed, or now comes later. No replay can tell whether it then has
+    // another name.
     const warnings = unreached.map(({ tag, name }): Finding => ({
       kind: "warning",
       reason: `does not reach its recorded \`${unnumbered(name)}\``,
       detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
     }));
-    // That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
+    // Changed arguments are harmless if only a text, such as a prompt, is new. If a loop has changed its order, the
+    // task is held once the loop reaches the recorded item.
     for (const name of this.#ctx.changedArguments())
       warnings.push({
         kind: "warning",
         reason: `calls \`${unnumbered(name)}\` with other arguments than it has recorded`,
       });
-    // The replay has stopped before such a step, and the task may never get there.
+    // A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never get
+    // there.
     for (const rename of this.#ctx.possibleRenames())
       warnings.push({ kind: "warning", reason: `may be held later: ${rename}` });
     return warnings;
   }
 }
 
-/** Whether the error tells the handler of a failure that is in the log. The old code gets it too. */
+/** Returns whether the error stands for a failure that is recorded in the step log, which the old code gets too. */
 function isRecorded(error: unknown): boolean {
   if (error instanceof AggregateError) return (error.errors as unknown[]).every(isRecorded);
   return error instanceof StepFailed || error instanceof ChildFailed || error instanceof WaitTimeout;

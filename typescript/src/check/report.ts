@@ -1,10 +1,12 @@
 // Groups and counts the findings of a check, in bounded memory. The Python package prints the same text.
 
-/** Names that contain a task's data give each task a reason of its own. */
+/**
+ * Limits the reasons listed per kind of finding. Step names that contain a task's data give each task its own reason.
+ */
 const REASONS_SHOWN = 20;
 const EXAMPLES_SHOWN = 3;
 const DETAIL_LEN = 300;
-/** In the order of the report. All but `warning` fail the check. */
+/** The kinds of findings and their labels, in the order of the report. All but `warning` fail the check. */
 const KINDS = {
   held: "would be held",
   heldLater: "may be held after a wait",
@@ -18,7 +20,7 @@ const KINDS = {
 export interface Finding {
   kind: keyof typeof KINDS;
   reason: string;
-  /** What may differ among tasks with this reason. Only the first task's is shown. */
+  /** Further text, which may differ among tasks with the same reason. The report shows only the first task's. */
   detail?: string;
 }
 
@@ -35,7 +37,7 @@ export class Report {
   /** Why there may be tasks that the check has not seen. */
   gap: string | undefined;
   readonly #title: string;
-  /** By kind, and then by reason. */
+  /** The findings, grouped by kind and then by reason. */
   readonly #groups = new Map<string, Map<string, Group>>();
 
   constructor(topic: string, worker: string) {
@@ -66,7 +68,7 @@ export class Report {
       }
     }
     if (this.gap !== undefined) lines.push(`  incomplete: ${this.gap}`);
-    // Names and messages may quote a task's data.
+    // Remove control characters, because step names and error messages may quote a task's data.
     return lines.map((line) => line.replace(/\p{Cc}+/gu, " ")).join("\n");
   }
 

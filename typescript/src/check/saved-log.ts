@@ -15,11 +15,14 @@ const KINDS = ["step", "spawn", "signal", "spawned", "outcome"];
 export interface SavedLog {
   entries: LogEntry[];
   now: number;
-  /** A response of `:steps` does not have it. */
+  /** The task that the log belongs to. Undefined for a file from the route `:steps`, which returns only the log. */
   task: ExportedTask | undefined;
 }
 
-/** `id` selects one of several tasks. Throws for a part of a log, with which recorded steps would run again. */
+/**
+ * Reads a saved step log. `id` selects one of several tasks in the file. Throws if the log is incomplete, because
+ * recorded steps would then run again.
+ */
 export function readLog(file: string | URL, id: string | undefined): SavedLog {
   const content = readFileSync(file);
   try {
@@ -46,7 +49,7 @@ function logOf(responses: unknown[], id: string | undefined): SavedLog {
   if (!listings.length) return { entries: entriesOf(pages), now, task: undefined };
   const tasks = listings.flatMap((listing) => listing.tasks);
   const selected = select(tasks, id);
-  // The command leaves out this time.
+  // `danube ctl tasks export` leaves out the publish time.
   const task = Object.assign({ publish_time: now }, selected);
   checkFields(task, { attributes: "object", idempotency_key: "string" });
   checkBody(task);

@@ -8,13 +8,13 @@ import type { LogEntry, Stored } from "../transport/wire.js";
 import { topicPath } from "../values/names.js";
 import type { Worker } from "../worker.js";
 
-/** How long the conversion of a page's payloads waits out an outage. */
+/** How long the decoding of a page's payloads, which needs the broker, is retried during an outage. */
 const DECODE_MS = 30_000;
 
 export interface ExportedTask extends Stored {
   attempt: number;
   state: string;
-  /** The first entries of the log, which has `len`. */
+  /** The first entries of the task's step log. The whole log has `len` entries. */
   entries: LogEntry[];
   len: number;
 }
@@ -59,14 +59,14 @@ async function* pages(transport: Transport, { topic, subscription }: Worker): As
   } while (after);
 }
 
-/** A missing route and a missing queue give the same kind of error. */
+/** Returns whether the broker is too old to export tasks. A missing route and a missing queue both give `not_found`. */
 async function isFromOldBroker(transport: Transport, { kind }: Refused): Promise<boolean> {
   if (kind !== "not_found") return kind === "unsupported";
   const document = await transport.call<{ paths?: object }>("/v1/openapi.json").catch(() => undefined);
   return !!document?.paths && !Object.keys(document.paths).some((path) => path.endsWith(":unfinished"));
 }
 
-/** Returns nothing if the task has finished meanwhile, and its log is gone. */
+/** Reads the rest of a task's step log. Returns undefined if the task has finished meanwhile, and its log is gone. */
 async function withWholeLog(transport: Transport, worker: Worker, task: ExportedTask): Promise<Unfinished | undefined> {
   const entries = [...task.entries];
   for (;;) {

@@ -6,12 +6,12 @@ import { killProcess } from "../processes/exit.js";
 import { sleep } from "../transport/async.js";
 import { TICK_MS, type WatchdogData } from "./watchdog.js";
 
-/** Lets the timeout of a replay come first, which can name its task. */
+/** Extra time before the watchdog acts, so that the replay's own timeout, which can name the task, fires first. */
 const MARGIN_MS = 2_000;
 const EXIT_MS = 10_000;
 
 const { heartbeat, timeoutMs } = workerData as WatchdogData;
-// The time passes in ticks, so that a pause of the whole process uses up only one.
+// Count ticks instead of reading a clock, so that a pause of the whole process counts as only one tick.
 for (let blockedMs = 0; blockedMs < timeoutMs + MARGIN_MS;) {
   const before = Atomics.load(heartbeat, 0);
   await sleep(TICK_MS);

@@ -7,12 +7,12 @@ import type { Logger } from "../transport/transport.js";
 export const TICK_MS = 250;
 
 export interface WatchdogData {
-  /** Counts up while the main event loop turns. */
+  /** A counter that the main thread increments as long as its event loop is not blocked. */
   heartbeat: Int32Array;
   timeoutMs: number;
 }
 
-/** Ends the process if a handler blocks the event loop, where no timeout can. */
+/** Starts a thread that ends the process if a handler blocks the event loop, because no timer can fire then. */
 export function failIfBlocked(timeoutMs: number, logger: Logger): void {
   const heartbeat = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   setInterval(() => Atomics.add(heartbeat, 0, 1), TICK_MS).unref();

@@ -20,7 +20,7 @@ export type RetryTaskOptions = Optional<{
 
 /** What a retry does with a failed task. Each list of steps has the first 50 names. */
 export interface Retried {
-  /** The id under which it runs again. A blocked task keeps its own. */
+  /** The id under which the task runs again. A task in the state `blocked` keeps its id. */
   newTask: string;
   subscription: string;
   /** The recorded steps that run again. */
@@ -36,9 +36,9 @@ export interface Retried {
 
 export interface ScheduleInfo {
   name: string;
-  /** Its times, as text for people. */
+  /** When the schedule fires, as human-readable text. */
   when: string;
-  /** Undefined if it is suspended, or never fires again. */
+  /** When the schedule fires next. Undefined if it is suspended, or never fires again. */
   next: Date | undefined;
 }
 
@@ -53,7 +53,10 @@ interface RetryResponse {
   warnings: string[];
 }
 
-/** Sends the request only once, because a repeat could run the task again. A read waits out an outage first. */
+/**
+ * Retries a failed task. The request is sent only once, because a repeat could run the task twice. A read-only request
+ * precedes it, to wait out any outage.
+ */
 export async function retryTask(transport: Transport, task: string, options: RetryTaskOptions): Promise<Retried> {
   checkNames(options, ["fromStep", "fromStart", "newKeys", "again", "subscription"]);
   const { id } = await resolveTask(transport, task);

@@ -1,5 +1,6 @@
-// Sends the batches of all topics with a bounded number of requests. Those that are ready together share one.
-// A batch is the same on either route, so the broker recognises a repeat on the other one.
+// Sends the batches of all topics with a bounded number of HTTP requests. Batches that are ready together share one
+// request to `/v1/publish`, and others use their topic's `:batch` route. A batch is the same on either route, so the
+// broker recognises a repeat on the other one.
 
 import { Refused, Unavailable } from "../errors.js";
 import { TooLarge } from "../transport/answers.js";
@@ -10,13 +11,19 @@ import { topicPath } from "../values/names.js";
 
 /** Each request under way needs a connection. */
 const REQUESTS_MAX = 64;
-/** The other requests are kept for topics that are not known to be slow. */
+/** The limit on concurrent requests for slow topics. The rest of `REQUESTS_MAX` is kept for the other topics. */
 const SLOW_REQUESTS_MAX = 48;
-/** A topic that takes this long would hold up a shared request for as long as the broker allows. */
+/**
+ * A topic counts as slow if a batch takes this long. It would hold up a multi-topic request for as long as the broker
+ * allows.
+ */
 const SLOW_MS = 1_000;
-/** Beyond this, all slow topics are forgotten. */
+/** The number of topics that are remembered as slow. When it is reached, all are forgotten. */
 const SLOW_TOPICS_MAX = 10_000;
-/** How long no request is shared after one has failed. The time doubles with each further failure. */
+/**
+ * How long batches are sent separately after a multi-topic request has failed. The time doubles with each further
+ * failure.
+ */
 const PAUSE_MS = 1_000;
 const PAUSE_MS_MAX = 60_000;
 
@@ -31,7 +38,10 @@ export interface Batch {
 
 export interface Source {
   topic: string;
-  /** Whether a repeat does no harm. The broker gives up on a slow batch of a shared request, which may be stored. */
+  /**
+   * Whether the batch may be part of a multi-topic request, which requires that a repeat does no harm. In such a
+   * request the broker stops waiting for a slow batch, which may still be stored.
+   */
   mayShare: boolean;
   /** Returns the batch to send now. It is called as late as possible, and again if the batch has to wait after all. */
   seal(): Batch;
@@ -133,7 +143,7 @@ export class BatchSender {
     const body = `{"entries":[${group.map(entryOf).join()}]}`;
     try {
       const answer = await this.transport.once<{ entries?: EntryResult[] }>("/v1/publish", body, { isOptional: true });
-      // The application's own `fetch` may know only `:batch`.
+      // A custom `fetch` of the application may implement only the single-topic route `:batch`.
       if (answer.entries?.length !== group.length) throw new Unavailable("the response lacks an entry for each topic");
       for (const [index, sealed] of group.entries()) this.#settle(sealed, answer.entries[index] as EntryResult);
       this.#pauseMs = PAUSE_MS;
@@ -157,7 +167,7 @@ export class BatchSender {
     results.reject(error);
   }
 
-  /** Stops sharing for a while, because an older broker or a proxy may not take the route. */
+  /** Stops multi-topic requests for a while, because an older broker or a proxy may not support their route. */
   #pause(): void {
     if (performance.now() < this.#pausedUntil) return;
     this.#pausedUntil = performance.now() + this.#pauseMs;
@@ -171,7 +181,9 @@ export class BatchSender {
   }
 }
 
-/** Returns nothing, and ends the wait, if the callers of all messages have given up. */
+/**
+ * Forms the batch to send. If the callers of all its messages have given up, resolves `results` and returns undefined.
+ */
 function seal({ source, results }: Waiting): Sealed | undefined {
   const batch = source.seal();
   if (batch.count) return { source, results, batch };

@@ -1,4 +1,4 @@
-// What a task passes on to the tasks that it submits: its tree, and for a workflow its tenant.
+// What a task passes on to the tasks that it submits: its task tree, and for a workflow its priority and fairness key.
 
 import type { Context } from "../context.js";
 import { runAsTask } from "../current.js";
@@ -9,7 +9,7 @@ import { type Attributes, INHERITED, type Options, PREFIX } from "../values/opti
 
 const TENANT_ATTRIBUTES = [`${PREFIX}priority`, `${PREFIX}fairness-key`];
 const ANCESTORS_LEN_MAX = 1024;
-/** A handler may pass on all its attributes, but these describe only its own task. */
+/** Attributes that describe only one task. They are removed if a handler copies its task's attributes to another. */
 const OWN_ATTRIBUTES = [
   ...["parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64"],
   ...["replayed-from-dlq", "replayed-subscription", "deferred-by", "parent-end"],
@@ -18,15 +18,15 @@ const OWN_ATTRIBUTES = [
   .map((name) => PREFIX + name)
   .concat("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt")
   .concat(TASK_NAME, FIRST_TASK);
-/** Together they make a task a request. One alone is the application's own. */
+/** The two attributes that together make a task a request. If only one is set, it is the application's own. */
 const REPLY_ADDRESS = [`${PREFIX}reply-to`, `${PREFIX}correlation-id`];
 
-/** Returns the options of a task below `ctx`, in its tree. */
+/** Returns `options` with the root, parent and ancestors that make a new task a descendant of the task of `ctx`. */
 export function below<O extends Options>(ctx: Context, data: unknown, options: O): O {
   const lineage: Attributes = { [`${PREFIX}parent-msg-id`]: ctx.id };
   const above = ctx.attributes[`${PREFIX}ancestors`] ?? ctx.attributes[`${PREFIX}parent-msg-id`] ?? "";
   if (above || ctx.root !== ctx.id) {
-    // The space at the end lets a list within the limit keep its last id.
+    // The list of ancestors is cut at a space. The trailing space keeps the last id if the whole list fits the limit.
     const ancestors = `${`${ctx.id} ${above}`.trim()} `;
     lineage[`${PREFIX}ancestors`] = ancestors.slice(0, ancestors.lastIndexOf(" ", ANCESTORS_LEN_MAX));
   }
@@ -46,14 +46,20 @@ export function passedOn(ctx: Context, data: unknown, options: Options): Attribu
   return attributes;
 }
 
-/** Adds a workflow's priority and fairness key. For the tasks that it publishes itself, the broker does that. */
+/**
+ * Passes a workflow's priority and fairness key on to a task that it submits. For tasks that the broker publishes, such
+ * as spawned children, the broker does that.
+ */
 export function withTenant<O extends Options>(ctx: Context, options: O): O {
   if (!ctx.workflow) return options;
   const tenant = Object.entries(ctx.attributes).filter(([name]) => TENANT_ATTRIBUTES.includes(name));
   return { ...options, [INHERITED]: Object.fromEntries(tenant) };
 }
 
-/** Leaves out the list of ancestors if a child is too large with it. A cancellation also finds it by its parent. */
+/**
+ * Sends a child task, and tries again without its list of ancestors if it is too large. A cancellation can still find
+ * the child by its parent.
+ */
 export async function sendChild<O extends Options, R>(
   ctx: Context,
   options: O,

@@ -23,7 +23,7 @@ export type ListOptions = Optional<{
   needsInput: boolean;
   /** Only the task that has this name in each queue, even if it is finished. */
   taskName: string;
-  /** The default is 100. */
+  /** The maximum number of tasks to return. The default is 100. */
   limit: number;
 }>;
 
@@ -66,7 +66,7 @@ export class Listing {
       try {
         return await this.#extend(found.tasks.map((task) => infoOf(task, this.transport.readInteger)));
       } catch (error) {
-        // Unlike the first request, a page fails if one broker is down or not upgraded.
+        // Fall back to the unpaged result, because a paged listing fails if one broker is down or not upgraded.
         if (!(error instanceof Refused || error instanceof TimeoutError)) throw error;
         this.transport.logger.warn(`cannot list more than ${count} tasks: ${error.message}`);
       }
@@ -87,7 +87,10 @@ export class Listing {
     }
   }
 
-  /** Keeps `first` in front, because pages do not begin with the running or the latest tasks. */
+  /**
+   * Extends the unpaged result `first` with further pages. It stays in front, because a paged listing does not begin
+   * with the running or the latest tasks.
+   */
   async #extend(first: TaskInfo[]): Promise<TaskInfo[]> {
     const keyOf = (task: TaskInfo) => `${task.id} ${task.subscription}`;
     const tasks = new Map(first.map((task) => [keyOf(task), task]));

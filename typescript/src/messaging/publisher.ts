@@ -25,7 +25,7 @@ interface Entry {
 
 interface NumberedBatch extends Batch {
   entries: Entry[];
-  /** Whether an earlier try may have stored it. */
+  /** Whether an earlier request may have stored this batch. */
   isInDoubt: boolean;
 }
 
@@ -99,7 +99,7 @@ export class Publisher {
     this.#routes.delete(key);
   }
 
-  /** Returns the route's batch while it has pending messages, and otherwise forms the next. */
+  /** Returns the topic's current batch while it has pending messages, and otherwise forms the next. */
   #seal(route: Route, producer: Producer): Batch {
     if (route.batch.entries.some(isPending)) return route.batch;
     const entries = this.transport.batchSize.take(route.waiting).filter(isPending);
@@ -110,7 +110,7 @@ export class Publisher {
     return route.batch;
   }
 
-  /** Settles each entry of the route's batch, unless it is to be sent again. */
+  /** Sends the topic's current batch, and settles the promise of each message that need not be sent again. */
   async #post(route: Route, source: Source): Promise<Outcome> {
     const fail = ({ stored }: Entry, error: unknown) => {
       if (error instanceof Unavailable) this.transport.lastFailure = error;
@@ -134,7 +134,7 @@ export class Publisher {
         this.transport.batchSize.shrink(entries);
         if (!isInDoubt) return "unstored";
       }
-      // The broker would not recognise the parts of a request that it has stored.
+      // A batch that may have been stored cannot be split, because the broker would not recognise the parts as repeats.
       const isUnrepeatable = error instanceof TooLarge && isInDoubt;
       const reported = isUnrepeatable
         ? new DanubeError(`a publish to ${route.topic} may have been stored, and cannot be repeated: ${error.message}`)

@@ -46,7 +46,7 @@ export async function convertAll(
     }
   }
   if (all.type || !items.length) return all;
-  // The proxy has refused every payload, and the type is still needed.
+  // A proxy has refused every payload as too large, so ask for the schema's type with an empty one.
   return { ...all, type: (await convertAll(transport, action, tag, [{ text: "" }], signal)).type };
 }
 

@@ -33,7 +33,7 @@ export function sending<T>(
 
 function traced<T>({ method, topic, options, attributes }: Submission, send: Send<T>, mayGrow: boolean): Promise<T> {
   const given = { ...attributes, ...options.attributes };
-  // Each firing begins a trace of its own.
+  // A schedule gets no trace context, because each task that it submits begins a trace of its own.
   if (method === "schedule") {
     const { [SENTRY_TRACE]: trace, ...others } = given;
     const isCopied = sentry && trace === currentTask()?.attributes[SENTRY_TRACE];

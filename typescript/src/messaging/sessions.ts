@@ -29,11 +29,11 @@ export class Starter {
 
   constructor(private readonly transport: Transport) {}
 
-  /** Returns the id of the task that has the name afterwards. */
+  /** Starts a named task, and returns the id of the task that then has the name, whether new or existing. */
   start(topic: string, message: NewMessage, { taskName, restart, signal }: Start): Promise<string> {
     checkMessageSize(topic, message);
     const { transport } = this;
-    // With an id, a request that is repeated after an outage does not restart its own task.
+    // The request id keeps a repeat after an outage from restarting the task that the first request has started.
     const body = { task_name: taskName, message, restart, signal, request_id: randomHex(16) };
     return transport.within(`the start of task ${JSON.stringify(taskName)} on ${topic}`, {}, async (ended) => {
       if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
@@ -49,7 +49,10 @@ export class Starter {
   }
 }
 
-/** Returns the id of a task. A call with several requests needs it, because a name may pass to another task meanwhile. */
+/**
+ * Resolves a task's id or name to its id. A call with several requests must use the id, because a name may pass to
+ * another task meanwhile.
+ */
 export async function resolveTask(transport: Transport, task: unknown, limits?: Limits): Promise<TaskId> {
   const given = parseTask(task);
   return "offset" in given ? given : parseTaskId((await holderOf(transport, given, limits)).id);
@@ -59,7 +62,7 @@ export function holderOf(transport: Transport, { id, topic }: NamedTask, limits?
   return byName(transport, topic, transport.call<Task>(taskPath(id), undefined, limits));
 }
 
-/** Awaits a request that has a task's name, and says so if the broker has refused it because it is too old. */
+/** Awaits a request that addresses a task by name. If the broker is too old for names, throws an error that says so. */
 export async function byName<T>(transport: Transport, topic: string, request: Promise<T>): Promise<T> {
   try {
     return await request;
@@ -70,7 +73,10 @@ export async function byName<T>(transport: Transport, topic: string, request: Pr
   }
 }
 
-/** A broker that has the route refuses only the method. That needs no permission and no queue. */
+/**
+ * Probes the route `:start` with a GET, which needs no permission and no queue. An old broker responds with
+ * `not_found`, and a newer one refuses only the method.
+ */
 async function isOldBroker(transport: Transport, topic: string): Promise<boolean> {
   const response = transport.once(topicPath(topic, "start"), undefined, { isOptional: true });
   const error = await response.catch((error: unknown) => error);

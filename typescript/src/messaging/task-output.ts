@@ -14,9 +14,9 @@ import { explained, explainOldBroker, queryOf } from "./task-steps.js";
 
 const KINDS = ["begin", "chunks", "gap", "end"] as const;
 
-/** The fields that an event's kind does not have are empty. */
+/** An event in a task's output stream. Fields that do not apply to its `kind` are empty. */
 export interface OutputEvent<Chunk = unknown> {
-  /** Can be passed as `after`. */
+  /** The event's id. Pass it as the option `after` to resume behind this event. */
   id: string;
   /**
    * - `begin`: discard what you have of `part`.
@@ -40,7 +40,7 @@ export type OutputOptions = Optional<{
 }>;
 
 export type OutputUrlOptions = Optional<{
-  /** The default is 15 minutes, and the limit 24 hours. */
+  /** How long the URL is valid. The default is 15 minutes, and the limit 24 hours. */
   ttl: Duration;
   /** Whether the URL's token can also cancel the task. */
   mayCancel: boolean;
@@ -104,9 +104,9 @@ export async function* output<Chunk>(
 export async function outputUrl(transport: Transport, task: string, options: OutputUrlOptions): Promise<string> {
   checkNames(options, ["ttl", "mayCancel", "baseUrl"]);
   const { ttl = "15 min", mayCancel = false, baseUrl = "" } = options;
-  // The broker takes 0 for its default.
+  // Send at least 1 ms, because the broker reads 0 as its default lifetime.
   const body = { ttl_ms: Math.max(1, millis(ttl)), may_cancel: mayCancel };
-  // A token is for a task and its successors, and not for the next task with their name.
+  // Resolve a name to an id: a token covers one task and its successors, not a later task with the same name.
   const { id } = await resolveTask(transport, task);
   const { token } = await transport.call<{ token: string }>(taskPath(id, "token"), body).catch(explainOldBroker);
   return baseUrl.replace(/\/$/, "") + taskPath(id, "output") + queryOf({ access_token: token });

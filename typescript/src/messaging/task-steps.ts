@@ -16,7 +16,7 @@ export const OLD_BROKER = "the broker does not know durable steps and task outpu
 export type SignalOptions = Optional<{
   /** The task ignores a signal with the name and the id of an earlier one. The default is random. */
   id: string;
-  /** The default is all. */
+  /** The subscription in which the task gets the signal. The default is all subscriptions. */
   subscription: string;
   /** Lets the value be as large as a message, and not only 1 MiB. */
   allowLarge: boolean;
@@ -24,7 +24,7 @@ export type SignalOptions = Optional<{
 
 /** An entry of a step log. The fields that its kind does not have are empty. */
 export interface StepEntry {
-  /** From 1. */
+  /** The entry's position in the step log, counted from 1. */
   position: number;
   /** `step` and `spawn` come from a worker, `signal` from a client, and the others from the broker. */
   kind: "step" | "spawn" | "signal" | "spawned" | "outcome";
@@ -32,7 +32,7 @@ export interface StepEntry {
   tag: string;
   name: string;
   at: Date;
-  /** The payload, decoded by its content type, or its bytes if they do not fit that. */
+  /** The payload, decoded by its content type, or its raw bytes if decoding fails. */
   readonly value: unknown;
   readonly payload: Uint8Array;
   contentType: string;
@@ -46,7 +46,7 @@ export interface StepEntry {
   /** The queue of a spawn, and the number of its children. */
   topic: string;
   count: number;
-  /** The ids of the children in a `spawned`. That of a refused child is empty. */
+  /** For an entry of the kind `spawned`: the ids of the child tasks. The id of a refused child is empty. */
   children: string[];
   /** For an outcome: the child's number in its spawn, its id, its state, and why it has not succeeded. */
   child: number;
@@ -55,12 +55,14 @@ export interface StepEntry {
   error: TaskError | undefined;
 }
 
-/** Says so if the error is that of a broker that does not have the route. */
+/** Throws `error` again, or advice to upgrade if it shows that the broker lacks the routes for steps and output. */
 export function explainOldBroker(error: unknown): never {
   throw brokerLacks("steps", error) ? new Refused(OLD_BROKER, "unsupported") : error;
 }
 
-/** Awaits a request about a task's id or name, and says so if the broker is too old for it. */
+/**
+ * Awaits a request that addresses a task by id or name. If the broker is too old for it, throws an error that says so.
+ */
 export function explained<T>(transport: Transport, task: string, request: Promise<T>): Promise<T> {
   const given = parseTask(task);
   return "text" in given ? byName(transport, given.topic, request) : request.catch(explainOldBroker);
@@ -110,7 +112,7 @@ export async function sendSignal(
 }
 
 export function signalOf(name: string, value: unknown, options: SignalOptions): NewSignal {
-  // With an id, a request that is repeated after an outage is harmless.
+  // Every signal gets an id, so that a request that is repeated after an outage does not signal twice.
   const id = options.id || randomHex(16);
   checkText("the name of a signal", name);
   checkText("id", id);

@@ -7,7 +7,7 @@ export class TelemetryGuard {
 
   constructor(private readonly sdkName: string) {}
 
-  /** Returns nothing if `use` throws. */
+  /** Calls `use`, and returns undefined if it throws. Only the first such error is logged. */
   call<T>(use: () => T): T | undefined {
     try {
       return use();
@@ -17,7 +17,10 @@ export class TelemetryGuard {
     }
   }
 
-  /** Calls `work` exactly once, within `enter` if that gets so far. The outcome is that of `work` alone. */
+  /**
+   * Calls `work` exactly once: inside the SDK's wrapper `enter`, or directly if the wrapper does not call it. Returns
+   * or throws only what `work` does.
+   */
   around<T>(enter: (work: () => unknown) => unknown, work: () => T): T {
     let outcome: { value: T } | { error: unknown } | undefined;
     const runOnce = () => {
@@ -28,7 +31,8 @@ export class TelemetryGuard {
       }
       return outcome;
     };
-    // An SDK may keep its scope until the promise of `work` is settled, and derive another one from it.
+    // Pass the promise of `work` to the SDK, which may keep its scope until that is settled, and derive another promise
+    // from it.
     const derived = this.call(() =>
       enter(() => {
         const inner = runOnce();
@@ -41,7 +45,7 @@ export class TelemetryGuard {
     return final.value;
   }
 
-  /** Uses the console, because an SDK belongs to the process and not to a client. */
+  /** Logs the first error to the console, because a telemetry SDK belongs to the process and not to a client. */
   #warn(error: unknown): void {
     if (this.#hasWarned) return;
     this.#hasWarned = true;
@@ -49,7 +53,7 @@ export class TelemetryGuard {
       const cause = escapeControls((error instanceof Error && error.stack) || String(error));
       console.warn(`danube-tasks: ${this.sdkName} has failed; tasks continue, and this is logged once: ${cause}`);
     } catch {
-      // The SDK may have instrumented the console too.
+      // Even the warning can throw, because the failing SDK may have instrumented the console.
     }
   }
 }

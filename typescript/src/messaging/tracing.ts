@@ -134,7 +134,10 @@ export function withoutInherited(attributes: Attributes): Attributes {
   );
 }
 
-/** A callback that a handler has given to an event emitter or a pool may have no active span. */
+/**
+ * Returns the active trace context, or that of the current attempt if no span is active. That can happen in a callback
+ * that a handler has given to an event emitter or a pool.
+ */
 function activeContext(sdk: Sdk): TraceContext {
   const active = sdk.context.active();
   const ctx = currentTask();
@@ -164,7 +167,8 @@ function fail(span: Span, thrown: unknown): void {
 
 function described(operation: string, topic: string): SpanAttributes {
   return {
-    // The conventions have renamed the first to the second. Most backends, and the broker's spans, use the first.
+    // The conventions have renamed `messaging.system` to `messaging.system.name`. Most backends, and the broker's
+    // spans, use the old name.
     "messaging.system": "danube",
     "messaging.system.name": "danube",
     "messaging.operation.name": operation,

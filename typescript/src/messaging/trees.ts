@@ -69,7 +69,7 @@ export async function cancelTree(
   throw new Refused(`no task of "${root}" was found where this client may read; name its topics`, "not_found");
 }
 
-/** The broker finds the descendants. */
+/** Cancels the task with this name. One request is enough, because the broker finds the task's descendants. */
 export function cancelNamed(transport: Transport, name: TaskName, reason: string): Promise<number> {
   return byName(transport, name.topic, cancelOn(transport, name.topic, name, reason));
 }
@@ -95,7 +95,7 @@ async function topicsOf(transport: Transport, root: string): Promise<string[]> {
   }
   for (const gap of found.gaps) transport.logger.warn(`${JSON.stringify(root)} may have more tasks: ${gap}`);
   const topics = found.topics.map(baseName);
-  // The broker that did not respond may be the owner of the task itself.
+  // If a broker did not respond to the listing, it may own the root task, so add that task's queue.
   if (found.gaps.length && FULL_ID.test(root)) topics.push(queueOf(root));
   return topics;
 }

@@ -11,7 +11,7 @@ import type { Worker } from "../worker.js";
 import type { Verdict } from "../workers/attempt.js";
 import { failureOf } from "../workers/outcome.js";
 
-/** Node.js closes it in the programs that a handler starts. */
+/** The channel's file descriptor in the child process. Node.js closes it in the programs that a handler starts. */
 export const CHANNEL_DESCRIPTOR = 3;
 
 /** What a child's context may call on its lease, which the supervisor holds. Arguments and results are JSON. */
@@ -24,7 +24,7 @@ export interface SentError {
 
 type SentValue = { content: Content } | { unencodable: string } | { isTooLarge: true };
 
-/** A verdict whose value is encoded. */
+/** The outcome of an attempt, with the handler's return value encoded for the channel. */
 export interface SentVerdict {
   rest: Verdict;
   value?: SentValue | undefined;
@@ -50,7 +50,7 @@ export class Channel<Sent, Received> {
     private readonly socket: Duplex,
     private readonly receive: (message: Received) => void,
   ) {
-    // Each side learns of the other's death in another way.
+    // Ignore socket errors. Each process learns of the other's death from an `exit` or `close` event.
     socket.on("error", () => undefined);
     socket.setEncoding("utf8").on("data", (text: string) => this.#read(text));
   }
@@ -69,7 +69,9 @@ export class Channel<Sent, Received> {
     }
   }
 
-  /** Closes the channel if a handler has written to its descriptor. */
+  /**
+   * Parses one message. Closes the channel if the line is not JSON, as when a handler has written to its descriptor.
+   */
   #parse(line: string): Received | undefined {
     try {
       return JSON.parse(line) as Received;
@@ -80,7 +82,10 @@ export class Channel<Sent, Received> {
   }
 }
 
-/** Describes the workers, which both sides number alike only if they have imported the same code. */
+/**
+ * Lists the workers' names for comparison. Messages refer to a worker by its index, which is the same in the supervisor
+ * and the child only if they have imported the same code.
+ */
 export function describeWorkers(workers: readonly Worker[]): string {
   return JSON.stringify(workers.map(({ name }) => name));
 }
@@ -112,7 +117,7 @@ function packValue(value: unknown): SentValue {
   }
 }
 
-/** Returns a value that is encoded, or refused, as the handler's own would be. */
+/** Returns a stand-in for the handler's return value, which encodes to the same bytes or is refused in the same way. */
 function unpackValue(sent: SentValue): unknown {
   if ("content" in sent) return receivedBytes(sent.content, sent.content.content_type);
   if ("isTooLarge" in sent) return new Uint8Array(MESSAGE_LEN_MAX + 1);

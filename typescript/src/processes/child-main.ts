@@ -71,7 +71,7 @@ async function run({ worker: index, message, schemaError }: Message<"run">): Pro
     countOwnWait: remote("countOwnWait"),
   });
   running = ctx;
-  // The write is synchronous, so the supervisor gets it even if the handler crashes at once.
+  // The write is synchronous, so the supervisor learns that the task was taken even if the handler crashes at once.
   channel.send({ type: "taken" });
   const verdict = await attempt(worker, ctx, logger);
   running = undefined;
@@ -85,7 +85,7 @@ async function run({ worker: index, message, schemaError }: Message<"run">): Pro
 
 /** Calls a method of the task's lease in the supervisor. */
 function call(ctx: Context, method: LeaseMethod, args: unknown[]): Promise<unknown> {
-  // The supervisor would apply it to the next task.
+  // Refuse a call from a task that has ended, because the supervisor would apply it to the next task's lease.
   if (ctx !== running) return Promise.reject(new LeaseLost(`task ${ctx.id} has ended`));
   const returned = new Deferred<unknown>();
   calls.set(++callCount, returned);
@@ -101,7 +101,7 @@ function finishCall({ call, value, error }: Message<"return">): void {
 
 async function exit(): Promise<void> {
   await Promise.allSettled([client.close(), flushReports(logger)]);
-  // The supervisor limits the time.
+  // The exit hooks need no time limit here, because the supervisor kills a child that takes too long.
   await runExitHooks(logger, () => true);
   process.exit();
 }

@@ -17,7 +17,7 @@ import { KILLED_MS, killGroup, type Launch, residentBytes, spawnModule } from ".
 const INTERRUPT_MS = 2_000;
 /** How long a child has to send its reports and exit, even without a grace period. */
 const EXIT_MS = 3_000;
-/** How long a child has to take a task. What an earlier task has left running may block it. */
+/** How long a child has to accept a task. Code that an earlier task has left running may block its event loop. */
 const TAKE_MS = 30_000;
 /** How long the last messages of a dead child are awaited, if another process keeps its socket open. */
 const DRAIN_MS = 1_000;
@@ -58,7 +58,7 @@ export class Subprocess {
 
   /** Rejects if the system cannot create the process. */
   static async start(launch: Launch, limits: PoolLimits, logger: Logger): Promise<Subprocess> {
-    // The supervisor has the debugger's port.
+    // Give the child a free debugger port, because the supervisor uses the configured one.
     const isInspected = [...launch.nodeOptions, launch.env.NODE_OPTIONS].join(" ").includes("--inspect");
     const nodeOptions = isInspected ? [...launch.nodeOptions, "--inspect-port=0"] : launch.nodeOptions;
     const child = spawnModule("child-main.js", { ...launch, nodeOptions }, ["ignore", "inherit", "inherit", "pipe"]);
@@ -98,7 +98,10 @@ export class Subprocess {
     return ending.promise;
   }
 
-  /** Lets an idle child exit. It may take longer while `hasGrace` holds, unless a handler may still be running in it. */
+  /**
+   * Tells an idle child to exit, and kills it after `EXIT_MS`. The child gets more time while `hasGrace` returns true,
+   * unless an interrupted handler may still be running in it.
+   */
   async retire(hasGrace: () => boolean = () => false): Promise<void> {
     this.isUsable = false;
     this.#channel.send({ type: "exit" });
@@ -120,7 +123,7 @@ export class Subprocess {
 
   kill(): void {
     this.isUsable = false;
-    // The id may belong to another process by now.
+    // Send no signal after the child's exit, because its process id may have been reused.
     if (!this.#hasExited) killGroup(this.pid);
     if (!this.#isKilled) this.#ended.onEnd(afterReading(KILLED_MS, () => this.#abandon()));
     this.#isKilled = true;
@@ -131,7 +134,10 @@ export class Subprocess {
     this.kill();
   }
 
-  /** Frees the slot. With a SIGKILL pending, the process runs no more code of its task. */
+  /**
+   * Stops waiting for a killed child that has not exited, which frees its slot in the pool. With a SIGKILL pending, the
+   * process runs no more code of its task.
+   */
   #abandon(): void {
     if (this.#hasExited) return;
     this.logger.error(
@@ -180,7 +186,7 @@ export class Subprocess {
 
   #done({ ending }: Assignment, done: Message<"done">): void {
     const { tasksPerChild, bytesPerChild } = this.limits;
-    // After a stray error, the handler may still be running.
+    // Do not reuse an interrupted child: after an uncaught error in a callback, the handler may still be running.
     if (done.wasInterrupted || this.tasksTaken >= tasksPerChild || done.residentBytes > bytesPerChild) {
       this.isUsable = false;
     }
@@ -192,7 +198,7 @@ export class Subprocess {
 
   #checkMemory(): void {
     const used = residentBytes(this.pid) ?? 0;
-    // A task is not stopped for what earlier ones have leaked. The child is replaced after it.
+    // Memory that earlier tasks have leaked does not count against this task. The child is replaced when the task ends.
     if (used - this.#leakedBytes <= this.limits.bytesPerChild) return;
     this.#killedFor = failure("MemoryLimitExceeded", `the task's process ${exceedsMemory(used, this.limits)}`);
     this.kill();

@@ -57,7 +57,7 @@ const FLAGS = {
   version: { type: "boolean" },
   help: { type: "boolean", short: "h" },
 } as const;
-/** The flags that each verb does not take. */
+/** The flags that each subcommand refuses. */
 const FOREIGN_FLAGS = {
   worker: ["timeout"],
   check: ["processes", "max-tasks-per-child", "max-memory-per-child", "grace", "reload"],
@@ -83,7 +83,7 @@ export interface CheckLimits {
 }
 
 export interface Command {
-  /** Set for the verb `check`. */
+  /** The limits of `danube-tasks check`. Undefined for `danube-tasks worker`. */
   check: CheckLimits | undefined;
   targets: string[];
   url: string | undefined;
@@ -94,7 +94,7 @@ export interface Command {
   grace: string;
   bigints: boolean;
   reloads: boolean;
-  /** An index of `LEVELS`. */
+  /** The lowest level that is logged, as an index into `LEVELS`. */
   logLevel: number;
 }
 
@@ -106,7 +106,7 @@ export function checkUsage<T>(parse: () => T): T {
   }
 }
 
-/** Throws `UsageError`. */
+/** Parses the command line. Throws `UsageError` if it is invalid. */
 export function parseCommand(args: string[]): Command | "help" | "version" {
   const { values, positionals } = checkUsage(() => parseArgs({ args, options: FLAGS, allowPositionals: true }));
   if (values.help) return "help";

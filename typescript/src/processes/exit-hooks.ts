@@ -1,6 +1,6 @@
 // Runs the application's `beforeExit` listeners, which `process.exit` skips.
 //
-// The command cannot wait for Node.js to emit that event, because an open connection pool would prevent it.
+// The command cannot wait for Node.js to emit `beforeExit`, because an open connection pool would prevent that.
 
 import { sleep } from "../transport/async.js";
 import type { Logger } from "../transport/transport.js";
@@ -8,9 +8,15 @@ import { failureOf, reasonOf } from "../workers/outcome.js";
 
 const POLL_MS = 20;
 const TICK_MS = 200;
-/** The time that the listeners have after the grace period. A pause of the whole process uses up only one tick. */
+/**
+ * The time that `beforeExit` listeners have after the grace period. It is counted in ticks, so that a pause of the
+ * whole process uses up only one.
+ */
 const OVERTIME_TICKS = 10;
-/** The time for work that a listener has started without returning a promise. It may be an idle connection. */
+/**
+ * How many polls to wait for work that a listener has started without returning a promise. That work may be an idle
+ * connection, which never ends.
+ */
 const BACKGROUND_POLLS = 50;
 
 /** Calls each listener once, and waits for all of them while `hasGrace` holds, and 2 s longer. */
@@ -47,7 +53,10 @@ async function callHook(listener: (code: number) => unknown, logger: Logger): Pr
   }
 }
 
-/** Leaves out the kinds of the standard streams, which Node.js opens on first use. */
+/**
+ * Counts the resources that keep the event loop alive. Leaves out pipes and terminals, because Node.js opens the
+ * standard streams on first use.
+ */
 function countResources(): number {
   return process.getActiveResourcesInfo().filter((kind) => kind !== "PipeWrap" && kind !== "TTYWrap").length;
 }

@@ -28,11 +28,11 @@ export async function exitProcess(): Promise<void> {
 export function killProcess(): void {
   process.kill(process.pid, "SIGKILL");
   if (process.pid !== 1) return;
-  // Linux discards that signal for the first process of a container, but not one that the processor raises.
+  // Linux discards a SIGKILL that a container's first process sends itself, but not a signal from a CPU trap.
   try {
     writeFileSync("/proc/self/coredump_filter", "0");
   } catch {
-    // A core dump, if there is one, then has the whole memory.
+    // If the filter cannot be set, a core dump contains the whole memory.
   }
   // `process.abort` is not available in a thread. This function of V8 executes a breakpoint instruction.
   setFlagsFromString("--allow-natives-syntax");
@@ -40,8 +40,8 @@ export function killProcess(): void {
 }
 
 /**
- * The documented `getActiveResourcesInfo` cannot tell one request that hangs from a series of short ones.
- * The watchdog evaluates this function's source, so it may use only globals.
+ * Returns the pending file operations. The documented `getActiveResourcesInfo` cannot tell one request that hangs from
+ * a series of short ones. The watchdog evaluates this function's source, so it may use only globals.
  */
 export function fileRequests(): object[] {
   const requests = (process as { _getActiveRequests?: () => object[] })._getActiveRequests?.() ?? [];

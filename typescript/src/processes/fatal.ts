@@ -4,7 +4,10 @@ import { inspect } from "node:util";
 import { escapeControls } from "../values/escaping.js";
 import { onFatalError } from "../workers/strays.js";
 
-/** Node.js still prints the errors that need no escapes, because it adds the line of source. */
+/**
+ * Prints fatal errors with their control characters escaped. An error without any is left to Node.js, which adds the
+ * line of source.
+ */
 export function escapeFatalErrors(): void {
   onFatalError((error) => {
     const text = describe(error);
@@ -19,10 +22,10 @@ export function escapeFatalErrors(): void {
 
 function describe(error: unknown): string {
   try {
-    // These are the options with which Node.js prints it.
+    // Use the options with which Node.js prints an uncaught error.
     return typeof error === "string" ? error : inspect(error, { customInspect: false, depth: 5 });
   } catch {
-    // The error of a getter would hide the original one.
+    // A getter of the error has thrown. Ignore that, because it would hide the original error.
     return "";
   }
 }

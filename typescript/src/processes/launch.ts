@@ -10,7 +10,10 @@ export const HAS_GROUPS = process.platform !== "win32";
 /** How long a killed process has to disappear. A system call that hangs, as on a lost mount, keeps it. */
 export const KILLED_MS = 10_000;
 
-/** Whether the process of `--reload` has started this one. What a handler starts must not inherit the variable. */
+/**
+ * Whether the file watcher of `--reload` has started this process. The environment variable is deleted, so that
+ * programs that a handler starts do not inherit it.
+ */
 export const isReloaded = process.env.DANUBE_TASKS_RELOADED !== undefined;
 delete process.env.DANUBE_TASKS_RELOADED;
 
@@ -21,10 +24,10 @@ export interface Launch {
   env: NodeJS.ProcessEnv;
 }
 
-/** The processes with which this one must end. */
+/** The ids of the processes that launched this one. This process must end when either of them does. */
 export interface Launcher {
   parent: number;
-  /** Known if the parent is only the shell through which npm runs a command. */
+  /** The grandparent's process id, if the parent is only the shell through which npm runs a command. */
   grandparent: number | undefined;
 }
 
@@ -43,12 +46,12 @@ export function spawnModule(name: string, { nodeOptions, args, cwd, env }: Launc
   return spawn(process.execPath, [...nodeOptions, file, ...args], { cwd, env, stdio, detached: HAS_GROUPS });
 }
 
-/** Kills a process of `spawnModule`, with what it has started. */
+/** Kills a process that `spawnModule` has started, with its whole process group. */
 export function killGroup(pid: number): void {
   try {
     process.kill(HAS_GROUPS ? -pid : pid, "SIGKILL");
   } catch {
-    // The group is empty.
+    // All processes of the group have already exited.
   }
 }
 
@@ -59,14 +62,15 @@ export function findLauncher(): Launcher | undefined {
   const script = process.env.npm_lifecycle_script ?? "";
   const isInBackground = /(?<![&>])&(?![&>])|\b(nohup|setsid)\b/.test(script);
   if (!script.includes("danube-tasks") || isInBackground) return undefined;
-  // The variable is inherited, also through a program that starts a worker in order to leave it running.
+  // Check that the parent is npm's shell. `npm_lifecycle_script` is also inherited through a program that starts a
+  // worker in order to leave it running.
   const [, flag, command] = readProc(parent, "cmdline").split("\0");
   return flag === "-c" && command?.startsWith(script) ? { parent, grandparent: parentOf(parent) } : undefined;
 }
 
 export function hasEnded({ parent, grandparent }: Launcher): boolean {
   if (process.ppid !== parent) return true;
-  // A file that cannot be read proves nothing.
+  // If the parent's file in /proc cannot be read, assume that the grandparent still runs.
   if (grandparent !== undefined) return (parentOf(parent) ?? grandparent) !== grandparent;
   // On Windows, an orphan keeps the id of its parent.
   return !HAS_GROUPS && !exists(parent);

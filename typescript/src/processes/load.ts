@@ -20,12 +20,12 @@ interface Export {
 /** Returns each worker once, named after its export. */
 export async function loadWorkers(targets: string[]): Promise<Worker[]> {
   const found = (await Promise.all(targets.map(load))).flat();
-  // This leaves a frozen worker as it is.
+  // `Reflect.defineProperty` does not throw for a frozen worker, which keeps its name.
   for (const { worker, name } of found) Reflect.defineProperty(worker, "name", { value: name });
   return [...new Set(found.map(({ worker }) => worker))];
 }
 
-/** Splits `tasks:send`. */
+/** Splits a target such as `tasks:send` into the file and the name of the selected export. */
 export function parseTarget(target: string): { file: string; selected: string | undefined } {
   const [, file = target, selected] = /^(.+):([\w$]+)$/.exec(target) ?? [];
   return { file, selected };

@@ -1,6 +1,7 @@
 // The child processes of `--processes`: keeps them running, and hands tasks to them.
 //
-// Invariant: a task loses an attempt only in a child that has taken it, or after `HANDOVERS_MAX` that have not.
+// Invariant: a task loses an attempt only in a child that has taken it, or after `HANDOVERS_MAX` children have died
+// before taking it.
 
 import { asError } from "../errors.js";
 import { Condition, Deferred, onAbort, sleep } from "../transport/async.js";
@@ -23,7 +24,10 @@ const START_MS = 30_000;
 const START_FACTOR = 5;
 /** If this many children die before they take a task, the task itself is the likely cause. */
 const HANDOVERS_MAX = 5;
-/** For this long after their start, tasks wait for each other, so that they share a settlement and the next pull. */
+/**
+ * A task that ends within this time of its start waits for those that started with it, so that their acks share one
+ * request, as does the next pull.
+ */
 const GATHER_MS = 3;
 
 interface Entry {
@@ -33,7 +37,7 @@ interface Entry {
 }
 
 interface Slot {
-  /** How long its last child took to start, or to fail. */
+  /** How long the slot's last child process took to start, or to fail. */
   startMs: number;
 }
 
@@ -41,7 +45,10 @@ export class Pool implements Executor {
   readonly size: number;
   /** For each idle child, the promise of its next task. */
   readonly #idle = new Set<Deferred<Entry | undefined>>();
-  /** The tasks whose child died before it took them, and the surplus of pulls that cannot be interrupted. */
+  /**
+   * The tasks that wait for a child process: those whose child died before it took them, and extra tasks from pulls
+   * that cannot be interrupted.
+   */
   readonly #waiting = new Set<Entry>();
   readonly #stopping = new AbortController();
   readonly #slots: Promise<void>[];
@@ -116,7 +123,7 @@ export class Pool implements Executor {
   async #startChild(slot: Slot): Promise<Subprocess> {
     const child = await Subprocess.start(this.launch, this.limits, this.logger);
     const startedAt = performance.now();
-    // An import that is only slow thus gets enough time in the end.
+    // Allow twice the time of the last start, so that an import that is merely slow gets enough time in the end.
     const limitMs = Math.max(this.#startLimitMs, 2 * slot.startMs);
     const starting = child.ready.finally(onAbort(this.#stopping.signal, () => child.kill()));
     const isInTime = await endsWithin(starting, limitMs);
@@ -161,7 +168,10 @@ export class Pool implements Executor {
     await child.retire(() => this.#hasGrace() && performance.now() < graceEndsAt);
   }
 
-  /** Takes the task that has waited longest, or else offers a slot to the workers. */
+  /**
+   * Returns the promise of a child's next task: the one that has waited longest. If none waits, reports the child as
+   * idle.
+   */
   #nextEntry(): Deferred<Entry | undefined> {
     const next = new Deferred<Entry | undefined>();
     const [oldest] = this.#waiting;

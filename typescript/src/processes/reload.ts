@@ -15,7 +15,7 @@ const SOURCE = /\.([cm]?[jt]s|[jt]sx)$/;
 const IGNORED = /^(\.|node_modules$)/;
 /** Polling also works on mounted volumes, and needs none of the system's limited file watches. */
 const POLL_MS = 300;
-/** In a large tree, polling takes at most one part in this many of the time. */
+/** The pause between scans is at least this many times as long as a scan, which limits the cost in a large tree. */
 const IDLE_FACTOR = 20;
 const ENTRIES_MAX = 50_000;
 /** How long after its grace period a worker is killed. It has no watchdog while it imports the modules. */
@@ -31,7 +31,7 @@ export async function runAndReload(command: Command): Promise<void> {
   const launch = currentLaunch();
   launch.env.DANUBE_TASKS_RELOADED = "1";
   const roots = [...command.targets.map((target) => dirname(resolve(parseTarget(target).file))), launch.cwd];
-  // The worker needs the debugger's port.
+  // Close this process's debugger, because the worker process needs its port.
   if (process.features.inspector) process.getBuiltinModule("node:inspector").close();
 
   const stopping = new AbortController();

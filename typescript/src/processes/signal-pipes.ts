@@ -1,7 +1,8 @@
-// Shows a thread the signals that wait for a blocked event loop, on Linux.
+// Lets another thread see the process signals that a blocked event loop has not handled yet, on Linux.
 //
-// Node.js delivers signals only to the main event loop, and has no API for this. libuv's signal handler writes a
-// record to a non-blocking pipe of that loop. Reading the records and writing them back leaves them to the loop.
+// Node.js delivers signals only to the main event loop, and has no API for pending ones. libuv's signal handler writes
+// a record to a non-blocking pipe of that loop. This module reads the records and writes them back, so the loop still
+// gets them.
 
 import { constants, readdirSync, readFileSync, readlinkSync, readSync, writeSync } from "node:fs";
 import { constants as system } from "node:os";
@@ -15,7 +16,7 @@ const STOP_SIGNALS = [system.signals.SIGINT, system.signals.SIGTERM];
 export interface SignalPipe {
   reader: number;
   writer: number;
-  /** Such as `pipe:[4711]`. */
+  /** The pipe's name in /proc/self/fd, such as `pipe:[4711]`. */
   name: string;
 }
 
@@ -54,7 +55,7 @@ function peek({ reader, writer }: SignalPipe): Int32Array {
   return words;
 }
 
-/** A descriptor's number may have been given to another file. */
+/** Returns whether both descriptors still refer to the pipe. Their numbers may have been reused for other files. */
 function isOpen({ reader, writer, name }: SignalPipe): boolean {
   return nameOf(reader) === name && nameOf(writer) === name;
 }

@@ -1,4 +1,5 @@
-// The thread that ends a shutdown on time, and begins one when the launcher ends. It runs no code of the application.
+// The watchdog thread. It enforces the deadline of a shutdown, and begins a shutdown when the launching process ends.
+// It runs no code of the application.
 
 import { writeSync } from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
@@ -16,7 +17,7 @@ const BLOCKED_TICKS = 4;
 const RECOVERY_MS = 2_000;
 /** How long after the grace period the command is ended in any case. */
 const OVERTIME_MS = 8_000;
-/** The limit of each step of a forced end. */
+/** The time limit of each stage of a forced exit. */
 const STEP_MS = 3_000;
 
 const { command, launcher, signalPipes, sources, graceMs, route, heartbeat, identity } = workerData as WatchdogData;
@@ -43,7 +44,7 @@ function receive(message: ToWatchdog): void {
   else receipts.delete(message.receipt);
 }
 
-/** Returns why the process must be ended, once it must. */
+/** Waits until the process must be ended by force, and returns the reason. */
 async function watch(): Promise<string> {
   let lastBeat = 0;
   let silentTicks = 0;
@@ -60,7 +61,8 @@ async function watch(): Promise<string> {
       requestStop({ hasGrace: !wasSignalled });
       wasSignalled = true;
     }
-    // Behind many records of other signals, a look can miss one that it has seen before.
+    // Keep the highest count. If the pipe has many other signals, a read can miss a stop signal that an earlier read
+    // saw.
     lastSignals = isBlocked ? Math.max(lastSignals, signals) : 0;
     if (graceEndsAt === Infinity && launcher && hasEnded(launcher)) requestStop({ hasGrace: true });
 
@@ -83,7 +85,7 @@ async function releaseLeases(cause: string): Promise<void> {
   const { urls, ...options } = route;
   const { transport } = (command ? clientOf(command, logger) : new Client(urls, { ...options, token, logger })).backend;
   const limits = { timeoutMs: STEP_MS };
-  // A waiting pull would take the released tasks again. A pattern takes no `leave`.
+  // End the waiting pulls first, or they would take the released tasks again. A topic pattern does not support `leave`.
   await Promise.allSettled(
     sources.map(({ topic, subscription, worker }) => {
       const ending = topic.includes("*") ? { interrupt: true } : { leave: true };
@@ -103,7 +105,8 @@ async function exitOnMainThread(): Promise<void> {
   const { Session } = await import("node:inspector");
   const session = new Session();
   session.connectToMainThread();
-  // An exit stops this thread, and then waits for file operations without a limit.
+  // Do not exit while file operations are pending: `process.exit` stops this thread, and then waits for them without a
+  // limit.
   session.post("Runtime.evaluate", { expression: `(${String(fileRequests)})().length || process.exit(0)` });
   session.disconnect();
   await pause(STEP_MS);
@@ -115,7 +118,8 @@ async function pause(ms: number): Promise<void> {
 }
 
 parentPort?.on("message", receive);
-// After a failure, the leases run out. Its imports hang if file operations occupy all of Node's threads.
+// If `releaseLeases` fails, the leases expire. It needs a time limit, because its imports hang if file operations
+// occupy all of Node's threads.
 const releasing = releaseLeases(await watch()).catch(() => undefined);
 await Promise.race([releasing, pause(3 * STEP_MS)]);
 await exitOnMainThread().catch(() => undefined);

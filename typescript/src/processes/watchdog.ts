@@ -1,4 +1,5 @@
-// The main thread's side of the watchdog, which ends a shutdown that the event loop cannot end.
+// The main thread's side of the watchdog, a thread that forces the exit if a shutdown hangs, as on a blocked event
+// loop.
 
 import { isMainThread } from "node:worker_threads";
 import type { Backend } from "../messaging/backend.js";
@@ -15,7 +16,7 @@ import { startThread } from "./thread.js";
 export const TICK_MS = 250;
 
 export interface Watched {
-  /** Absent under `run`. */
+  /** The command line of `danube-tasks`. Undefined if the application calls `run` itself. */
   command: Command | undefined;
   launcher: Launcher | undefined;
   signalPipes: SignalPipe[];
@@ -25,9 +26,9 @@ export interface WatchdogData extends Watched {
   sources: Source[];
   graceMs: number;
   route: Route | undefined;
-  /** Counts up while the main event loop turns. */
+  /** A counter that the main thread increments as long as its event loop is not blocked. */
   heartbeat: Int32Array;
-  /** The header without which the broker does not take the thread for the same process. */
+  /** The header that identifies this process, so that the broker attributes the watchdog's requests to it. */
   identity: Record<string, string>;
 }
 
@@ -43,7 +44,10 @@ export interface Watchdog {
   onStopped(): void;
 }
 
-/** Starts the watchdog of `run`. Only the main thread receives signals. */
+/**
+ * Starts the watchdog for an application that calls `run`. Does nothing outside the main thread, which alone receives
+ * signals.
+ */
 export function watchProgram(working: Working, backend: Backend): Watchdog | undefined {
   if (!isMainThread) return undefined;
   const signalPipes = findSignalPipes().filter(isOfEventLoop);
@@ -68,7 +72,8 @@ export function startWatchdog(watched: Watched, working: Working, { transport, s
   return {
     onSignal: (hasGrace) => send({ hasGrace }),
     onStopped: () => {
-      // The command is watched until it exits, but a program continues after `run`.
+      // The `danube-tasks` command is watched until it exits. An application continues after `run`, so its watchdog
+      // stops.
       if (watched.command) return;
       clearInterval(beating);
       void thread?.terminate();

@@ -1,4 +1,5 @@
-// One run of a handler over its step log: reads the log, tracks the calls under way, and parks when all of them wait.
+// One run of a handler over its step log: reads the log, tracks the durable calls under way, and parks the task when
+// all of them wait. A *branch* is one concurrent flow of the handler, such as an argument of `Promise.all`.
 //
 // A call that parks is never settled. A rejection would run the handler's `catch` blocks as if the wait had failed, and
 // would be unhandled in each branch that the handler is not awaiting yet.
@@ -17,7 +18,10 @@ import { Turns } from "./turns.js";
 
 /** How often the log is read for a waiting branch while another one is running. */
 const POLL_MS = 1_000;
-/** The time of a turn at the gate, which waits for unused entries itself. */
+/**
+ * The time in the `Moment` of a call that waits for the divergence check (`Gate`). It sorts last, and skips the wait
+ * for late branches, which that check does itself.
+ */
 const AT_GATE = Number.MAX_SAFE_INTEGER;
 const REFUSAL_TYPES: Record<string, string> = {
   unsupported: "Unsupported",
@@ -26,12 +30,12 @@ const REFUSAL_TYPES: Record<string, string> = {
   precondition: "Invalid",
 };
 
-/** The context's side of a run. */
+/** What a run of a handler needs from the task's `Context`. */
 export interface RunOwner {
   id: string;
   attempt: number;
   signal: AbortSignal;
-  /** Whether the broker refuses the fields that came with workflows. */
+  /** Whether the broker predates workflows, and so refuses their fields in requests. */
   isOldBroker: boolean;
   workflow(): WorkflowPolicy | undefined;
   /** Keeps the next `ms` from counting towards the time limit of a workflow's delivery. */
@@ -40,9 +44,14 @@ export interface RunOwner {
   hasLog: boolean;
   /** Whether a call such as `progress` or `submit` is under way. */
   isBusy(): boolean;
-  /** Ends the attempt. Returns false if the handler was called directly, and so cannot be left. */
+  /**
+   * Abandons the handler to park the task. Returns false if the handler was called directly, and so cannot be
+   * abandoned.
+   */
   leave(parked: Parked): boolean;
-  /** Like `leave`, but also overrides the outcome of a handler that has ended. */
+  /**
+   * Parks the task as held, even if its handler has already ended. Returns false if the handler was called directly.
+   */
   hold(held: Parked): boolean;
 }
 
@@ -57,7 +66,9 @@ export class StepRun {
   readonly log = new StepLog();
   readonly writer: StepWriter;
   readonly late = new LateBranches(this.log.path);
-  /** A workflow always does. */
+  /**
+   * Whether to wait for branches of the handler that are slow to make their recorded calls. A workflow always waits.
+   */
   awaitsLateBranches = false;
   /** Whether a call waits for a test to run the handler again. */
   isRestarting = false;
@@ -74,10 +85,10 @@ export class StepRun {
   #starts = 0;
   #isWatching = false;
   #loaded: Promise<void> | undefined;
-  /** The number of the workers' entries that earlier deliveries have recorded. */
+  /** The number of step log entries that workers have written in earlier deliveries. */
   #loadedLength: number | undefined;
   #readFailure: Error | undefined;
-  /** The usage of the log about which this or an earlier delivery has warned. */
+  /** How full the step log was, in percent, when this or an earlier delivery last warned about it. */
   #warnedLevel: number | undefined;
 
   constructor(
@@ -88,7 +99,10 @@ export class StepRun {
     this.log.path.renames.running = () => ({ names: owner.workflow()?.names ?? [], attempt: owner.attempt });
   }
 
-  /** Runs `work` once the log is read. The task does not park or end meanwhile, unless `work` is in `until`. */
+  /**
+   * Runs `work` once the step log is read. The task does not park or end meanwhile, unless `work` is blocked in
+   * `until`.
+   */
   async call<T>(step: string, work: () => Promise<T>): Promise<T> {
     this.#start();
     try {
@@ -157,12 +171,18 @@ export class StepRun {
     });
   }
 
-  /** A turn at this moment follows all recorded calls, also those of late branches. */
+  /**
+   * The point in the order of returns that follows all recorded calls, including those that a slow branch has yet to
+   * make.
+   */
   get endOfReplay(): Moment {
     return [this.#loadedLength ?? 0, AT_GATE - 1, 0];
   }
 
-  /** Blocks a call until the entry at `index` is the next to return, and a late branch has had time to ask for it. */
+  /**
+   * Blocks a call until the log entry at `index` is the next to be returned, and a slow branch of the handler has had
+   * time to make that entry's call.
+   */
   takeTurnBefore(index: number): Promise<void> {
     return this.#turns.take([index + 1, -1, 0]);
   }
@@ -172,12 +192,15 @@ export class StepRun {
     return this.#turns.take([this.#loadedLength ?? 0, AT_GATE, 0]);
   }
 
-  /** Lets no call return during `work`. */
+  /** Runs `work`, and lets no durable call return to the handler meanwhile. */
   holdTurns(work: () => Promise<void>): Promise<void> {
     return this.#turns.hold(work);
   }
 
-  /** Returns when a sleep has ended. An entry that is being written may have a time before that. */
+  /**
+   * Returns where in the log's order a sleep has ended. Waits for pending writes first, because their entries may have
+   * a time before the sleep's deadline.
+   */
   async endOfSleep(step: string): Promise<Moment> {
     if (!this.log.hasRead(this.log.endOfSleep(step)[0] + 1)) {
       await this.#turns.hold(async () => {
@@ -196,7 +219,7 @@ export class StepRun {
     this.#waiters.clear();
   }
 
-  /** Notes that a call has ended, or has left the gate. */
+  /** Signals a change: a durable call has ended, or is no longer blocked by the divergence check. */
   notify(): void {
     this.changes++;
     this.#changed.notify();
@@ -208,21 +231,24 @@ export class StepRun {
     return this.#changed.until(() => this.changes !== seen, ms);
   }
 
-  /** Waits briefly for the next `notify`. Returns how long, without the time for which the process was stalled. */
+  /** Waits briefly for the next `notify`. Returns the milliseconds waited, not counting a stall of the process. */
   async poll(): Promise<number> {
     const began = performance.now();
     await this.nextChange(LATE_POLL_MS);
     return Math.min(LATE_POLL_MS, performance.now() - began);
   }
 
-  /** Like `nextChange`, but a stall does not count towards `ms`. */
+  /** Waits for the next `notify`, or for `ms`. A stall of the process does not count towards `ms`. */
   async nextChangeOrQuiet(ms: number): Promise<void> {
     const seen = this.changes;
     let waitedMs = 0;
     while (waitedMs < ms && this.changes === seen) waitedMs += await this.poll();
   }
 
-  /** Waits for the running steps, and sends the output. Throws if the log is in doubt, whatever the handler has caught. */
+  /**
+   * Waits for the running steps, and sends the output. Throws if a failed read or write has left the state of the step
+   * log unknown, even if the handler has caught that error.
+   */
   async finish(): Promise<void> {
     this.hasEnded = true;
     this.#changed.notify();
@@ -231,12 +257,12 @@ export class StepRun {
     this.check();
   }
 
-  /** Whether nothing is under way, apart from `blocked` calls in the gate. */
+  /** Returns whether no call is running, apart from the `blocked` ones that wait in the divergence check. */
   isIdle(blocked = 0): boolean {
     return this.#running === blocked && !this.owner.isBusy();
   }
 
-  /** Throws if the attempt was interrupted, or the log is in doubt. */
+  /** Throws if the attempt was interrupted, or a failed read or write has left the state of the step log unknown. */
   check(): void {
     this.owner.signal.throwIfAborted();
     const failure = this.writer.failure ?? this.#readFailure;
@@ -281,14 +307,15 @@ export class StepRun {
     const isDue = () => this.hasEnded || this.isIdle() || performance.now() >= pollAt;
     do {
       await this.#changed.until(isDue, pollAt - performance.now());
-      // A branch whose call has just ended makes its next one.
+      // Yield to the event loop, so that a branch whose call has just ended can make its next one.
       await nextTurn();
     } while (!isDue());
     return !this.hasEnded;
   }
 
   async #continueOrPark(): Promise<void> {
-    // A park needs a read that has begun after the last write, because only a read tells the time of a timer.
+    // Park only after a read of the log that began after the last write, because only a read shows when a timer has
+    // started.
     const idleAt = this.isIdle() ? this.#starts : undefined;
     this.check();
     const pause = this.isIdle() && this.#awaitLateBranch(this.log.nextIndex);
@@ -304,7 +331,11 @@ export class StepRun {
     else throw parked;
   }
 
-  /** A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own. */
+  /**
+   * Looks for calls that must return before the given moment, and returns a promise if that takes time. A sleep or a
+   * join may have ended before an entry that this run has written, which only a read shows. A wait for a signal cannot
+   * have, because it ends with an entry of its own.
+   */
   #catchUp([entries, at]: Moment): Promise<void> | undefined {
     if (this.hasEnded) return undefined;
     const mayHaveEnded = !this.log.hasRead(entries) && [...this.#waiters].some(({ need }) => !need.signals);
@@ -315,11 +346,14 @@ export class StepRun {
     return this.late.busy.size > 0 || (!!this.owner.workflow() && !!this.late.missing(entries));
   }
 
-  /** Returns a short pause if a branch may still ask for one of that many entries, or end before them. */
+  /**
+   * Returns a short pause if a slow branch may still make a call that is recorded in the first `entries` log entries,
+   * or end before them.
+   */
   #awaitLateBranch(entries: number): Promise<void> | undefined {
     const workflow = this.owner.workflow();
     if (!workflow && !this.awaitsLateBranches) return undefined;
-    // Only a broker delivers a task again that was held by mistake.
+    // A unit test always waits the full time, because only a real broker redelivers a task that was held by mistake.
     if (!this.late.shouldWait(entries, this.host.simulation ? undefined : workflow?.recentHolds)) return undefined;
     if (!this.late.waitedMs) this.owner.allowTime(QUIET_MS);
     return this.poll().then((ms) => {
@@ -333,7 +367,10 @@ export class StepRun {
     if (!this.hasEnded) for (const waiter of this.#waiters) waiter.retry();
   }
 
-  /** Adds all pages at once, because a decision on a part of the log could run a recorded step again. */
+  /**
+   * Reads the new log entries. Applies all pages at once, because a decision on a partial log could run a recorded step
+   * again.
+   */
   async #read(): Promise<void> {
     const pages: LogPage[] = [];
     for (let seen = this.log.seen; ;) {

@@ -7,7 +7,7 @@ export class Abandoned extends Error {}
 
 export interface Call extends RacingCall {
   mark: number;
-  /** Takes back the number of its name. */
+  /** Frees the call's numbered name, such as `fetch#2`, for the next call with that name. */
   release?: () => void;
   /** Counts the calls of a delivery in the order of their beginning, from 1. */
   readonly sequence: number;

@@ -1,4 +1,5 @@
-// The durable calls of one delivery. It joins the modules of each kind, and has patches, output and the handler's end.
+// The durable calls of one delivery. Combines the modules for steps, waits, children and races, and implements
+// `ctx.patched`, `ctx.emit` and the checks at the handler's end.
 
 import { LeaseLost, OutputTooLarge, StepRefused } from "../errors.js";
 import type { Indexed, NewStep } from "../transport/wire.js";
@@ -20,7 +21,7 @@ import { CallTracker, checkName } from "./tracker.js";
 import { Waits } from "./waits.js";
 
 const PART_LEN_MAX = 256;
-/** How many names of untaken signals a warning has. */
+/** The most names that a warning about unconsumed signals lists. */
 const WARNED_NAMES_MAX = 5;
 
 /** @internal */
@@ -47,7 +48,7 @@ export class Steps {
     this.continuation = new Continuation(this.calls, this.children);
   }
 
-  /** Returns the key of a step. An operator's retry may have given it a salt. */
+  /** Returns the idempotency key of a step. An operator's retry may have changed it by recording a salt. */
   keyOf(taskKey: string, step: string): string {
     const { salt } = fieldsOf(this.run.log.find("key", step) ?? {});
     return sha256(`${taskKey}:${step}${typeof salt === "string" ? `\n${salt}` : ""}`).slice(0, 32);
@@ -67,7 +68,9 @@ export class Steps {
     });
   }
 
-  /** `suffix` is appended to the name of a default part. */
+  /**
+   * Adds a chunk to the task's output. If the caller names no part, `suffix` is appended to the default part's name.
+   */
   emit(chunk: unknown, options: Optional<{ part: string }>, suffix: string): Promise<void> {
     checkNames(options, ["part"]);
     if (this.#hasFinished) throw new LeaseLost("the attempt has ended, so it cannot emit");
@@ -85,11 +88,11 @@ export class Steps {
 
   /** Waits for the running steps and the output. `ending` is absent if the handler was parked or interrupted. */
   async finish(ending: PromiseSettledResult<unknown> | undefined): Promise<void> {
-    // These may still record a signal, which the handler no longer gets.
+    // Waits that are still open may yet record a signal, which the handler no longer gets.
     const abandoned = [...this.calls.open].filter(({ kind }) => kind === "wait");
     try {
       if (ending) await this.#checkEnd(ending);
-      // A check needs the log also if the handler has parked before its first call.
+      // `danube-tasks check` needs the step log even if the handler has parked before its first durable call.
       else if (this.run.host.dryRun) await this.run.call("handler", () => Promise.resolve());
     } finally {
       await this.run.finish().finally(() => (this.#hasFinished = true));
@@ -107,7 +110,7 @@ export class Steps {
       .map((entry, offset) => ({ ...this.calls.flagged(entry), index: log.nextIndex + offset }));
   }
 
-  /** Call it when the task ends without a successor. */
+  /** Warns of signals that the handler has not consumed. Call it when the task ends without a successor. */
   warnOfUntakenSignals(mayStartNext: boolean): void {
     const { log, host, owner } = this.run;
     const untaken = log.untakenSignals();
@@ -118,7 +121,10 @@ export class Steps {
     host.warn(`task ${owner.id} ends without having taken ${untaken.length} signal(s): ${names.join(", ")}${passedOn}`);
   }
 
-  /** Call it when the task waits. */
+  /**
+   * Warns if the handler has caught a step's unrecorded error, because that step runs again. Call it when the task
+   * parks.
+   */
   warnOfCaughtError(): void {
     if (this.functions.unrecorded === undefined) return;
     this.run.host.warn(
@@ -140,7 +146,7 @@ export class Steps {
   /** Returns the reason for which the task may be held once its current waits have ended. */
   laterHold(awaitsAnswer: boolean): string | undefined {
     const { path } = this.run.log;
-    // Any other call ends with a new entry, which no unused one follows.
+    // Only sleeps and joins matter here. Any other call ends with a new log entry, which no unreached entry follows.
     const resuming = [...this.calls.open].filter(({ kind }) => kind === "sleep" || kind === "join");
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
     const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
@@ -161,7 +167,10 @@ export class Steps {
     }
   }
 
-  /** The answer is false if the log has a call after this place that no other branch asks for. */
+  /**
+   * Decides and records the result of `ctx.patched`. It is false if the log has a later call that no other branch
+   * makes, which shows that the task has already passed this place.
+   */
   async #decidePatch(call: Call): Promise<boolean> {
     const { run } = this;
     run.awaitsLateBranches = true;
@@ -174,7 +183,7 @@ export class Steps {
     }
     const answer = !unused;
     const entry = this.calls.flagged({ tag: "patch", name: call.name, value: encode(answer), is_inserted: true });
-    // A replay gets the answer at once, so no other call may overtake it now.
+    // A replay gets the result of `patched` at once, so no other call may return while it is being recorded.
     await run.holdTurns(() => run.writer.record(entry));
     return answer;
   }

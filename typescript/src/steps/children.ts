@@ -18,11 +18,11 @@ const ENDS = ["done", "failed", "cancelled", "expired", "purged"] as const;
 
 /** A task that `spawn` has started, and that returns an `R`. Pass it to `join`. */
 export interface Child<R = unknown> {
-  /** The name of the entry that has spawned it. */
+  /** The name of the step log entry that has spawned the child. */
   readonly name: string;
-  /** Its place in that entry, from 0. */
+  /** The child's index among those of its spawn entry, from 0. */
   readonly number: number;
-  /** Only for the compiler. */
+  /** Carries the child's result type for the compiler. It does not exist at run time. */
   readonly "~result"?: [R];
 }
 
@@ -30,7 +30,7 @@ export type JoinOptions<R = unknown> = Optional<{ returnErrors: boolean; resultT
 
 export type DeferOptions = Omit<Options, "delay" | "expires"> &
   Optional<{
-    /** The ends of this task after which the other runs. The default is any. */
+    /** The ways in which this task must end for the deferred task to run. The default is any. */
     on: readonly (typeof ENDS)[number][];
   }>;
 
@@ -45,7 +45,7 @@ type ChildEncoder = (from: number) => Promise<NewMessage[]>;
 
 /** @internal */
 export class Children {
-  /** The number of children that the handler has got. */
+  /** The number of children that spawns have returned to the handler in this run. */
   spawned = 0;
   readonly #joined = new Set<LogEntry>();
   readonly #recordedJoins = new Map<string, Promise<void>>();
@@ -72,7 +72,8 @@ export class Children {
         const piece = part === 1 ? call : this.#furtherPiece(call, entry, topic);
         if (size === undefined) {
           if (!batches) {
-            // A refusal comes before the gate, because a handler that catches it goes on without an entry.
+            // Validate the children before the divergence check, because a handler that catches a refusal goes on
+            // without a log entry.
             batches = split(this.#checkDuplicates(call.name, await encodeFrom(children.length)));
             await calls.admit(piece);
           }
@@ -166,7 +167,7 @@ export class Children {
       host.warn(`task ${owner.id} gives \`${name}\` other items than it has recorded, and gets the recorded children`);
   }
 
-  /** Returns the call for a further entry of a large fan-out. */
+  /** Returns the call that stands for an additional log entry of a `spawnMany` that is too large for one entry. */
   #furtherPiece(call: Call, name: string, topic: string): Call {
     if (this.calls.names.next("spawn", name) !== name)
       throw new StepRefused(call.name, "Invalid", `another spawn has the name ${JSON.stringify(name)}`);
@@ -177,7 +178,10 @@ export class Children {
     return piece;
   }
 
-  /** Of children with one `dedup` key only one would run, and a join would return its result for each. */
+  /**
+   * Refuses children that share a `dedup` key, or outside a workflow warns of them. Only one of them would run, and a
+   * join would return its result for each.
+   */
   #checkDuplicates(step: string, messages: NewMessage[]): NewMessage[] {
     const keys = messages.flatMap(({ attributes }) => attributes[`${PREFIX}dedup-key`] || []);
     if (new Set(keys).size === keys.length) return messages;
@@ -188,7 +192,10 @@ export class Children {
     return messages;
   }
 
-  /** The broker would refuse only the last entries of a large fan-out, after the children of the others have started. */
+  /**
+   * Refuses a spawn whose children do not all fit into the step log. The broker would refuse only the last entries,
+   * after the children of the earlier ones have started.
+   */
   #checkRoom(step: string, children: number): void {
     const room = this.calls.run.log.roomForChildren();
     if (children <= room) return;
@@ -196,7 +203,10 @@ export class Children {
     throw new StepRefused(step, "StepLogFull", `the log has room for ${room} children, not ${children}; ${advice}`);
   }
 
-  /** Marks where a retry of the task cuts the log, so that it sees a retry of the child. */
+  /**
+   * Records a failed join. A retry of the parent cuts its log at this entry, and so sees the outcome of a retried
+   * child.
+   */
   async #recordJoin({ step, cause: { type, message } }: ChildFailed): Promise<void> {
     const { log, writer } = this.calls.run;
     if (log.find("join", step)) return;
@@ -221,7 +231,7 @@ function failureOfChild({ name, child = 0, task = "", state = "", error, value }
   return new ChildFailed(`${subject} ended as ${state}${reason && `: ${reason}`}`, name, task, state, cause);
 }
 
-/** Divides children among entries. One that is too large stays alone, for the broker to judge. */
+/** Divides children among spawn entries. An oversized child gets an entry of its own, which the broker may refuse. */
 function split(messages: NewMessage[]): NewMessage[][] {
   const batches: NewMessage[][] = [];
   let total = 0;

@@ -1,4 +1,5 @@
-// The state of one `ctx.race`: which calls its contestants have made, and which of them may go on in a replay.
+// The state of one `ctx.race`: which durable calls its *contestants* (the promises or functions passed to it) have
+// made, and which contestants may go on in a replay.
 
 import type { Contestant } from "../current.js";
 import { Condition } from "../transport/async.js";
@@ -6,13 +7,16 @@ import { type PathCall, unnumbered } from "./path.js";
 import type { RaceResult, RaceResults } from "./race-results.js";
 import type { Moment } from "./replay.js";
 
-/** What a race knows of a call. */
+/** A durable call, with the fields that `ctx.race` needs. */
 export interface RacingCall extends PathCall {
-  /** Absent if its result does not matter to a race. */
+  /** Identifies the call in a race's recorded result. Absent if the call's result does not matter to a race. */
   label?: string;
-  /** The contestant of the innermost race. */
+  /** The contestant that has made this call, in the innermost enclosing `ctx.race`. */
   branch?: Branch | undefined;
-  /** Returns when the event happened that ends it. A wait records its entry only later. */
+  /**
+   * Returns when the event happened that ends the call, such as a signal's arrival. A wait records its entry only
+   * later.
+   */
   endedAt?: () => Moment | undefined;
   turn?: Moment;
 }
@@ -21,9 +25,9 @@ export class Branch implements Contestant {
   hasLost = false;
   isDone = false;
   endedAt: Moment = [0, 0, 0];
-  /** The mark after the last of its calls that has returned. */
+  /** The replay position (`Path.mark`) after the contestant's most recently returned call. */
   mark: number | undefined;
-  /** By label. */
+  /** The durable calls that this contestant has made, by label. */
   readonly calls = new Map<string, RacingCall>();
   readonly open = new Set<RacingCall>();
   readonly #listeners: (() => void)[] = [];
@@ -38,7 +42,7 @@ export class Branch implements Contestant {
     return !(this.open.size || this.isDone || this.contest.isOver);
   }
 
-  /** Call it after each change of `isBetweenCalls`. */
+  /** Updates the set of busy branches for which the run waits. Call it after each change of `isBetweenCalls`. */
   update(): void {
     if (this.isBetweenCalls) this.busy.add(this);
     else this.busy.delete(this);
@@ -58,10 +62,10 @@ export class Branch implements Contestant {
 export class Contest {
   readonly branches: Branch[] = [];
   readonly changed = new Condition();
-  /** The contestant of the enclosing race. */
+  /** For a nested race, the contestant of the enclosing race in which it runs. */
   branch: Branch | undefined;
   result: RaceResult | undefined;
-  /** The contestant that `result` stands for. */
+  /** The contestant that has won according to the recorded `result`. */
   winner: Branch | undefined;
   isOver = false;
 
@@ -74,7 +78,10 @@ export class Contest {
     return this.branches.flatMap(({ calls }) => [...calls.keys()]);
   }
 
-  /** Looks for the recorded result after a further call. A result whose winner a deploy has removed does not count. */
+  /**
+   * Looks up this race's recorded result by the label of a contestant's call. Ignores a result whose winner a deploy
+   * has removed.
+   */
   identify(label: string): void {
     if (this.isOver) return;
     const previous = this.winner;
@@ -105,7 +112,10 @@ export class Contest {
     return { index: this.branches.indexOf(winner), won, returned, cancelled };
   }
 
-  /** Yields only the last wait of each name: a loop that waits again has dealt with its earlier signals. */
+  /**
+   * Yields the waits that had already returned in the losing contestants. Only the last of each name counts, because a
+   * loop that waits again has dealt with its earlier signals.
+   */
   *returnedWaitsOfLosers(winner: Branch): Generator<string> {
     for (const branch of this.branches.filter((each) => each !== winner)) {
       const waits = [...branch.calls.values()].filter(({ kind }) => kind === "wait");
@@ -124,7 +134,10 @@ export class Contest {
     this.changed.notify();
   }
 
-  /** Calls count before the index, because a deploy may have reordered the contestants. */
+  /**
+   * Finds the recorded winner by its calls rather than its index if possible, because a deploy may have reordered the
+   * contestants.
+   */
   #winnerBy({ won, index, lost }: RaceResult): Branch | undefined {
     const named = this.branches.find(({ calls }) => won && calls.has(won));
     if (named) return named;
@@ -140,7 +153,7 @@ export function placesOf(call: RacingCall): { branch: Branch; label: string | un
   return places.map((branch, depth) => ({ branch, label: call.label && ">".repeat(depth) + call.label }));
 }
 
-/** Tells the contestants of a call whether it is open, has ended, or is no longer theirs. */
+/** Records in each enclosing race that a call is open, has ended, or no longer belongs to its contestant. */
 export function register(call: RacingCall, state: "open" | "ended" | "removed"): void {
   for (const { branch, label } of placesOf(call)) {
     if (state === "open") branch.open.add(call);

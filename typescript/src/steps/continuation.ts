@@ -10,16 +10,19 @@ import type { CallTracker } from "./tracker.js";
 
 const NAME = "continue";
 const LONG_NAME = "log";
-/** A log is long from this many entries, or this many bytes of values. */
+/** `shouldContinue` becomes true at this many log entries, or at `LONG_LEN` bytes of recorded values. */
 const LONG_ENTRIES = 30;
 const LONG_LEN = 1 << 20;
-/** From either of these, a call that a deploy has removed no longer keeps the task from continuing. */
+/**
+ * From this many log entries, or `OVERDUE_LEN` bytes, a recorded call that a deploy has removed no longer keeps
+ * `shouldContinue` false.
+ */
 const OVERDUE_ENTRIES = 1_000;
 const OVERDUE_LEN = 8 << 20;
 
 /** @internal */
 export class Continuation {
-  /** The entry for the ack. */
+  /** The log entry that starts the successor task. It is stored with the ack. */
   entry: NewStep | undefined;
   #isContinuing = false;
   #hasHandlerEnded = false;
@@ -46,7 +49,10 @@ export class Continuation {
     return prepared;
   }
 
-  /** Records only the first true answer. Without that entry, changed code could get it in the middle of a replay. */
+  /**
+   * Returns whether the step log is long enough for `continueWith`. Only the first true result is recorded. Without
+   * that entry, changed code could get true in the middle of a replay.
+   */
   shouldContinue(): Promise<boolean> {
     const { calls } = this;
     const { run } = calls;
@@ -59,7 +65,7 @@ export class Continuation {
       if (found) return question >= Number(fieldsOf(found).call);
       if (!this.#isLong() || this.#isReplaying()) return false;
       const entry = calls.flagged({ tag: "long", name: LONG_NAME, value: encode({ call: question }) });
-      // A replay gets the answer at once, so no other call may overtake it now.
+      // A replay gets the result of `shouldContinue` at once, so no other call may return while it is being recorded.
       await run.holdTurns(() => run.writer.record(entry));
       calls.noteReturn(call);
       return true;
@@ -72,7 +78,7 @@ export class Continuation {
     throw (this.#misuse ??= invalid("the handler goes on after `continueWith`; `return` it"));
   }
 
-  /** Lets middleware make further calls. */
+  /** Notes that the handler has ended, so that middleware may make durable calls even after `continueWith`. */
   endHandler(): void {
     this.#hasHandlerEnded = true;
   }

@@ -1,4 +1,5 @@
-// Warns before a workflow's effect of the risks for which the log has too little evidence to hold the task.
+// Warns before a workflow runs a step, spawn or `defer` that changed code may have made unsafe, where the step log has
+// too little evidence to hold the task.
 
 import type { StepRun } from "./branches.js";
 import { hasEffect, type PathCall, quoted } from "./path.js";
@@ -32,7 +33,10 @@ export class Doubts {
     return `and has skipped its recorded \`${skipped.name}\`; if that is the same call, it runs twice`;
   }
 
-  /** A new prompt affects all waiting tasks, so a process reports each name only once a minute. */
+  /**
+   * Returns a warning about a call whose arguments differ from the recorded ones. One change, such as a new prompt,
+   * affects all waiting tasks, so a process reports each name only once a minute.
+   */
   #changedArguments(): string | undefined {
     const names = this.run.log.path.changedArguments.slice(this.#changesSeen);
     this.#changesSeen += names.length;
@@ -57,7 +61,7 @@ export class Doubts {
     if (this.#hasRunStep || call.kind !== "step") return undefined;
     this.#hasRunStep = true;
     const { log, host, owner } = this.run;
-    // A test restarts the handler after each step.
+    // A unit test may restart the handler after each step, which does not count as an interruption.
     const isInterrupted = !host.simulation && log.path.followsInterruption(call);
     if (log.path.hasEntries(call) || !(isInterrupted || log.mayHaveLostStep(owner.attempt))) return undefined;
     return "after an attempt that ended without a record; if it began there under another name, its key has changed";

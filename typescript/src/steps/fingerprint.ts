@@ -7,15 +7,15 @@ import { encode } from "../values/codec.js";
 
 const TARGET_DIGITS = 8;
 const PART_DIGITS = 6;
-/** The broker's limit. */
+/** The broker's limit on the length of a fingerprint. */
 const STORED_LEN_MAX = 64;
 const DEPTH_MAX = 100;
 const TARGETS_MAX = 1_024;
 
-/** The hashes of the targets that were used lately. */
+/** Caches the hashes of recently used targets: the functions of steps, and the queues of spawns. */
 const targets = new Map<string, string>();
 
-/** What a fingerprint shows of a call. A field is empty if that is unknown. */
+/** The hashes of a call's function or queue, and of its arguments, as read from a fingerprint. Empty where unknown. */
 export interface Signature {
   target: string;
   parts: string[];
@@ -26,13 +26,19 @@ export function targetOf(fn: () => unknown): string {
   return fn.name ? fn.name.replace(/^(bound )+/, "") : Function.prototype.toString.call(fn);
 }
 
-/** Returns text that is the same in every process. It has only the target if no argument can be encoded. */
+/**
+ * Returns a call's fingerprint, which is the same in every process. If no argument can be encoded, it covers only
+ * `target`, the function or queue.
+ */
 export function fingerprintOf(args: readonly unknown[], target = ""): string {
   const texts = textsOf(args);
   return stored(hashOf(texts), target, texts);
 }
 
-/** For several children, the hash is followed by a dot and one that ignores their order. */
+/**
+ * Returns the fingerprint of a spawn. For several items, their hash is followed by a dot and a hash that ignores their
+ * order.
+ */
 export function fingerprintOfItems(items: readonly unknown[], topic: string): string {
   const texts = textsOf(items);
   return stored(texts.length > 1 ? `${hashOf(texts)}.${hashOf(texts.toSorted())}` : hashOf(texts), topic, texts);
@@ -106,7 +112,7 @@ function textsOf(args: readonly unknown[]): string[] {
       const text = canonical(argument, 0);
       return text !== "null" || argument == null ? text : [];
     } catch {
-      // It contains itself, or a getter has thrown.
+      // Skip an argument that contains itself, or whose getter has thrown.
       return [];
     }
   });
@@ -122,10 +128,10 @@ function canonical(value: unknown, depth: number): string {
   if (value instanceof Map) return canonicalObject([...value], nested);
   if (isRecord(value)) return canonicalObject(Object.entries(value), nested);
   try {
-    // Within an array, bytes are encoded as text too.
+    // Wrap the value in an array, so that bytes are encoded as JSON text too.
     return encode([value]).text?.slice(1, -1) ?? "null";
   } catch {
-    // It is a connection, a stream or the like.
+    // A value that JSON cannot hold, such as a connection or a stream, counts as null.
     return "null";
   }
 }

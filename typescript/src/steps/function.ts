@@ -24,9 +24,9 @@ const warned = new Set<string>();
 
 export type StepOptions<R = unknown> = Optional<{
   resultType: DataType<R>;
-  /** Only for a function with parameters. */
+  /** Not allowed here. A step whose function has parameters takes `OptionsWithArgs`. */
   args: never;
-  /** Tries after the first. The default is that of the workflow, or 5. */
+  /** How often a failed step is tried again. The default is that of the workflow, or 5. */
   retries: number;
   /** The delay before the second try, which then doubles. The default is that of the workflow, or 1 s. */
   backoff: Duration;
@@ -35,14 +35,16 @@ export type StepOptions<R = unknown> = Optional<{
 }>;
 
 export type OptionsWithArgs<R, Args extends unknown[] = unknown[]> = Omit<StepOptions<R>, "args"> & {
-  /** The function's arguments. Their fingerprint lets a replay notice that the uses of a name have changed places. */
+  /**
+   * The function's arguments. Their hash lets a replay notice that steps with the same name have changed their order.
+   */
   args: readonly [...Args];
 };
 
 export type StepFunction = (...args: unknown[]) => unknown;
 type Stored = Pick<NewStep, "value" | "is_failure">;
 
-/** How a try has ended. */
+/** The outcome of one run of a step's function. */
 interface Ending {
   entry: Omit<NewStep, "name">;
   cause?: unknown;
@@ -50,7 +52,7 @@ interface Ending {
 
 /** @internal */
 export class StepFunctions {
-  /** The first step that has failed without a record. */
+  /** The name of the first step that has thrown an error that is not recorded in the log. */
   unrecorded: string | undefined;
   /** The steps whose functions are running. */
   readonly #running = new Set<Call>();
@@ -74,7 +76,7 @@ export class StepFunctions {
       const { entry, cause } = found ? { entry: found } : await this.#tryUntilEnd(call, () => fn(...args), policy);
       await calls.takeTurn(call, log.endOf("step", call.name));
       if (!entry.is_failure) return calls.typed("step", call.name, entry.value, options.resultType);
-      // The first run gets the same class as a replay, so that both take the same branch.
+      // The first run throws `StepFailed` just as a replay does, so that the handler takes the same path in both.
       const { type, message, traceback, tries } = fieldsOf(entry);
       const details = { traceback: typeof traceback === "string" ? traceback : "", tries: Number(tries) || 1 };
       const failed = new StepFailed(call.name, String(type), String(message), cause, details);
@@ -122,7 +124,7 @@ export class StepFunctions {
     const { run } = this.calls;
     for (;;) {
       const previous = run.log.find("try", call.name);
-      // A check finds out now whether the next try would be held.
+      // `danube-tasks check` skips the backoff, to find out now whether the step's next try would hold the task.
       if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name), call);
       await this.calls.admit(call);
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);
@@ -156,7 +158,7 @@ export class StepFunctions {
         blameStep(cause, name);
         throw cause;
       }
-      // An interrupted attempt uses no try.
+      // If the task's attempt was interrupted, throw here, so that the error does not use up one of the step's tries.
       run.check();
       const ms = backoffAfter(policy, number, failure);
       if (ms === undefined)
@@ -203,7 +205,7 @@ export class StepFunctions {
       return ending;
     } catch (cause) {
       const { owner, writer } = this.calls.run;
-      // A proxy may accept less than the broker.
+      // A value within the broker's size limit can still be too large for a proxy.
       const isTooLarge = cause instanceof StepRefused && cause.type === "StepTooLarge" && !!owner.workflow();
       if (!isTooLarge && cause !== writer.unreportedLoss(call.name)) throw cause;
       // The step has had its effects, so a handler that catches the error must not run it again.

@@ -1,4 +1,5 @@
-// Stops a handler before it leaves its recorded path: holds the task of a workflow, and warns for a worker.
+// The *gate* is the divergence check before each *move* of a handler: a new durable call, or the handler's end. If the
+// move does not fit the step log, the gate holds the task of a workflow, and only warns for a plain worker.
 //
 // Invariant: no step begins while another call is blocked here, unless an operator has accepted that step.
 
@@ -9,15 +10,18 @@ import { QUIET_MS } from "./late.js";
 import type { Move } from "./path.js";
 import type { RecentHolds } from "./policy.js";
 
-/** A deploy can hold thousands of tasks for one reason. To spare the worker's slots, few of them get the full wait. */
+/**
+ * The shortened wait for other branches before a task is held for a recently seen reason. A deploy can hold thousands
+ * of tasks for one reason, and the full wait for each would occupy the worker's slots.
+ */
 const SHORT_QUIET_MS = 10;
 
 export class Gate {
-  /** The moves that diverge unless other branches reach their entries. */
+  /** The handler's actions that diverge from the step log, unless other branches still make the recorded calls. */
   readonly #blocked = new Set<Move>();
-  /** The number of moves in the gate. Each counts as a running call, so the task cannot park. */
+  /** The number of actions that wait in this check. Each counts as a running call, so the task cannot park. */
   #waiting = 0;
-  /** What each move gets once the task is held. */
+  /** The error that every waiting or later action gets once the task is held. */
   #refusal: Error | undefined;
   #hasWarned = false;
 
@@ -27,7 +31,10 @@ export class Gate {
     return this.#blocked.size > 0;
   }
 
-  /** Resolves once the move may happen. Call it within `StepRun.call`. */
+  /**
+   * Resolves once the handler may make a new call or end, and rejects if the task is held. Call it within
+   * `StepRun.call`.
+   */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
     if (!log.path.replayLength && !log.path.renames.arePossible && !log.path.hasUnfitState) return;
@@ -46,7 +53,7 @@ export class Gate {
     }
   }
 
-  /** Reports a worker's move for which a workflow would be held. */
+  /** Warns if a plain worker diverges from its step log in a way for which a workflow would be held. */
   warnOf(move: Move): void {
     const { log, host, owner } = this.run;
     const divergence = log.path.divergence(move);
@@ -72,12 +79,14 @@ export class Gate {
       else if (this.#blocked.delete(move)) run.notify();
 
       const first = this.#firstBlocked();
-      // The entries that block another move may lie behind an inserted call.
+      // A call that an operator has accepted passes even while others are blocked, because the handler may reach the
+      // entries that block them only after this call.
       if (!first || (!reason && move.action === "run" && path.isInserted(move.call))) return;
       if (first !== move || !reason) {
         await run.nextChange(Infinity);
       } else if (changesSeen === run.changes && run.isIdle(this.#waiting)) {
-        // Only a broker delivers a task again that was held by mistake.
+        // A unit test always waits the full time, because only a real broker redelivers a task that was held by
+        // mistake.
         if (!run.host.simulation) recentHolds.add(reason);
         throw this.#hold(reason);
       } else {
@@ -89,7 +98,10 @@ export class Gate {
     }
   }
 
-  /** Returns the move that gives a hold its reason. A new call says more about the change than one that has begun. */
+  /**
+   * Returns the blocked action that supplies the reason for holding the task. A new call is preferred, because it says
+   * more about the code change than a call that already has log entries.
+   */
   #firstBlocked(): Move | undefined {
     for (const move of this.#blocked) {
       if (move.action !== "run" || !this.run.log.path.hasEntries(move.call)) return move;

@@ -1,19 +1,20 @@
-// Decides how long a run waits for a branch that awaits something other than a durable call.
+// Decides how long a run waits for a *late branch*: a concurrent flow of the handler that awaits something other than a
+// durable call, and may still make a recorded call.
 
 import { type Path, quoted, type RecordedCall } from "./path.js";
 import type { RecentHolds } from "./policy.js";
 
-/** How long such a branch gets to ask for a further entry. */
+/** How long a branch of the handler that awaits other I/O has to make its next recorded call. */
 export const QUIET_MS = 1_000;
-/** That time passes in steps, so that a stall of the process uses up only one. */
+/** The wait for a late branch is counted in polls of this length, so that a stall of the process uses up only one. */
 export const LATE_POLL_MS = 10;
-/** A delivery waits in vain at most this often, because a deploy may have removed a step from a long loop. */
+/** How often a delivery's wait for a late branch may time out. A deploy may have removed a step from a long loop. */
 const TIMEOUTS_MAX = 3;
 
 export class LateBranches {
-  /** The branches that are known to be on their way: in `progress` or `submit`, or between two calls in a race. */
+  /** The handler's branches that are known to be active: in `progress` or `submit`, or between two calls in a race. */
   readonly busy = new Set<object>();
-  /** The time that the run has waited since it last got further. */
+  /** How long the run has waited for late branches since it last made progress. */
   waitedMs = 0;
   #awaitedEntries = 0;
   #calls = 0;
@@ -22,12 +23,15 @@ export class LateBranches {
 
   constructor(private readonly path: Path) {}
 
-  /** Returns a call among the first entries for which a branch may still ask. */
+  /** Returns a call recorded in the first `entries` log entries that the handler has not made, and still may. */
   missing(entries: number): RecordedCall | undefined {
     return this.path.unusedBetween(this.#givenUpBefore, entries);
   }
 
-  /** Whether to pause and ask again, before the run goes past that many entries. `recent` has the waits in vain. */
+  /**
+   * Returns whether to pause for a late branch, and ask again, before the run goes past the first `entries` log
+   * entries. `recent` has the calls for which such a wait has lately timed out.
+   */
   shouldWait(entries: number, recent: RecentHolds | undefined): boolean {
     if (this.#timeouts === TIMEOUTS_MAX) return false;
     if (this.#calls !== this.path.calls) this.waitedMs = 0;
@@ -41,7 +45,7 @@ export class LateBranches {
       this.#timeouts++;
     }
     this.#givenUpBefore = Math.max(this.#givenUpBefore, entries);
-    // The turns of a blocked gate come in between, and must not restart the wait.
+    // A call that the divergence check blocks asks here in between, with fewer entries, and must not restart the wait.
     if (entries >= this.#awaitedEntries) this.waitedMs = 0;
     return false;
   }

@@ -19,7 +19,9 @@ import type { StepHost } from "./store.js";
 
 /** The shortest interval between requests that have only output. */
 const OUTPUT_INTERVAL_MS = 50;
-/** Below the broker's limit on an entry, and the 1 MiB that nginx accepts by default. */
+/**
+ * The size limit of a request. It is below the broker's limit on an entry, and the 1 MiB that nginx accepts by default.
+ */
 export const REQUEST_LEN_MAX = 900_000;
 const REQUEST_ENTRIES_MAX = 256;
 const OUTPUT_IS_FULL: Refusal = {
@@ -43,9 +45,14 @@ export class StepWriter {
   readonly #output = new OutputBuffer();
   readonly #changed = new Condition();
   #outputIndex = 0;
-  /** Once set, `emit` takes no chunk, so that no reader gets a part with a hole. */
+  /**
+   * The first refusal of output. Once it is set, `emit` accepts no chunk, so that no reader gets output with a hole.
+   */
   #outputError: Error | undefined;
-  /** The emitters of the chunks that were dropped since the broker has refused one, and those for which `emit` has thrown. */
+  /**
+   * The steps (undefined for the handler) whose chunks were dropped after the broker refused one. `#informed` has those
+   * for which `emit` has thrown.
+   */
   readonly #dropped = new Set<Emitter>();
   readonly #informed = new Set<Emitter>();
   #outputDueAt = 0;
@@ -59,7 +66,10 @@ export class StepWriter {
     private readonly isWorkflow: () => boolean,
   ) {}
 
-  /** Resolves once the entry is durable, and in the log. Throws `StepRefused`, or a step's `unreportedLoss`. */
+  /**
+   * Appends an entry to the step log, and resolves once it is durable. Throws `StepRefused`, or the error for output of
+   * the step that was dropped unnoticed.
+   */
   record(step: NewStep): Promise<undefined> {
     const written = new Deferred<undefined>();
     this.#steps.push({ step, length: byteLength(JSON.stringify(step)), written });
@@ -162,7 +172,7 @@ export class StepWriter {
       for (const step of record) this.log.addWritten(step);
       for (const { written } of steps) written.resolve(undefined);
     } else if (outputs.length + steps.length > 1) {
-      // A refusal does not say which entry has caused it.
+      // Send the entries again one by one, because a refusal does not say which of them has caused it.
       for (const output of outputs) {
         if (this.#dropped.size) this.#drop([output]);
         else await this.#send([output], []);
@@ -187,7 +197,7 @@ export class StepWriter {
     for (const { emitters } of records) for (const emitter of emitters) this.#dropped.add(emitter);
   }
 
-  /** Returns the error of the first refusal. */
+  /** Stops all further output of the task, and returns the error of the first refusal. */
   #endOutput(part: string, { type, message }: Refusal): Error {
     if (this.#outputError) return this.#outputError;
     this.#outputError =

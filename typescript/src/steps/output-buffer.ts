@@ -4,7 +4,7 @@ import type { NewOutput } from "../transport/wire.js";
 import { byteLength } from "../values/codec.js";
 import { mayEndInHalf, rejoin } from "../values/surrogates.js";
 
-/** The limit of a record, and so of a chunk. */
+/** The size limit of an output record in bytes, and so of a single chunk. */
 export const RECORD_LEN_MAX = 256 << 10;
 const BUFFERED_LEN_MAX = 1 << 20;
 /** The broker's limits on the whole output of a task. */
@@ -27,12 +27,17 @@ export class OutputBuffer {
   readonly #records: BufferedRecord[] = [];
   /** The record that takes the next chunk of each part. */
   readonly #open = new Map<string, BufferedRecord>();
-  /** The parts that have a record, each with its step if no other code has emitted there. */
+  /**
+   * The output parts that this delivery has begun. Each maps to the step that emits to it, if no other code has done
+   * so.
+   */
   readonly #begun = new Map<string, Emitter>();
   /** By part: the first half of a surrogate pair, which waits for the next chunk. */
   readonly #halves = new Map<string, string>();
   #length = 0;
-  /** What the task's limits leave. The broker also counts the output of earlier deliveries. */
+  /**
+   * The bytes left within the task's output limit. This is an upper bound: the broker also counts earlier deliveries.
+   */
   #lengthLeft = OUTPUT_LEN_MAX;
   #recordsLeft = OUTPUT_RECORDS_MAX;
 
@@ -65,7 +70,10 @@ export class OutputBuffer {
     this.#halves.clear();
   }
 
-  /** A joined chunk still fits a record, because a whole pair is shorter than the escape of its second half. */
+  /**
+   * Appends a string as a chunk. With a rejoined surrogate pair it still fits a record, because a whole pair is shorter
+   * than the escape of its second half.
+   */
   #appendText(part: string, text: string, emitter: Emitter): boolean {
     return this.#append(part, JSON.stringify(text), emitter);
   }
@@ -94,7 +102,7 @@ export class OutputBuffer {
     return true;
   }
 
-  /** Begins the parts anew to which only this step has emitted. */
+  /** Restarts the output parts to which only this step has emitted, so that its next chunks replace their content. */
   restart(step: string): void {
     for (const [part, emitter] of this.#begun) {
       if (emitter !== step) continue;

@@ -1,6 +1,8 @@
 // Decides whether a replay still follows the path that its log has recorded. It has no clock and does no I/O.
 //
-// The rules and the texts of the reasons are those of the Python package.
+// A recorded call is *unused* until the handler makes it. A *marker* is an `again` entry: it stands for a call that has
+// no result, but may have had its effect. The rules (see docs/design/steps.md) and the texts of the reasons are those
+// of the Python package.
 
 import { areDifferent, hashIn, isAlike, isReordered, type Signature, signatureOf } from "./fingerprint.js";
 import { Frontier } from "./frontier.js";
@@ -9,7 +11,7 @@ import { type Rename, Renames } from "./renames.js";
 /** How many entries of a name are compared with a call whose arguments have changed. */
 const COMPARED_MAX = 200;
 const UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type";
-/** The calls that a replay must reach. */
+/** Maps the tags of log entries to the kinds of calls that a replay must reach. */
 const KINDS_BY_TAG = new Map([
   ["step", "step"],
   ["try", "step"],
@@ -21,14 +23,17 @@ const KINDS_BY_TAG = new Map([
   ["defer", "defer"],
 ]);
 
-/** A call that the handler has made. Its name is numbered. */
+/** A durable call that the handler has made. A repeated name has a number, as in `fetch#2`. */
 export interface PathCall {
   readonly kind: string;
   readonly name: string;
   readonly fingerprint: string;
-  /** The path's mark when the call began. */
+  /** The replay position (`Path.mark`) when the call began. */
   readonly mark: number;
-  /** For a cancelled call, the number of entries before its cancellation. It cannot have replaced a later one. */
+  /**
+   * For a cancelled call, the number of log entries before its cancellation. It cannot have replaced a call recorded
+   * later.
+   */
   readonly cancelledAt?: number | undefined;
 }
 
@@ -37,18 +42,21 @@ export type End = "return" | `fail with ${string}`;
 /** What the handler is about to do. */
 export type Move = { action: "run"; call: PathCall } | { action: End; mark: number };
 
-/** The entries of one call. */
+/** A summary of the step log entries of one durable call. */
 export interface RecordedCall {
   kind: string;
   name: string;
   firstIndex: number;
   lastIndex: number;
-  /** That of its last entry with arguments. */
+  /** The fingerprint (the hash of the arguments) of the call's last entry that has arguments. */
   fingerprint: string;
-  /** Whether an `again` entry holds its place. `lastIndex` is then that entry's, so its result moves the mark no further. */
+  /**
+   * Whether the call has an `again` entry, which keeps its place in the log while it has no result. `lastIndex` is then
+   * that entry's, so a later result moves the replay position no further.
+   */
   hasMarker?: boolean;
   endsWithMarker?: boolean;
-  /** The fingerprints of all its entries, and what they show once that was needed. */
+  /** The fingerprints of all entries of the call. `signatures` caches their parsed form. */
   fingerprints: string[];
   signatures?: Signature[];
 }
@@ -60,11 +68,11 @@ export interface Divergence {
 }
 
 export class Path {
-  /** The last index of the call that has returned most recently. */
+  /** The *mark*, or replay position: the index of the last log entry of the call that has returned most recently. */
   mark = -1;
-  /** The number of the workers' entries up to the last call that an earlier delivery has recorded. */
+  /** The number of worker-written log entries up to the last call that an earlier delivery has recorded. */
   replayLength = 0;
-  /** The names of the calls that have taken an entry with other arguments. */
+  /** The names of the calls whose arguments differ from those that their log entry has recorded. */
   readonly changedArguments: string[] = [];
   /** The name of the signal that each recorded wait has taken. */
   readonly takenSignals = new Map<string, string>();
@@ -72,26 +80,34 @@ export class Path {
   hasUnfitState = false;
   readonly renames = new Renames();
   readonly frontier = new Frontier();
-  /** The new calls to which recorded entries alone have led. */
+  /** The new calls that the handler has reached by replay alone, so that an earlier delivery was interrupted there. */
   readonly #reachedBefore = new Set<PathCall>();
   #firstFailure = Infinity;
   readonly #recorded = new Map<string, RecordedCall>();
   readonly #asked = new Set<string>();
-  /** The recorded calls that the handler has not asked for, in the order of the log. */
+  /** The recorded calls that the handler has not made in this run, in the order of the log. */
   readonly #unused = new Set<RecordedCall>();
-  /** The calls that are recorded out of the log's order. */
+  /** The *inserted* calls, which are recorded out of the log's order because an operator has accepted a code change. */
   readonly #inserted = new Set<string>();
-  /** The recorded calls by their arguments, until the handler asks for them with those. */
+  /**
+   * The recorded calls, by kind, name and argument hash. Each stays until the handler makes it with those arguments.
+   */
   readonly #byArguments = new Map<string, Set<RecordedCall>>();
-  /** The keys of `#byArguments` with which a call was made that did not get such an entry. */
+  /**
+   * The keys of `#byArguments` for which the handler has made a call that was not matched to an entry with those
+   * arguments.
+   */
   readonly #mismatches = new Set<string>();
-  /** The calls that were given up, by each fingerprint or hash in which the accepted call differed from them. */
+  /**
+   * The recorded calls that count as replaced by a call that an operator has accepted. They are indexed by each
+   * fingerprint or hash in which the accepted call differed, because a later call may be the real replacement.
+   */
   readonly #doubtful = new Map<string, Set<RecordedCall>>();
-  /** The unmatched fingerprints of each kind and name. */
+  /** The recorded fingerprints that no call of this run has matched yet, by kind and name. */
   readonly #byName = new Map<string, Set<string>>();
-  /** The fan-outs that now have fewer items than children. */
+  /** The `spawnMany` calls that now have fewer items than recorded children. */
   readonly #shortened = new Set<RecordedCall>();
-  /** For each accepted reason, the number of entries before its last acceptance. */
+  /** For each hold reason that an operator has accepted, the number of log entries before its last acceptance. */
   readonly #accepted = new Map<string, number>();
 
   /** The number of calls that this run has begun. */
@@ -127,7 +143,8 @@ export class Path {
     if (this.#asked.has(key)) return;
 
     this.replayLength = index + 1;
-    // Only these may have had an effect that a call with another name would repeat.
+    // An `again` entry must be reached only for a step or a spawn, because only those may have had an effect that a
+    // renamed call would repeat.
     if (!isMarker || kind === "step" || kind === "spawn") this.#unused.add(recorded);
     if (entry.is_inserted) this.#inserted.add(key);
     if (fingerprint) recorded.fingerprints.push(fingerprint);
@@ -162,7 +179,7 @@ export class Path {
       this.#unused.delete(recorded);
       if (hashIn(call.fingerprint) && recorded.fingerprint && argumentsOf(call) !== argumentsOf(recorded))
         this.changedArguments.push(call.name);
-      // A join would give each item the result of another.
+      // If the items of a spawn have changed their order, a join would give each item the result of another.
       if (call.kind === "spawn" && isReordered(recorded.fingerprint, call.fingerprint))
         this.#mismatches.add(argumentsOf(recorded));
       if (this.isInserted(call)) this.#giveUpReplaced(call);
@@ -176,18 +193,20 @@ export class Path {
     else if (!equals.size) this.#byName.get(`${call.kind} ${quoted(call)}`)?.delete(recorded.fingerprint);
   }
 
-  /** Notes that a fan-out has lost items, so that the others may get the wrong results. */
+  /**
+   * Notes that a `spawnMany` has fewer items than recorded children, so the remaining items may get the wrong results.
+   */
   shorten(call: PathCall): void {
     const recorded = this.#recorded.get(keyOf(call));
     if (recorded) this.#shortened.add(recorded);
   }
 
-  /** Returns the mark that holds once a call has returned. */
+  /** Returns the replay position (`mark`) that applies once `call` has returned. */
   markAfter(call: PathCall): number {
     return this.isInserted(call) ? call.mark : (this.#recorded.get(keyOf(call))?.lastIndex ?? call.mark);
   }
 
-  /** Returns the first recorded call after `mark` that the handler has not asked for. */
+  /** Returns the first recorded call after the log index `mark` that the handler has not made in this run. */
   firstUnused(mark: number): RecordedCall | undefined {
     for (const recorded of this.#unused) {
       if (recorded.lastIndex > mark) return recorded;
@@ -195,7 +214,10 @@ export class Path {
     return undefined;
   }
 
-  /** Returns the first unused call that begins in this range of indexes. A marker lies before its call's turn. */
+  /**
+   * Returns the first unreached recorded call that begins in this range of log indexes. Skips calls with an `again`
+   * entry, which lies before the point at which its call returns.
+   */
   unusedBetween(start: number, end: number): RecordedCall | undefined {
     for (const recorded of this.#unused) {
       if (recorded.firstIndex >= start && !recorded.hasMarker) return recorded.firstIndex < end ? recorded : undefined;
@@ -203,13 +225,16 @@ export class Path {
     return undefined;
   }
 
-  /** Returns an unused call whose effect a new one could repeat. */
+  /** Returns a recorded call that the handler has not reached, and whose effect the new `call` could repeat. */
   maybeReplacedBy(call: PathCall): RecordedCall | undefined {
     if (!this.#unused.size || this.hasEntries(call) || this.isInserted(call)) return undefined;
     return this.unused().find(({ kind }) => kind === call.kind);
   }
 
-  /** Returns an unused call that will hold any new call of its kind: it follows a failure, or has no fingerprint. */
+  /**
+   * Returns an unreached recorded call for which any new call of its kind will hold the task: one that follows a
+   * failure, or has no fingerprint.
+   */
   lastingObstacle(): RecordedCall | undefined {
     const effects = this.unused().filter((old) => hasEffect(old.kind) && !old.endsWithMarker);
     return effects.find((old) => !old.fingerprints.length || this.#followsFailure(old));
@@ -219,7 +244,10 @@ export class Path {
     return [...this.#unused];
   }
 
-  /** Returns why a move would leave the path. Other branches may still remove the cause, by asking for their entries. */
+  /**
+   * Returns why a new call, or the handler's end, would diverge from the step log. Other branches may still remove the
+   * cause, by making their recorded calls.
+   */
   divergence(move: Move): Divergence | undefined {
     const skip = this.#skip(move);
     if (this.hasUnfitState && !skip) return { reason: UNFIT_STATE, isAccepted: this.#accepted.has(UNFIT_STATE) };
@@ -230,7 +258,10 @@ export class Path {
     return this.confusion() ?? (move.action === "run" ? this.#renameOf(move.call) : undefined) ?? skip;
   }
 
-  /** Returns the reasons that hold any of the code's steps, because a lost attempt may have run it under another name. */
+  /**
+   * Returns the reasons for which a step of the running code would hold the task, because an interrupted attempt may
+   * have run it under another name.
+   */
   possibleRenames(): string[] {
     const names = this.renames.arePossible ? this.renames.running().names : [];
     return [...new Set(names)].flatMap((name) => this.#renameTo(name, false)?.reason ?? []);
@@ -245,7 +276,10 @@ export class Path {
     return this.#firstUnaccepted(this.renames.unproven(unnumbered(call.name), (old) => this.#hasStep(old)));
   }
 
-  /** Finds a call and an entry with equal names and arguments, of which neither was matched with its equal. */
+  /**
+   * Returns a divergence if calls would get each other's recorded results: calls of one name now have their arguments
+   * in another order, or a `spawnMany` has lost items.
+   */
   confusion(): Divergence | undefined {
     for (const recorded of this.#shortened) {
       const reason = `would confuse the children of ${quoted(recorded)}, which was recorded with more items`;
@@ -260,7 +294,7 @@ export class Path {
     return undefined;
   }
 
-  /** Lets a call with an accepted divergence run. */
+  /** Lets a call run whose divergence from the log an operator has accepted. */
   insert(call: PathCall): void {
     this.#inserted.add(keyOf(call));
     this.#giveUpReplaced(call);
@@ -309,7 +343,8 @@ export class Path {
   }
 
   #skippedBy(call: PathCall): RecordedCall | undefined {
-    // The end of a call that has begun would move the mark past the unused calls after its beginning.
+    // If the call already has entries, its end would move the replay position past the unreached calls recorded after
+    // them.
     const begun = this.#recorded.get(keyOf(call));
     if (begun) return begun.hasMarker ? undefined : this.firstUnused(begun.lastIndex);
     if (!this.#unused.size && !this.#doubtful.size) return undefined;
@@ -321,7 +356,10 @@ export class Path {
     return accepted;
   }
 
-  /** An accepted wait would take a new signal, and the calls after it would return what they recorded for an old one. */
+  /**
+   * Returns a reason to hold the task even at a wait that an operator has accepted: the wait would take a new signal,
+   * and the calls after it would return what they recorded for an old one.
+   */
   #signalConfusion(call: PathCall): string | undefined {
     if (call.kind !== "wait" || call.cancelledAt !== undefined) return undefined;
     for (const [name, signal] of this.takenSignals) {
@@ -330,16 +368,16 @@ export class Path {
       const reason =
         `would take a new signal in ${quoted(call)}, and may lose it to the results recorded after ${quoted(old)}; ` +
         "roll back, or use `patched`";
-      // Only a wait for other signals can be a harmless addition.
+      // A new wait can be a harmless addition only if it is not for the signal that the recorded wait has taken.
       if (`|${unnumbered(call.name)}|`.includes(`|${signal}|`)) return `${reason} (accepting has no effect)`;
       if (!this.#isAccepted(reason, old)) return reason;
     }
     return undefined;
   }
 
-  /** Yields the recorded calls that each hold a new one until an operator accepts that. */
+  /** Yields the unreached recorded calls that block the new `call`, each until an operator accepts the change. */
   *#obstaclesTo(call: PathCall): Generator<RecordedCall> {
-    // The accepted call may have been an addition, and this one the rename.
+    // A call that an operator has accepted earlier may have been an addition, and this call the real rename.
     yield* this.#doubtfulWith(call.fingerprint);
     yield* this.#doubtfulWith(hashIn(call.fingerprint)).filter((old) => old.lastIndex > call.mark);
     const ahead = this.firstUnused(call.mark);
@@ -349,7 +387,10 @@ export class Path {
     yield* this.#passedBy(call).filter((old) => this.#followsFailure(old) || mayBeSame(call, signature, old));
   }
 
-  /** After a failure the mark proves nothing: a branch that the handler had left behind may have moved it. */
+  /**
+   * Returns whether a call with an effect was recorded after a failure. The replay position then proves nothing,
+   * because a branch that the handler had left behind may have moved it.
+   */
   #followsFailure(old: RecordedCall): boolean {
     return old.lastIndex > this.#firstFailure && hasEffect(old.kind) && !old.endsWithMarker;
   }
@@ -368,7 +409,9 @@ export class Path {
     return this.#isAccepted(runReason(call, recorded), recorded);
   }
 
-  /** Gives up the calls that an accepted one may replace, which would otherwise hold every later call. */
+  /**
+   * Stops expecting the recorded calls that an accepted call may replace. They would otherwise block every later call.
+   */
   #giveUpReplaced(call: PathCall): void {
     const own = [call.fingerprint, hashIn(call.fingerprint)];
     const isAccepted = (old: RecordedCall) => this.#mayReplace(call, old);
@@ -398,7 +441,7 @@ export function hasEffect(kind: string): boolean {
 
 /** Whether a new call may be a recorded one that was renamed and moved. */
 function mayBeSame(call: PathCall, signature: Signature, old: RecordedCall): boolean {
-  // After a retry, unchanged code may reach a marker much later, or never.
+  // Require an equal fingerprint for an `again` entry: after a retry, unchanged code may reach it much later, or never.
   if (old.endsWithMarker) return old.fingerprints.includes(call.fingerprint);
   old.signatures ??= old.fingerprints.map(signatureOf);
   return !old.signatures.length || old.signatures.some((known) => !areDifferent(known, signature));
@@ -419,7 +462,10 @@ function setIn<T>(sets: Map<string, Set<T>>, key: string): Set<T> {
   return set;
 }
 
-/** Leaves out the use number, so that tasks at different rounds of a loop have the same reason. */
+/**
+ * Quotes a call's name without its number, such as `#2`, so that tasks in different rounds of a loop are held for the
+ * same reason.
+ */
 export function quoted({ name }: { name: string }): string {
   return `\`${unnumbered(name)}\``;
 }

@@ -5,7 +5,10 @@ import type { TryOptions } from "./tries.js";
 const REMEMBERED_MS = 60_000;
 const REMEMBERED_MAX = 1_000;
 
-/** The reasons for which a worker has lately held a task after the full wait, or has warned. */
+/**
+ * The reasons for which a worker has held a task or warned in the last minute. A repeat skips the full wait for other
+ * branches, or the warning.
+ */
 export class RecentHolds {
   readonly #heldAt = new Map<string, number>();
 
@@ -21,9 +24,9 @@ export class RecentHolds {
 }
 
 export interface WorkflowPolicy {
-  /** The defaults of its steps. */
+  /** The default retries, backoff and timeout of the workflow's steps. */
   options: TryOptions;
-  /** The step names in its source. */
+  /** The step names found in the workflow's source files. */
   names: readonly string[];
   recentHolds: RecentHolds;
 }

@@ -1,30 +1,30 @@
 // The recorded results of races. A race has no name, so a replay finds its result by the calls of its contestants.
 //
-// A call's label is its kind and numbered name, after one `>` for each race that lies between it and this one.
+// A call's *label* in a race is its kind and numbered name, after one `>` for each nested race that contains the call.
 
-/** Stands for the label in a race that has made no durable call. */
+/** The lookup key of a race whose contestants have made no durable call. */
 export const NO_CALLS = "";
 
 export interface RaceResult {
-  /** The number of the workers' entries up to and including its own. */
+  /** The number of worker-written log entries up to and including the race's own. */
   entries: number;
   index: number;
   /** The first call of the winner. */
   won: string | undefined;
   /** All calls of the losers. */
   lost: Set<string>;
-  /** Those of them that had not returned. */
+  /** The losers' calls that had not returned when the race ended. */
   cancelled: Set<string>;
 }
 
 export class RaceResults {
-  /** Whether further entries are this run's own. */
+  /** Whether all results of earlier deliveries are known. Further entries are this run's own, and are ignored. */
   isComplete = false;
   readonly unclaimed = new Set<RaceResult>();
   readonly #byLabel = new Map<string, RaceResult[]>();
 
   add(entries: number, { index, won, returned, cancelled }: Record<string, unknown>): void {
-    // A worker on the HTTP API may use the same tag in another way.
+    // Ignore an entry of another form: a worker on the HTTP API may use the tag `race` in its own way.
     if (this.isComplete || !Array.isArray(returned) || !Array.isArray(cancelled)) return;
     const result = {
       entries,

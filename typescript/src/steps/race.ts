@@ -1,6 +1,7 @@
 // Carries out `ctx.race`. The earliest event in the log wins, and the result is recorded.
 //
-// In a replay, each loser gets exactly as far as it did then, so it uses the same names and signals, and starts no step.
+// In a replay, each loser gets exactly as far as in the run that decided the race, so it uses the same names and
+// signals, and starts no step.
 
 import { runAsContestant } from "../current.js";
 import { StepRefused } from "../errors.js";
@@ -20,7 +21,7 @@ const AT_ONCE: Moment = [0, 0, 0];
 export type RaceEntry = Promise<unknown> | (() => unknown);
 
 export interface Winner<V = unknown, Index extends number = number> {
-  /** Its place in the array, from 0. */
+  /** The winner's index in the array passed to `ctx.race`, from 0. */
   index: Index;
   value: V;
 }
@@ -41,7 +42,7 @@ interface Ending {
 
 /** @internal */
 export class Races {
-  /** What each promise of the context stands for. That is nothing if its call was refused at once. */
+  /** The call or race behind each promise that the context has returned. Undefined if the call was refused at once. */
   readonly #sources = new WeakMap<object, Call | Contest | undefined>();
   readonly #names = new StepNames();
 
@@ -102,7 +103,7 @@ export class Races {
     promise.then(() => end(), end);
   }
 
-  /** Makes a call or a race that has begun already the work of a contestant. */
+  /** Assigns a call or a nested race that has already begun to a contestant of this race. */
   #adopt(branch: Branch, source: Call | Contest | undefined): void {
     if (!source) return;
     const open: ReadonlySet<RacingCall> = this.calls.open;
@@ -123,7 +124,8 @@ export class Races {
     for (const label of contest.labels) contest.identify(label);
     await contest.changed.until(() => endings.length > 0);
     if (!contest.result && !endings[0]?.branch.calls.size && run.log.races.unclaimed.size) {
-      // Only the calls of the others can tell which race this is.
+      // The first contestant to end has made no durable call, so only the others' calls can identify the recorded
+      // result.
       await run.call("race", () => run.takeTurn("race", AT_ONCE));
       if (!contest.labels.length) contest.identify(NO_CALLS);
     }
@@ -181,16 +183,16 @@ export class Races {
     }
   }
 
-  /** Returns when the race has ended. */
+  /** Records the race's result if that is safe, and returns where in the log's order the race has ended. */
   async #record(contest: Contest, fields: object, error: unknown): Promise<Moment> {
     const { calls } = this;
     const { run } = calls;
     const origin = calls.failureBehind(error);
-    // The next attempt may not get an error that the log does not have.
+    // Do not record a race that an unrecorded error has ended, because the next attempt may not get that error.
     if (error && !origin) return AT_ONCE;
     const hasUnused = () => run.log.path.unusedBetween(contest.mark + 1, Infinity);
     if (hasUnused()) await run.takeTurn("race", run.endOfReplay);
-    // The result of changed code must not outlast a rollback.
+    // Unreached log entries show that the code has changed. Do not record its result, which would outlast a rollback.
     if (hasUnused()) return AT_ONCE;
     run.check();
     if (run.hasEnded) throw new Abandoned();

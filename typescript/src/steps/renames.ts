@@ -5,17 +5,22 @@
 // or if its entries alone lead to a new step.
 
 export const ENTRY_NAME = "step names";
-/** Stands for a part of a name that only a run can tell. */
+/** The placeholder for a part of a step name that is computed at run time. */
 export const COMPUTED = "{}";
-/** The packages find different names in the same workflow, so each reads only its own lists. */
+/**
+ * Labels the recorded lists of step names. The Python and TypeScript packages find different names in the same
+ * workflow, so each reads only its own lists.
+ */
 export const LANGUAGE = "typescript";
-/** More would not fit into a reason. */
+/** The most former step names that the reason for a hold lists. More would not fit. */
 const SHOWN_MAX = 3;
 
 export interface Code {
-  /** Sorted, and once for each place that has them. */
+  /** The step names in this version of the code, sorted. A name appears once for each call site. */
   names: readonly string[];
-  /** 0 after an operator's retry, which does not keep it. */
+  /**
+   * The attempt in which this version of the code has run. It is 0 after an operator's retry, which does not keep it.
+   */
   attempt: number;
 }
 
@@ -35,32 +40,41 @@ export class Renames {
   running: () => Code = () => ({ names: [], attempt: 1 });
   #latest: Version | undefined;
   #interrupted: Version[] = [];
-  /** The versions with other names than the running code. */
+  /** The recorded versions of the code whose step names differ from those of the running code. */
   readonly #outdated: Version[] = [];
 
   get arePossible(): boolean {
     return this.#outdated.length > 0;
   }
 
-  /** Takes each list of the log once, in order. */
+  /** Adds a list of step names from the log. Call it once for each list, in the order of the log. */
   add(version: Version, followsInterruption: boolean): void {
     this.#interrupted = this.#interruptedBefore(version.attempt, followsInterruption);
     this.#latest = version;
     if (!this.#isRunning(version)) this.#outdated.push(version);
   }
 
-  /** An entry renews the retries, so two versions that crash by turns must not write one each time. */
+  /**
+   * Returns whether the running code must record its step names. An entry resets the retry count, so two versions that
+   * crash alternately must not write one each time.
+   */
   needsEntry(): boolean {
     const { names } = this.running();
     return names.length > 0 && ![this.#latest, ...this.#interrupted].some((version) => this.#isRunning(version));
   }
 
-  /** Yields a reason for each interrupted version that lacks this name, and has one that is gone. */
+  /**
+   * Yields a possible rename to the step `name` for each interrupted version of the code that lacks this name, and has
+   * one that the running code has lost.
+   */
   to(name: string, isRecorded: IsRecorded, followsInterruption: boolean): Generator<Rename> {
     return this.#since(this.#interruptedBefore(this.running().attempt, followsInterruption), name, isRecorded);
   }
 
-  /** Does the same for every version, because the log does not show every interruption. */
+  /**
+   * Yields the possible renames to the step `name` from every outdated version of the code, because the log does not
+   * show every interruption.
+   */
   *unproven(name: string, isRecorded: IsRecorded): Generator<Rename> {
     for (const version of this.#outdated) yield* this.#since([version], name, isRecorded);
   }
@@ -76,11 +90,11 @@ export class Renames {
       : own.filter((pattern) => fits(name, pattern)).sort((a, b) => b.length - a.length);
     if (written === undefined) return;
     for (const { names, index } of versions) {
-      // A later version was held before it could run this step under another name.
+      // Stop at the first version that has this step: a later one was held before it could run it under another name.
       if (Math.max(count(names, written), count(names, name)) >= count(own, written)) return;
       const gone = [...new Set(names)]
         .filter((old) => count(names, old) > count(own, old))
-        // The other rules hold a task for a recorded step that the code has lost.
+        // Skip a recorded step that the code has lost, because the rules in path.ts already hold the task for it.
         .filter((old) => own.includes(old) || !isRecorded(old));
       if (!gone.length) continue;
       const shown = written === COMPUTED ? name : written;

@@ -26,7 +26,7 @@ export type Tag =
   | "begin"
   | "long";
 
-/** A worker's entry. One that this run has written has no time until it is read back. */
+/** A log entry that a worker has written. One from this run has no timestamp until it is read back. */
 export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count" | "fingerprint" | "is_inserted" | "attempt"> & {
   index: number;
   at?: number;
@@ -40,7 +40,7 @@ export type WaitEnd = ({ signal: string; number: number } | { timed_out: true })
 export interface Need {
   step: string;
   signals?: readonly string[];
-  /** The number of missing outcomes. */
+  /** For a join, the number of children that have no outcome yet. */
   children?: number;
   deadline?: number | undefined;
   /** Whether a step waits for its next try. */
@@ -57,16 +57,22 @@ export interface ChildPlace {
 
 export const SPAWN_CHILDREN_MAX = 1_000;
 
-/** When a call has ended: the number of the workers' entries up to then, and for ties a time and a position. */
+/**
+ * When a call has ended, in the order of the step log: the number of worker-written entries up to then, and for ties a
+ * time and a position.
+ */
 export type Moment = readonly [entries: number, at: number, position: number];
 
 export function compareMoments(a: Moment, b: Moment): number {
   return a[0] - b[0] || a[1] - b[1] || a[2] - b[2];
 }
 
-/** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
+/** The longest timeout of one park, because the broker refuses a much longer one. The task parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
-/** Leaves room for a count within the 1,024 bytes that the broker keeps of a reason. */
+/**
+ * The bytes of a park's reason for listing signal names. The broker keeps 1,024, which leaves room for a count of
+ * omitted names.
+ */
 const REASON_LEN = 1_000;
 
 export class StepLog {
@@ -75,7 +81,7 @@ export class StepLog {
   readonly usage = new LogUsage();
   /** The position of the last entry that was read. */
   seen = 0;
-  /** The index of the workers' next entry. */
+  /** The index of the next entry that a worker writes. Signals and the broker's own entries do not count. */
   nextIndex = 0;
   /** The broker's time at the last read. */
   #now = 0;
@@ -89,20 +95,20 @@ export class StepLog {
   /** The waits whose entries name each signal. */
   readonly #recordedTakers = new Map<string, string[]>();
   readonly #cancelledWaits = new Set<string>();
-  /** The deferrals from earlier tasks of the chain. */
+  /** The `ctx.defer` entries that this task has inherited from the tasks that it continues. */
   readonly #inheritedDeferrals: LogEntry[] = [];
   readonly #outcomes = new Map<string, LogEntry>();
   /** The timers that have ended a wait with a failure. */
   readonly #expiredTimers = new Map<string, Recorded>();
   /** When each signal and outcome has arrived. */
   readonly #arrivals = new Map<LogEntry, Moment>();
-  /** The times of the workers' entries that were read. They never decrease. */
+  /** The timestamps of the worker-written entries that were read, by index. They never decrease. */
   readonly #times: number[] = [];
 
   addPage({ entries, now }: LogPage): void {
     this.#now = Math.max(this.#now, now);
     for (const entry of entries) {
-      // Two reads can overlap.
+      // Skip entries that were already added, because two reads can overlap.
       if (entry.position <= this.seen) continue;
       this.seen = entry.position;
       if (entry.kind === "signal") this.#addSignal(entry);
@@ -123,7 +129,10 @@ export class StepLog {
     this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
   }
 
-  /** Whether an attempt has ended since the last recorded step. A park or a failed try ends none. */
+  /**
+   * Returns whether an attempt has ended since the last recorded step. Parking, or a step's failed try, ends no
+   * attempt.
+   */
   mayHaveLostStep(attempt: number): boolean {
     return attempt > 1 && attempt !== this.#lastStepAttempt;
   }
@@ -140,23 +149,31 @@ export class StepLog {
     return this.#cancelledWaits.has(wait) ? undefined : this.path.takenSignals.get(wait);
   }
 
-  /** Whether a deferral has the name of inherited ones, and replaces none of them. */
+  /**
+   * Returns whether a `ctx.defer` has the name of inherited deferred tasks but other data, and so replaces none of
+   * them.
+   */
   addsToInherited(name: string, fingerprint: string): boolean {
     const inherited = this.#inheritedDeferrals.filter((entry) => entry.name === name);
     return inherited.length > 0 && inherited.every((entry) => entry.fingerprint !== fingerprint);
   }
 
-  /** Returns when an entry was recorded, or the beginning if there is none. */
+  /** Returns an entry's place in the log's order, or the beginning of the log if there is no such entry. */
   endOf(tag: Tag, name: string): Moment {
     return [(this.find(tag, name)?.index ?? -1) + 1, 0, 0];
   }
 
-  /** A sleep ends before the entries that have its deadline as their time. */
+  /**
+   * Returns where in the log's order a sleep ends: before the first entry whose timestamp is at or after its deadline.
+   */
   endOfSleep(step: string): Moment {
     return this.#endOfTimer(this.find("sleep", step)) ?? [0, 0, 0];
   }
 
-  /** Returns when a wait's signal came or its time ran out, if so. `end` is absent until the wait has noticed that. */
+  /**
+   * Returns when a wait's signal came or its time ran out, or undefined if neither has happened. `end` is the wait's
+   * result, once it has one.
+   */
   endOfWait(step: string, signals: readonly string[], end: WaitEnd | undefined): Moment | undefined {
     const signal = end
       ? "signal" in end && this.signal(end.signal, end.number)
@@ -166,14 +183,14 @@ export class StepLog {
     return this.#hasPassed(timeout?.[1]) ? timeout : undefined;
   }
 
-  /** `failed` names the entry that the join has recorded, if any. */
+  /** Returns where in the log's order a join has ended. `failed` names the join's entry for a failed child, if any. */
   endOfJoin(outcomes: readonly LogEntry[], failed: string | undefined): Moment {
     const recorded: Moment = failed === undefined ? [0, 0, 0] : this.endOf("join", failed);
     const ends = outcomes.map((outcome) => this.#arrivals.get(outcome) ?? recorded);
     return ends.reduce((a, b) => (compareMoments(a, b) < 0 ? b : a), recorded);
   }
 
-  /** Whether that many of the workers' entries were read, with all that came before them. */
+  /** Returns whether the first `entries` worker-written entries have been read, with all other entries before them. */
   hasRead(entries: number): boolean {
     return entries <= this.#times.length;
   }
@@ -231,13 +248,13 @@ export class StepLog {
     return { need: { step: this.#spawnOf(first.name), children: count } };
   }
 
-  /** Returns an upper bound. A child takes one entry, and a spawn two. */
+  /** Returns an upper bound on the children that still fit into the log. A child takes one entry, and a spawn two. */
   roomForChildren(): number {
     const free = Math.max(0, ENTRIES_MAX - this.nextIndex - this.#children);
     return Math.max(0, free - 2 * Math.ceil(free / (SPAWN_CHILDREN_MAX + 2)));
   }
 
-  /** Merges the needs of all branches into a park that ends as soon as one of them may be met. */
+  /** Returns the parameters of a park that ends as soon as one of the blocked calls may be able to continue. */
   park(needs: readonly Need[]): { reason: string; timeoutMs: number; wait: StepWait } {
     const deadline = least(needs.map((need) => need.deadline));
     return {
@@ -262,7 +279,7 @@ export class StepLog {
     return [entries, deadline, timer.position ?? 0];
   }
 
-  /** A result is void if an operator's retry has dropped the failure that ended the race. */
+  /** Adds a race's recorded result, unless an operator's retry has dropped the failure that ended the race. */
   #addRace(entry: Recorded): void {
     const fields = fieldsOf(entry);
     const { tag, name } = Object(fields.failure) as Record<string, unknown>;
@@ -311,7 +328,7 @@ export class StepLog {
   #addSignal(entry: LogEntry): void {
     this.usage.addSignal(entry.value);
     if (entry.tag === "accept") this.path.addAcceptance(textOf(entry.value ?? {}), this.#times.length);
-    // Only the broker gives a signal a tag.
+    // A signal with a tag comes from the broker, and is not for the handler.
     if (entry.tag) return;
     const key = keyOf(entry.name, entry.id);
     if (entry.id && this.#signalIds.has(key)) return;
@@ -333,7 +350,7 @@ export class StepLog {
     return taker !== undefined && !this.#cancelledWaits.has(taker);
   }
 
-  /** Unlike `#isTaken`, it is false for a signal that a wait has skipped. */
+  /** Returns whether a recorded wait has received the signal. Unlike `#isTaken`, it is false for a skipped signal. */
   #isReceived(name: string, number: number): boolean {
     return this.#recordedTakers.get(keyOf(name, number))?.some((step) => !this.#cancelledWaits.has(step)) ?? false;
   }
@@ -345,7 +362,10 @@ export class StepLog {
     return entry ? [{ entry, number }] : [];
   }
 
-  /** Returns nothing for a timer that has not been read back, since all that was read came before it. */
+  /**
+   * Returns a timer's deadline, or undefined until its entry is read back. All entries read so far then precede the
+   * timer.
+   */
   #deadline(tag: "sleep" | "timer" | "try", step: string): number | undefined {
     const entry = this.find(tag, step);
     return entry?.at === undefined ? undefined : entry.at + (Number(fieldsOf(entry).ms) || 0);
@@ -380,17 +400,17 @@ export class StepNames {
   }
 }
 
-/** Returns the fields of a value that a library has recorded for itself. */
+/** Parses the JSON fields of an entry that this or the Python package has recorded for its own use, such as a timer. */
 export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unknown> {
   try {
     return Object(value && decode(value, JSON_TYPE, Number)) as Record<string, unknown>;
   } catch {
-    // A worker on the HTTP API may use the same tag in another way.
+    // The value is not JSON: a worker on the HTTP API may use the entry's tag in its own way.
     return {};
   }
 }
 
-/** The console offers a form for the signals that it finds in this text. */
+/** Returns the reason for a park. The console offers a form for the signals whose names it finds in this text. */
 function reasonOf(needs: readonly Need[]): string {
   const signals = new Set(needs.flatMap((need) => need.signals ?? []));
   if (signals.size) return signalsReason(signals);
@@ -400,7 +420,10 @@ function reasonOf(needs: readonly Need[]): string {
   return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
 }
 
-/** The broker reads the names as JSON, so those that do not fit are left out whole, and counted. */
+/**
+ * Lists the awaited signals for a park's reason. The broker parses the names as JSON, so those that do not fit are left
+ * out whole, and counted.
+ */
 function signalsReason(names: Iterable<string>): string {
   let text = "waiting for signal ";
   let separator = "";

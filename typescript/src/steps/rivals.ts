@@ -1,4 +1,5 @@
-// Holds back the calls of a race's contestants, for a recorded winner or for a rival whose event came earlier.
+// Delays the calls of a contestant in `ctx.race` if the log records another winner, or if the event of a *rival* (an
+// open call of another contestant) came earlier.
 
 import type { StepRun } from "./branches.js";
 import { Abandoned, type Call, throwIfCancelled } from "./call.js";
@@ -10,7 +11,7 @@ import { compareMoments, type Moment } from "./replay.js";
 
 type Rule = (result: RaceResult, label: string) => boolean;
 
-/** The loser has got further than in the run that decided the race. */
+/** Matches a loser's call that it had not made in the run that decided the race. */
 export const isSurplus: Rule = ({ lost }, label) => !lost.has(label);
 export const wasCancelled: Rule = ({ cancelled }, label) => cancelled.has(label);
 
@@ -27,7 +28,10 @@ export async function blockLoser(run: StepRun, call: Call, rule: Rule): Promise<
   }
 }
 
-/** Takes a call's turn. A wait whose signal came earlier returns first, although its entry comes later. */
+/**
+ * Blocks a call in a race until it may return. Another contestant's wait whose signal came earlier returns first,
+ * although its log entry comes later.
+ */
 export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Moment): Promise<void> {
   const moment = call.endedAt?.() ?? end;
   call.endedAt = () => moment;
@@ -39,11 +43,12 @@ export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Mo
   let previous: RacingCall | undefined;
   for (let rival; !call.cancellation && (rival = rivalsOf(call).find(isEarlier)); previous = rival) {
     if (rival === previous) {
-      // The rival may wait at the gate for the entries that follow this call.
+      // Avoid a deadlock: the competing call may wait in the divergence check for the entries that follow this call.
       if (gate.isBlocked || (!rival.turn && run.log.path.divergence({ action: "run", call: rival }))) break;
       if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
       await run.nextChange(LATE_POLL_MS);
-      // On a busy event loop no turn may pass during the pause, and this call would be first again for ever.
+      // Queue up behind the other calls. On a busy event loop none may be released during the pause, and this call
+      // would be first again for ever.
       await run.takeTurnAfterReplay();
       run.check();
       if (run.hasEnded) throw new Abandoned();

@@ -25,10 +25,10 @@ export interface TestTask {
   message: Delivery["message"];
   statuses: string[];
   submitted: Submitted[];
-  /** The tasks that are submitted if this one ends in one of the ways `on`. */
+  /** The deferred tasks. Each is submitted if this task ends in one of the states in `on`. */
   deferred: { on: string[]; task: Submitted }[];
   deliveries: number;
-  /** Set by the ack of a task that continues. */
+  /** The message of the successor task, which the ack sets after `continueWith`. */
   successor?: NewMessage | undefined;
   /** The calls that the last delivery has reached. */
   namedCalls: ReadonlySet<string>;
@@ -38,7 +38,7 @@ interface TestChild extends TestTask {
   topic: string;
   parent: SimulatedTask;
   place: Pick<LogEntry, "name"> & { index: number; child: number };
-  /** A loaded log lacks the data of its children, so no worker can run them. */
+  /** Whether the child comes from a saved step log. Such a log lacks the children's data, so no worker can run them. */
   isLoaded?: boolean;
 }
 
@@ -129,7 +129,7 @@ export class Simulation {
   /** Delivers a task until its handler ends. After a failure, the next call is the next attempt. */
   async run<R>(task: TestTask, handler: Handler<R>, restarts: boolean): Promise<R> {
     this.#restarts = restarts;
-    // The code may have changed since the last run, and a workflow judges that itself.
+    // Forget the calls of the last run. The code may have changed since, and a workflow detects divergence itself.
     if (isWorker(handler) && handler.isWorkflow) task.namedCalls = new Set();
     this.#workers = isWorker(handler) ? [...this.surroundings.workers, handler] : this.surroundings.workers;
     for (;;) {
@@ -169,7 +169,9 @@ export class Simulation {
     }
   }
 
-  /** Only a checkpoint lets a delivery skip the calls of the one before. */
+  /**
+   * Throws if a replay has not reached all calls of the previous delivery. Only a task with a checkpoint may skip some.
+   */
   #checkReplay(task: TestTask, ctx: Context): void {
     if (!this.#restarts || ctx.checkpointBytes) return;
     const missed = [...task.namedCalls].find((call) => !ctx.namedCalls.has(call));
@@ -247,7 +249,7 @@ export class Simulation {
     }
   }
 
-  /** Puts a child's successor in its place. */
+  /** Replaces a child that has called `continueWith` by its successor. */
   #continue(child: TestChild, message: NewMessage): void {
     this.#remove(child);
     const { topic, parent, place, deferred } = child;
@@ -263,7 +265,7 @@ export class Simulation {
 
   #remove(child: TestChild): void {
     this.#children.delete(child);
-    // Nothing can join them now, and a task that spawns its successor would never end.
+    // Drop the child's own children: nothing can join them now, and tasks that each spawn the next would never end.
     if (child.log.recorded)
       for (const other of this.#children) if (other.parent === child.log) this.#children.delete(other);
   }

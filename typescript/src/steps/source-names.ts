@@ -1,6 +1,7 @@
 // Finds the names of a workflow's steps in its source files. docs/design/steps.md says which it finds.
 //
-// Node.js exposes no parser, so this searches the text. A false match holds nothing unless a step has a new name too.
+// Node.js exposes no parser, so this module searches the text. A false match holds no task, unless a step has a new
+// name too.
 
 import { readFileSync, realpathSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
@@ -13,17 +14,19 @@ const NAMES_MAX = 500;
 const FILES_MAX = 100;
 const SUFFIXES = ["", ".js", ".ts", "/index.js", "/index.ts"];
 const CODE_FILE = /\.[cm]?[jt]sx?$/;
-/** How far a helper's `step` may be from its parameters, in characters. */
+/** How many characters after a helper function's parameters are searched for its call of `step`. */
 const HELPER_LEN_MAX = 2_000;
 const CALLEE_LEN_MAX = 100;
 
-// Repetitions are bounded, because a bundle may have megabytes in one string.
+// The repetitions in these patterns are bounded, because a bundle may have megabytes in one string.
 const LITERAL = /"(?:[^"\\\n]|\\.){0,999}"|'(?:[^'\\\n]|\\.){0,999}'|`[^`\n]{0,999}`/.source;
 const STEP = /\.step(?:<[^()]{0,999}>)?\(\s*/.source;
 /** A call of `step` with the beginning of its first argument. */
 const CALL = new RegExp(String.raw`${STEP}(${LITERAL}|[\w$.]+)\s*(,?)`, "g");
 const CHOICE = new RegExp(String.raw`\.step\([^,?;]{1,999}\?\s*(${LITERAL})\s*:\s*(${LITERAL})\s*,`, "g");
-/** The literal of a call, or the parameter of a definition, that follows `ctx`. */
+/**
+ * Matches what follows a first argument `ctx`: a string literal in a call, or a parameter in a function's definition.
+ */
 const AFTER_CONTEXT = new RegExp(String.raw`\(\s*ctx\d*(?::[^,()]{1,99})?\s*,\s*(?:(${LITERAL})|(\w+))`, "g");
 /** The name of a function, in the text before its parenthesis. */
 const CALLEE = /\b(\w+)\)?(?:\s*[=:]\s*(?:async\s*)?(?:function\s*)?)?(?:<[^()]*>)?$/;
@@ -36,7 +39,7 @@ type AnyFunction = (...args: never[]) => unknown;
 /** The files that were read in this tick, by path. The workflows of a bundle share one. */
 const sourcesByPath = new Map<string, Source | undefined>();
 
-/** What a text says about the names of steps. */
+/** The step calls, helper functions and imports found in one source text. */
 class Source {
   /** The beginning of the first argument of each `step`, and whether that is all of it. */
   readonly steps: { argument: string; isWhole: boolean }[];
@@ -75,7 +78,10 @@ class Source {
   }
 }
 
-/** Call it within `declare`, and not later: a deploy may replace the files of a running process. */
+/**
+ * Returns the step names in a workflow's source. Call it within `declare`, the function that defines the workflow, and
+ * not later: a deploy may replace the files of a running process.
+ */
 export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[] {
   const sources = sourcesFrom(callerOf(declare));
   const inFiles = sources.flatMap((source) => namesIn(source, sources));
@@ -84,7 +90,10 @@ export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[
   return [...inHandler, ...inFiles].slice(0, NAMES_MAX).sort();
 }
 
-/** Returns the file that runs. The text of a stack may name the original of a source map. */
+/**
+ * Returns the file from which `callee` was called. It reads the call sites, because with a source map the text of a
+ * stack may name the original file.
+ */
 function callerOf(callee: AnyFunction): string {
   const prepare: unknown = Reflect.get(Error, "prepareStackTrace");
   Reflect.set(Error, "prepareStackTrace", (_: Error, sites: NodeJS.CallSite[]) => sites[0]?.getFileName());
@@ -130,7 +139,7 @@ function read(path: string): Source | undefined {
     try {
       return new Source(realpathSync(file), readFileSync(file, "utf8"));
     } catch {
-      // It may have the next suffix.
+      // The file cannot be read, so try the next suffix.
     }
   }
   return undefined;
@@ -144,7 +153,7 @@ function namesIn(source: Source, all: Source[]): string[] {
     return literal ? patternOf(literal) + (isWhole ? "" : COMPUTED) : COMPUTED;
   });
   for (const { callee, literal } of source.calls) {
-    // The literal for any other function may be a secret.
+    // Take literals only from calls of helpers that name a step, because any other function's argument may be a secret.
     if ([source, ...all].some(({ helpers }) => helpers.includes(callee))) names.push(patternOf(literal));
   }
   return names.filter((name) => name && byteLength(name) <= NAME_LEN_MAX);
@@ -156,7 +165,10 @@ function namesStep(parameter: string, text: string): boolean {
   return new RegExp(String.raw`${STEP}(?:[^,]*(?:\$\{|\+\s*))?${parameter}\b`).test(body);
 }
 
-/** A minifier gives its short names to many unrelated values, so they are not looked up. */
+/**
+ * Returns a pattern that finds a constant's definition. Short names are not looked up, because a minifier gives them to
+ * many unrelated values.
+ */
 function definitionOf(expression: string): RegExp | undefined {
   const [, owner, member = ""] = /\b([A-Z]\w{2,})\.(\w+)$/.exec(expression) ?? [];
   if (owner) {

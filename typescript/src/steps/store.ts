@@ -31,9 +31,9 @@ export interface StepHost {
     /** Reports a recorded value, or a signal, that does not fit its type. */
     misfit(tag: string, name: string, message: string): void;
   };
-  /** Only in tests. */
+  /** Set only under `TestContext`, which simulates the broker. */
   simulation?: {
-    /** Whether the handler is left after each entry, to be run again. */
+    /** Whether the handler is abandoned after each recorded entry, and run again from the top. */
     restarts: boolean;
     /** Waits in place of a park, for a handler that a test has called directly. */
     wait(parked: Parked): Promise<void>;
@@ -47,7 +47,7 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
     append: async (entries) => {
       return delivery.append ? delivery.append(entries) : { type: "Unsupported", message: "the task has no lease" };
     },
-    // An outage ends the read only through the lease.
+    // The read has no timeout. During an outage it is retried until the lease is lost.
     read: (after, signal) => readPage(transport, message.id, subscription, after, { timeoutMs: Infinity, signal }),
     encodeChild: async ({ topic, data }, options) => {
       const name = topicName(topic);
@@ -55,7 +55,8 @@ export function brokerHost(client: Client, delivery: Delivery, subscription: str
       const encode = async (final: Options) => {
         encoded = await encoder.encode(name, draftOfTask(data, final), final.schema);
       };
-      // The children of existing plain workers must still meet the limits of the topic, the ack and the step log.
+      // Only a workflow's children get Sentry's trace attributes. Those could push the children of existing plain
+      // workers over the size limits of the topic, the ack and the step log.
       const mayGrow = !!currentTask()?.workflow;
       await sending("submit", name, data, options, encode, mayGrow);
       return encoded;

@@ -10,15 +10,15 @@ const ENTRY_LEN_MAX = 1 << 20;
 
 export class SimulatedTask {
   readonly entries: LogEntry[] = [];
-  /** The JSON texts of each part. */
+  /** The emitted chunks as JSON texts, by output part. */
   readonly output = new Map<string, string[]>();
-  /** The number of the workers' entries. */
+  /** The number of log entries that the handler has written. */
   recorded = 0;
   /** The attempts before the last one that has recorded a step. They do not count against the retries. */
   retryBase = 0;
   /** When the task can run. It is infinite while it waits without a timeout. */
   readyAt = 0;
-  /** The entries that are reserved for the children. */
+  /** The number of log entries that are reserved for the confirmations of spawns and the outcomes of children. */
   #reserved = 0;
   #valuesLen = 0;
   #missingOutcomes = 0;
@@ -59,7 +59,7 @@ export class SimulatedTask {
       this.add({ ...step, kind: isSpawn ? "spawn" : "step", is_failure, attempt, ...children });
       this.#reserved += isSpawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
-      // The nack that follows a `failed` entry is permanent.
+      // A `failed` entry does not reset the retry count, because the nack that follows it is permanent.
       if (step.tag !== "failed") this.retryBase = attempt - 1;
     }
     return undefined;
@@ -80,7 +80,10 @@ export class SimulatedTask {
     return log.untakenSignals();
   }
 
-  /** Parks the task. Without `wait`, only an answer could continue it. */
+  /**
+   * Parks the task until its wait can end. After `ctx.park`, which sets no `wait`, the task stays parked, because only
+   * a client's answer could resume it.
+   */
   park({ wait, timeoutMs }: Parked): void {
     this.readyAt = wait && timeoutMs ? this.clock.now + timeoutMs : Infinity;
     this.#isWaiting = !!wait;

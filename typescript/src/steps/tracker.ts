@@ -1,4 +1,5 @@
-// What all durable calls share: their names, the gate before they act, their entries' flags, and their cancellation.
+// What all durable calls share: their numbered names, the divergence check before they act, the flags of their log
+// entries, and their cancellation.
 
 import { currentContestant, currentStep } from "../current.js";
 import { asError, causesOf, InvalidPayload, StepRefused } from "../errors.js";
@@ -16,7 +17,7 @@ import { type ChildPlace, type Moment, StepNames, type Tag } from "./replay.js";
 import { blockLoser, followRivals, isSurplus, wasCancelled } from "./rivals.js";
 import { lengthOf } from "./usage.js";
 
-/** Leaves room for the numbers that are appended to a name. */
+/** The longest name of a step or a signal, in bytes. It leaves room for appended numbers, such as `#2`. */
 export const NAME_LEN_MAX = 200;
 
 type Work<T> = (call: Call) => Promise<T>;
@@ -48,10 +49,10 @@ export class CallTracker {
   #returns = 0;
   /** The number of entries up to the end of the call that has returned last. */
   #returnedAt = 0;
-  /** The highest sequence of a call that has an entry. */
+  /** The highest `Call.sequence` among the calls that have a log entry. */
   #lastRecorded = 0;
   #callsBeforeEnd = Infinity;
-  /** The lowest mark at which two calls have overlapped. */
+  /** The lowest replay position (`Path.mark`) at which two calls have been open at the same time. */
   #forkMark = Infinity;
   /** Whether the running code continues the call that has returned last, without having awaited other I/O. */
   #isContinuation = false;
@@ -84,7 +85,7 @@ export class CallTracker {
     throw new StepRefused(name, "Invalid", `it is inside step ${JSON.stringify(outer)}; call it from the handler`);
   }
 
-  /** Makes a call that takes the next number of its name. */
+  /** Makes a durable call. Repeated uses of its name are numbered: `fetch`, `fetch#2`, and so on. */
   named<T>(tag: Tag, name: string, fingerprint: string, work: Work<T>): Promise<T> {
     checkName(name);
     this.checkOutsideStep(name);
@@ -99,7 +100,7 @@ export class CallTracker {
     return this.#perform(call, work);
   }
 
-  /** Makes a call that has no entry of its own for each use. */
+  /** Makes a durable call whose name is not numbered, because it has no log entry for each use. */
   unnumbered<T>(tag: Tag, name: string, work: Work<T>): Promise<T> {
     this.checkOutsideStep(name);
     if (currentContestant(this)?.hasLost) return never();
@@ -119,10 +120,10 @@ export class CallTracker {
     return this.#perform(call, work);
   }
 
-  /** Resolves once a call may do what the log does not have yet. */
+  /** Resolves once a call that has no recorded result has passed the divergence check, and may act. */
   async admit(call: Call): Promise<void> {
     if (call.sequence > this.#callsBeforeEnd) throw new Abandoned();
-    // A call that has lost its race in an earlier delivery is cancelled meanwhile.
+    // Let the replay finish first, which cancels this call if it has lost its race in an earlier delivery.
     if (this.hasRaced) await this.run.takeTurnAfterReplay();
     await this.#gate.pass({ action: "run", call });
     throwIfCancelled(call);
@@ -163,7 +164,7 @@ export class CallTracker {
   /** Blocks a call that has ended until it may return. */
   async takeTurn(call: Call, end: Moment): Promise<void> {
     await (call.branch ? followRivals(this.run, this.#gate, call, end) : this.run.takeTurn(call.name, end));
-    // It may have entered its race only after it began.
+    // Check for a recorded loss again, because the call may have been passed to `ctx.race` only after it began.
     if (call.branch) await blockLoser(this.run, call, wasCancelled);
     throwIfCancelled(call);
     this.#returns++;
@@ -172,24 +173,26 @@ export class CallTracker {
     this.noteReturn(call);
   }
 
-  /** Moves the mark to the place at which the branch of this call continues. */
+  /** Moves the replay position (`Path.mark`) to where the handler continues after this call. */
   noteReturn(call: Call): void {
     this.run.log.path.mark = this.run.log.path.markAfter(call);
     this.highestMark = Math.max(this.highestMark, this.run.log.path.mark);
     for (const { branch } of placesOf(call)) branch.mark = this.run.log.path.mark;
     if (!this.run.log.path.replayLength) return;
     this.#isContinuation = true;
-    // From a promise callback, this runs after all others.
+    // Scheduled from a promise callback, `nextTick` runs after all other promise callbacks.
     process.nextTick(() => (this.#isContinuation = false));
   }
 
-  /** Frees the call's name and its signal, and interrupts its wait or its try. */
+  /**
+   * Cancels a call: frees its name and any signal that it has taken, and interrupts its wait or its running function.
+   */
   cancel(call: Call, error: Error): void {
     if (!this.open.delete(call)) return;
     register(call, "ended");
     call.cancellation = error;
     call.cancelledAt = this.#returnedAt;
-    // A surplus call leaves its number to the next wait.
+    // Skip a wait that a race's loser made only in this replay, because its numbered name passes to the next wait.
     if (call.kind === "wait" && this.run.log.path.hasAsked(call)) this.run.log.giveBackSignals(call.name);
     call.interrupt?.(error);
   }
@@ -200,7 +203,7 @@ export class CallTracker {
     return error;
   }
 
-  /** Returns the recorded failure that is an error or among its causes. */
+  /** Returns the recorded failure that `thrown`, or one of its causes, stands for. */
   failureBehind(thrown: unknown): SeenFailure | undefined {
     return causesOf(thrown).flatMap((error) => this.#failures.get(error) ?? [])[0];
   }
@@ -228,7 +231,8 @@ export class CallTracker {
     const { path } = this.run.log;
     const [oldest] = this.open;
     if (oldest) this.#forkMark = Math.min(this.#forkMark, oldest.mark);
-    // A branch that has awaited something else may be late, so what others have got meanwhile does not tell its place.
+    // A branch that has awaited other I/O may be late, while other branches have advanced the replay position. Use the
+    // position at which the branches forked.
     const mark = this.#isContinuation ? path.mark : Math.min(path.mark, this.#forkMark);
     const call: Call = { kind, name, fingerprint, mark, sequence: ++this.#calls, returnsBefore: this.#returns };
     this.open.add(call);
@@ -260,7 +264,10 @@ export class CallTracker {
     return never();
   }
 
-  /** Blocks a loser's call that the deciding run did not make, and then takes back its number. */
+  /**
+   * Blocks a call that a race's loser had not made in the run that decided the race. Once the call is cancelled, frees
+   * its numbered name.
+   */
   async #enterRaces(call: Call): Promise<void> {
     for (const { branch, label } of placesOf(call)) {
       if (label) branch.contest.identify(label);

@@ -30,7 +30,10 @@ export function checkPositive(name: string, duration: Duration | undefined): voi
     throw new RangeError(`${name} is ${duration}; give a positive duration, or leave it out`);
 }
 
-/** Returns nothing for a worker's step without options, whose exceptions reach the handler. */
+/**
+ * Returns a step's retry policy, or undefined for a plain worker's step without options, whose exceptions reach the
+ * handler.
+ */
 export function policyOf(step: TryOptions, workflow: TryOptions | undefined): TryPolicy | undefined {
   const { retries = workflow?.retries, backoff = workflow?.backoff, timeout = workflow?.timeout } = step;
   if (!workflow && (retries ?? backoff ?? timeout) === undefined) return undefined;

@@ -1,4 +1,5 @@
-// Lets the calls of a handler return one at a time, in the order in which they have ended according to the log.
+// Lets the durable calls of a handler return one at a time, in the order in which they have ended according to the step
+// log. A call's *turn* is its permission to return.
 //
 // The first run follows the same order as a replay, so both see the same winner of a race. Only calls that have been
 // made are ordered, so an entry that the code no longer uses holds back nothing.
@@ -7,13 +8,16 @@ import { Condition, Deferred, nextTurn } from "../transport/async.js";
 import { compareMoments, type Moment } from "./replay.js";
 
 export class Turns {
-  /** The earliest is last. */
+  /** The calls that wait to return, sorted so that the one that has ended first is last. */
   readonly #ready: { end: Moment; released: Deferred<undefined> }[] = [];
   readonly #changed = new Condition();
   #holds = 0;
   #isReleasing = false;
 
-  /** `catchUp` returns a promise if it must first look for calls that have ended before a moment. */
+  /**
+   * `catchUp` runs before each call is released. It returns a promise if it must first look for calls that have ended
+   * earlier.
+   */
   constructor(private readonly catchUp: (end: Moment) => Promise<void> | undefined) {}
 
   take(end: Moment): Promise<undefined> {
@@ -39,7 +43,7 @@ export class Turns {
     if (this.#isReleasing) return;
     this.#isReleasing = true;
     while (this.#ready.length) {
-      // The branch that was released last makes its next call.
+      // Yield to the event loop, so that the branch that was released last can make its next call.
       await nextTurn();
       const first = this.#ready.at(-1);
       const pending = this.#holds ? this.#changed.until(() => !this.#holds) : first && this.catchUp(first.end);

@@ -9,7 +9,10 @@ const WARNING_PERCENT = 80;
 const WARNING_INTERVAL_PERCENT = 5;
 
 export class LogUsage {
-  /** The last threshold that a worker's entry has passed, in percent, or 0. Signals count from the next such entry. */
+  /**
+   * The last warning threshold that the log has passed, in percent, or 0. Only a worker's entry updates it, so signals
+   * count from the next such entry.
+   */
   warningLevel = 0;
   #entries = 0;
   #bytes = 0;
@@ -30,7 +33,7 @@ export class LogUsage {
   addRecorded(children: number, value: Content | undefined): void {
     this.#entries += children ? 2 + children : 1;
     this.#bytes += lengthOf(value);
-    // Signals may use half of the bytes.
+    // Signals may use only half of the log's byte limit.
     const bytes = Math.max(this.#bytes, 2 * this.#signalBytes);
     const percent = Math.floor(Math.max((100 * this.#entries) / ENTRIES_MAX, (100 * bytes) / LOG_LEN_MAX));
     if (percent >= WARNING_PERCENT) this.warningLevel = percent - (percent % WARNING_INTERVAL_PERCENT);

@@ -49,7 +49,8 @@ export class Waits {
     return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);
-      // A wait that has ended before a deploy put it into `ctx.race` keeps its place.
+      // A race orders a wait by its signal or timeout. A wait that had ended before a deploy put it into `ctx.race`
+      // keeps the order of its log entry.
       if (!end || end.in_race) call.endedAt = () => log.endOfWait(call.name, signals, end);
       end ??= await this.#awaitSignal(call, signals, ms, options.valueType);
       if (!found) await this.#recordEnd(call, call.branch ? { ...end, in_race: true } : end, "default" in options);
@@ -63,7 +64,10 @@ export class Waits {
     });
   }
 
-  /** Skips signals that do not fit. Once recorded, one would fail the task and each of its retries. */
+  /**
+   * Waits for a signal, and skips those that do not fit `type`. Once recorded, such a signal would fail the task and
+   * each of its retries.
+   */
   async #awaitSignal(
     call: Call,
     signals: string[],
@@ -102,7 +106,8 @@ export class Waits {
   async #recordEnd(call: Call, end: WaitEnd, hasDefault: boolean): Promise<void> {
     const { calls } = this;
     if ("signal" in end || hasDefault) return calls.record(call, { tag: "wait", value: encode(end) });
-    // A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and waits again.
+    // Record the timer's expiry before the failure. A retry of the task cuts the log at the failure but keeps this
+    // entry, which voids the timer, so the task waits again.
     await calls.run.writer.record(calls.entryOf(call, { tag: "timer", value: encode({ expired: true }) }));
     const value = encode({ ...end, type: "WaitTimeout", message: new WaitTimeout(call.name).message });
     await calls.record(call, { tag: "wait", value, is_failure: true });

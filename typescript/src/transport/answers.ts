@@ -5,7 +5,7 @@ import type { Fault } from "./wire.js";
 
 type Fields = Record<string, unknown>;
 
-/** No proxy means its status 413 for a request that is smaller than this. */
+/** Up to this request size, a status 413 is not attributed to a proxy's size limit, because none is that low. */
 const SMALL_REQUEST_LEN = 1024;
 const KINDS =
   /^(invalid|unauthenticated|denied|not_found|already_exists|precondition|exhausted|internal|unsupported|retry)$/;
@@ -14,7 +14,7 @@ const hasMessages = ({ messages }: Fields) => isListOf(messages, (each) => "id" 
 const hasResults = ({ results }: Fields) => isListOf(results, (each) => typeof each.id === "string" || !!faultOf(each));
 const hasConverted = ({ type, results }: Fields) => typeof type === "string" && isListOf(results);
 
-/** What every release sends, by the last word of the route. */
+/** Checks for the response fields that every broker release sends, by the last word of the route. */
 const FORMS: Record<string, (answer: Fields) => boolean> = {
   attach: ({ topics }) => Array.isArray(topics),
   batch: hasResults,
@@ -61,7 +61,7 @@ export class Foreign extends Unavailable {
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: Response): Promise<unknown> {
-  // The last word of a task's name says nothing about the route.
+  // A path that ends in a task's name is the route `task`, whatever the name's last word is.
   const route = /@name:[^:]*$/.test(path) ? "task" : (/(\w+)(\?|$)/.exec(path)?.[1] ?? "");
   if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
   if (route === "events" || route === "output") {
@@ -107,7 +107,9 @@ function foreign(response: Response): Foreign {
   );
 }
 
-/** Returns whether the application's `fetch` has made the response, as a mock does. It is taken at its word. */
+/**
+ * Returns whether the application's `fetch` has constructed the response, as a mock does. Its form is then not checked.
+ */
 function isHandMade({ headers, url }: Response): boolean {
   return !url && [...headers.keys()].every((name) => name === "content-type");
 }

@@ -1,7 +1,7 @@
 // The size of the batches in which messages and settlements are sent.
 
 export const BATCH_MAX = 1_000;
-/** With the rest of a request, this stays below the 1 MiB that nginx accepts by default. */
+/** The size limit of a batch. With the rest of a request, it stays below the 1 MiB that nginx accepts by default. */
 const BATCH_CHARACTERS_MAX = 1_000_000;
 /** How long batches stay smaller after a proxy has refused one. The proxy may be reconfigured. */
 const SHRUNK_MS = 60_000;

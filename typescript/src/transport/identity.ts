@@ -5,7 +5,7 @@ import { randomHex } from "../values/names.js";
 /** `cargo xtask fix` keeps this equal to the package's version. */
 const VERSION = "0.3.0";
 export { VERSION };
-/** The requests of a consumer. Others need no identity. */
+/** Matches the paths of a consumer's requests. Only those carry the header that identifies the process. */
 const CONSUMING = /(:pull|:attach|^\/v1\/settle)$/;
 
 let identity: string | undefined;

@@ -5,7 +5,10 @@ import { Refused } from "../errors.js";
 export const MESSAGE_TOO_LARGE = "message_too_large";
 export const TOO_MANY_ATTRIBUTES = "too_many_attributes";
 
-/** How a broker refuses a feature of a later version. Every broker that sends codes has these features. */
+/**
+ * The error texts with which an old broker refuses each feature. Every broker that sends reason codes has these
+ * features.
+ */
 const LACKING = {
   entries: /unknown field `(record|emit)`/,
   expires: /unknown query parameter/,

@@ -9,9 +9,9 @@ import { asError, Refused } from "../errors.js";
 
 /** Below the usual idle timeouts of servers, so that no request meets a closing connection. */
 const IDLE_MS = 4_000;
-/** A `Response` refuses even an empty body for these. */
+/** The HTTP statuses for which the `Response` constructor refuses even an empty body. */
 const BODILESS_STATUSES = [204, 205, 304];
-/** What `fetch` adds. Some firewalls refuse a request without them. */
+/** The headers that the global `fetch` adds. Some firewalls refuse a request without them. */
 const DEFAULT_HEADERS = { accept: "*/*", "user-agent": "node" };
 
 /** The part of `fetch` that the client uses. */
@@ -53,7 +53,7 @@ function responseOf(url: string, incoming: IncomingMessage, signal: AbortSignal)
   const hasBody = !BODILESS_STATUSES.includes(status);
   if (!hasBody) incoming.resume();
   const response = new Response(hasBody ? bodyOf(incoming, signal) : null, { status, headers });
-  // Without a URL, it could pass for a mock's response, whose form is not checked.
+  // Set the URL, or the response could pass for that of a mock, whose form is not checked.
   return Object.defineProperty(response, "url", { value: url });
 }
 

@@ -14,11 +14,11 @@ import type { Fault } from "./wire.js";
 
 /** How long a broker may take to respond, beyond the wait that the request asks for. */
 export const RESPONSE_MS = 20_000;
-/** The shortest interval between warnings that something else has answered. */
+/** The shortest interval between warnings that a proxy or another service has responded in place of the broker. */
 const WARNING_MS = 30_000;
 const TRANSIENT = ["retry", "internal"];
 
-/** `console` is one. A message about a task comes with `fields`. */
+/** A logger, such as `console`. A message about a task comes with `fields`. */
 export type Logger = Record<
   "info" | "warn" | "error",
   (message: string, fields?: { taskId: string; taskAttempt: number }) => void
@@ -69,7 +69,7 @@ export class Transport {
   readonly readInteger: IntegerReader;
   /** The last transient failure, which a timeout reports as its cause. */
   lastFailure: Error | undefined;
-  /** Is told the token of each request. */
+  /** Called with the access token of each request. */
   onToken: ((token: string) => void) | undefined;
   readonly batchSize = new BatchSize();
   readonly #settings: Settings;
@@ -140,7 +140,7 @@ export class Transport {
     return this.exchange(path, body, limits, (_, answer) => answer as T);
   }
 
-  /** Sends one request, and has `read` take a broker's successful response, with its JSON. */
+  /** Sends one request, and passes a broker's successful response and its parsed JSON to `read`. */
   async exchange<T>(
     path: string,
     body: string | undefined,
@@ -198,7 +198,10 @@ export class Transport {
     }
   }
 
-  /** Gives a proxy half the client's timeout to forward to a broker for the first time. */
+  /**
+   * Returns whether to give up on an address at which only something other than a broker has responded. A proxy gets
+   * half the client's timeout to forward a first request.
+   */
   #isWrongAddress(cause: Error): boolean {
     if (this.#hasReachedBroker || !(cause instanceof Foreign && cause.isFinal)) return false;
     this.#firstForeignAt ??= performance.now();

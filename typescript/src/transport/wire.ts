@@ -48,7 +48,7 @@ export interface Stored extends NewMessage {
   idempotency_key?: string;
   /** The length of the step log, if it has entries. */
   steps?: number;
-  /** Added by this package if the broker refuses the fields that came with workflows. */
+  /** Added by this package if the broker predates workflows, and so refuses their fields in requests. */
   isFromOldBroker?: boolean;
 }
 
@@ -57,13 +57,18 @@ export interface Leased extends Stored {
   attempt: number;
   lease_ms: number;
   is_last_attempt?: boolean;
-  /** Marks a suspect, whose lease is on standby. */
+  /**
+   * Marks a suspect: a task that may have killed a worker, and must run alone. Its lease is on standby, so a crash
+   * before its start costs it no attempt.
+   */
   runs_alone?: boolean;
 }
 
 export interface Failure extends TaskError {
   permanent: boolean;
-  /** The delay of a `Retry`, or 0 for the backoff. This and the next are not sent as part of the error. */
+  /**
+   * The delay of a `Retry`, or 0 for the queue's backoff. `delayMs` and `isRetry` are not sent as part of the error.
+   */
   delayMs?: number;
   /** Whether the handler threw nothing but `Retry`. */
   isRetry?: boolean;
@@ -76,7 +81,7 @@ export interface NewStep {
   value?: Content;
   is_failure?: boolean;
   ran_ms?: number;
-  /** With `on`, the message is published only when the task ends in one of those ways. */
+  /** Tasks for the broker to publish. With `on`, it publishes them only when this task ends in one of those states. */
   spawn?: { topic: string; messages: NewMessage[]; on?: string[]; is_successor?: boolean };
   fingerprint?: string;
   is_workflow?: boolean;
@@ -93,7 +98,7 @@ export interface NewOutput {
   part: string;
   begin: boolean;
   is_workflow?: boolean;
-  /** JSON texts, which are sent as values. */
+  /** The output chunks as JSON texts, which are embedded in the request as values, not as strings. */
   chunks: string[];
 }
 
@@ -105,20 +110,23 @@ export interface Entries {
   record: Indexed<NewStep>[];
 }
 
-/** Why nothing that a request asks for a task has happened. */
+/** Why the broker has applied nothing of what a request contained for one task. */
 export interface Refusal {
   type: string;
   message: string;
 }
 
-/** What ends a park for the step log: a signal after position `seen`, or that many later outcomes. */
+/**
+ * What wakes a task that waits for its step log: a signal after position `seen`, or `outcomes` later outcomes of
+ * children.
+ */
 export interface StepWait {
   seen: number;
   outcomes: number;
   is_hold?: boolean;
 }
 
-/** Which of the optional fields an entry has depends on its kind. */
+/** An entry of a step log. Which of the optional fields it has depends on its kind. */
 export interface LogEntry {
   position: number;
   kind: string;
@@ -174,7 +182,7 @@ export interface Task {
   status: string;
   root: string;
   parent: string;
-  /** A broker of an earlier release sends neither of these two. */
+  /** A broker of an earlier release sends neither `retried_as` nor `retry_of`. */
   retried_as?: string;
   retry_of?: string;
   error?: TaskError;

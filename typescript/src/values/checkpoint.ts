@@ -13,7 +13,10 @@ export function savedBytes(base64: string | undefined): Uint8Array | undefined {
   return base64 === undefined ? undefined : bytesOf({ base64 });
 }
 
-/** Encodes a checkpoint. A handler may set the key 17 in one that it has read back with "17". */
+/**
+ * Encodes a checkpoint. Keys of a `Map` that become the same text are merged, because a handler may set the key 17 in a
+ * checkpoint that it has read back with "17".
+ */
 export function checkpointOf(value: unknown): Uint8Array {
   return bounded(value, true);
 }

@@ -116,7 +116,10 @@ function objectOf(map: Map<unknown, unknown>, mergesKeys: boolean): object {
   return object;
 }
 
-/** Of two keys of a `Map` that become the same text, the later one wins if it `mergesKeys`. */
+/**
+ * Encodes a value as bytes or JSON. If two keys of a `Map` become the same text, it throws, or with `mergesKeys` keeps
+ * the later one.
+ */
 export function encode(value: unknown, mark?: Marker, mergesKeys = false): Content {
   const bytes = asBytes(value);
   if (bytes) return { base64: toBase64(bytes), content_type: received.get(value as object) ?? BINARY_TYPE };
@@ -146,7 +149,10 @@ export function encodeLabelled(value: unknown, attributes: Attributes, mark?: Ma
   return body;
 }
 
-/** Removes the content type of a task's `own` attributes if it was passed on with bytes that it does not describe. */
+/**
+ * Removes a content type that a handler has copied from its task's attributes (`own`) to bytes that it does not
+ * describe.
+ */
 export function dropStaleLabel(value: unknown, attributes: Attributes, own: Attributes): void {
   const type = contentTypeOf(own);
   if (!type || type !== contentTypeOf(attributes) || !asBytes(value)) return;

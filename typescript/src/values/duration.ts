@@ -54,7 +54,7 @@ export function unixMs(time: Time): number {
   return Math.max(0, ms);
 }
 
-/** Converts a duration from now, or a time. */
+/** Converts a duration from now, or a point in time, to Unix milliseconds. */
 export function expiryMs(expires: Duration | Time): number {
   if (expires instanceof Date) return unixMs(expires);
   const time = typeof expires === "string" ? parseTime(expires.trim()) : NaN;

@@ -3,12 +3,15 @@
 /** Begins the strings that stand for other values. It is random, so that no data can imitate it. */
 export const MARK = crypto.getRandomValues(new Uint32Array(4)).join("-");
 const MARKED_BIGINT = new RegExp(`"${MARK}:bigint:(-?\\d+)"`, "g");
-/** Python refuses to read a longer integer. */
+/** The most digits of an integer in JSON, because Python refuses to read a longer one. */
 const INTEGER_DIGITS_MAX = 4300;
 
 const MAY_BE_ROUNDED = /(?:^|[\s:,[-])\d{16}/;
 const NOT_FINITE = /NaN|Infinity/;
-/** A string is matched so that its content is skipped. Without its end it matches too, which keeps the search linear. */
+/**
+ * Matches a JSON token. Strings are matched so that their content is skipped. An unterminated string matches too, which
+ * keeps the search linear.
+ */
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|[-\w.+]+(?:\s*:)?/gs;
 
 /** The text of each parsed value that has a `bigint` in it. */
@@ -52,7 +55,9 @@ export function integerReader(bigints: boolean | undefined, logger: { warn(messa
   };
 }
 
-/** Also reads `NaN` and the infinities. */
+/**
+ * Parses JSON that may also have `NaN` and the infinities. `readInteger` reads integers that a `number` would round.
+ */
 export function parseJson(text: string, readInteger: IntegerReader): unknown {
   if (!MAY_BE_ROUNDED.test(text)) {
     try {
@@ -85,7 +90,7 @@ function parseMarked(text: string, readInteger: IntegerReader): unknown {
       return integers.at(-1);
     });
   } catch (error) {
-    // The parser's own message would quote the marks.
+    // Replace the parser's error message, which would quote the internal placeholder strings.
     throw error instanceof SyntaxError ? new SyntaxError("the text is not JSON") : error;
   }
   if (typeof integers[0] === "bigint" && typeof value === "object" && value) sources.set(value, text);

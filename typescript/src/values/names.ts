@@ -71,7 +71,7 @@ export function isSpelledName(text: string): boolean {
   return NAMED_TASK.test(text);
 }
 
-/** Parses an id, a `TaskName` or its spelling. */
+/** Parses a task id, a `TaskName`, or its text form such as `jobs@name:order-42`. */
 export function parseTask(task: unknown): TaskId | NamedTask {
   const [, queue, text = ""] = NAMED_TASK.exec(String(task)) ?? [];
   return queue ? namedTask(queue.trimStart(), text) : parseTaskId(task);

@@ -41,7 +41,10 @@ export type SubmitOptions = Options &
     restart: boolean;
   }>;
 
-/** The key of the attributes that a task inherits from a workflow. Its own win, and only its own key routes it. */
+/**
+ * The option key of the attributes that a task inherits from a workflow. The task's own attributes override them, and
+ * an inherited fairness key is not used for routing.
+ */
 export const INHERITED = Symbol("inherited attributes");
 export type ChildOptions = Options & { [INHERITED]?: Attributes };
 

@@ -3,14 +3,17 @@
 const FIRST_HALF = /^[\ud800-\udbff]/;
 const SECOND_HALF = /^[\udc00-\udfff]/;
 
-/** Checks a JSON text without parsing it. `JSON.stringify` writes a lone surrogate as an escape. */
+/**
+ * Returns whether a JSON string may end in half a surrogate pair, without parsing it. `JSON.stringify` writes a lone
+ * surrogate as an escape.
+ */
 export function mayEndInHalf(json: string): boolean {
   return json.startsWith("\\ud", json.length - 7);
 }
 
 /**
- * Returns the strings to pass on, and the first half to hold back. `held` is the one that was held back before, or empty.
- * A half that `text` does not complete becomes a string of its own.
+ * Returns the strings to emit for the chunk `text`, and a trailing high surrogate to hold back. `held` is the one that
+ * was held back before, or empty. If `text` does not complete it, it becomes a string of its own.
  */
 export function rejoin(held: string, text: string): { texts: string[]; half: string } {
   if (!text) return { texts: [text], half: held };

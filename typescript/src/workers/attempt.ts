@@ -18,7 +18,8 @@ export type Verdict = Outcome & { park?: Actions["park"] | undefined; record?: A
 /**
  * Calls a handler. Resolves to nothing if the attempt was interrupted, because the interrupter settles it.
  *
- * A stray error ends the attempt at once, and aborts its signal: the handler may wait for the callback that has thrown.
+ * A stray error (one that escapes the handler, as from a timer) ends the attempt at once and aborts its signal, because
+ * the handler may be waiting for the callback that has thrown.
  */
 export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<Verdict | undefined> {
   return new Promise((resolve) => {
@@ -36,7 +37,7 @@ export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<V
       end({ failure });
     };
     onStrayError(ctx, (error) => {
-      // The signal of a handler that was left at a wait has stopped its other work.
+      // Parking at a wait aborts `ctx.signal`. Ignore the errors with which that ends the handler's other work.
       if (ctx.parked?.wait && [error, (Object(error) as Error).cause].includes(ctx.parked)) return;
       if (hasEnded || ctx.cancelled || ctx.parked) logLateError(logger, ctx, error);
       if (hasEnded) return;
@@ -54,7 +55,7 @@ export function interrupt(ctx: Context, reason: Error): void {
 
 function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait, isHold }: Parked): Actions["park"] {
   if (wait) return { reason, timeout_ms: timeoutMs, ...wait, ...(isHold && { is_hold: true }) };
-  // An older broker refuses the field, so it is sent only if it is needed.
+  // An older broker refuses `yes_or_no`, so the field is sent only if it is true.
   const question = yesOrNo && { yes_or_no: true };
   return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };
 }

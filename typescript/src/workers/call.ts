@@ -16,7 +16,7 @@ const FLUSH_MS = 2_000;
 
 /** Calls a handler as the current task, within its span, Sentry scope and middleware. */
 export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
-  // A middleware may have steps too.
+  // Set the workflow's policy before the middleware runs, because a middleware may have steps too.
   ctx.workflow = worker.policy;
   const inMiddleware = () => handlerMiddleware.run(ctx, () => ctx.leavable(() => worker(ctx)));
   const handle = () => ctx.drive(worker.subscription, handlerMiddleware.isEmpty ? () => worker(ctx) : inMiddleware);

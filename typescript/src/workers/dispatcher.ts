@@ -1,4 +1,4 @@
-// Owns the `Slots` of this process, for the workers of all clients, and carries out its effects.
+// Owns this process's scheduler (`Slots`), which the workers of all clients share, and carries out its decisions.
 
 import type { Context } from "../context.js";
 import { currentTask } from "../current.js";
@@ -10,7 +10,7 @@ import { type Call, type Effect, Slots } from "./scheduler.js";
 export interface ScheduledWorker {
   call(call: Call): void;
   interruptCall(): void;
-  /** Called when its capacity may have grown. */
+  /** Called when the worker may be able to take more tasks. */
   wake(): void;
 }
 
@@ -52,7 +52,10 @@ const tasks = new WeakMap<Context, ScheduledTask>();
 let isPlanDue = false;
 let cancelTimer: (() => void) | undefined;
 
-/** Returns the state for an event. The events of one turn of the event loop share a plan, so that pulls are batched. */
+/**
+ * Returns the scheduler, so that the caller can report an event, and arranges for it to plan. The events of one event
+ * loop iteration share one plan, so that pulls are batched.
+ */
 export function update(): Omit<typeof slots, "plan" | "add" | "remove"> {
   if (!isPlanDue) void nextTurn().then(plan);
   isPlanDue = true;

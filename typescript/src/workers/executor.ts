@@ -7,7 +7,7 @@ import type { Lease } from "./lease.js";
 
 export interface Job {
   worker: Worker;
-  /** Stands for the child's context. Aborting its signal stops the handler. */
+  /** The supervisor's stand-in for the context in the child process. Aborting its signal stops the handler. */
   ctx: Context;
   lease: Lease;
   /** Called when a child has taken the task, and its time limit begins. */
@@ -15,7 +15,7 @@ export interface Job {
 }
 
 export interface Executor {
-  /** The tasks that run at a time, over all workers. */
+  /** The number of tasks that can run at a time, over all workers. */
   readonly size: number;
   /** Calls `listener` with the number of idle processes, whenever that changes. */
   onIdle(listener: (count: number) => void): void;

@@ -1,15 +1,21 @@
-// The part of `Slots` that gives the process to one suspect at a time: a task that may have killed a worker.
+// The part of the scheduler that runs each *suspect*, a task that may have killed a worker, alone in the process.
 //
 // A handler that waits for another task must not keep that task from running. Its lease goes on standby, where a crash
 // costs it no attempt, and the end of its wait is held back until the broker has confirmed that it runs again.
 
-/** How long a suspect waits for another task before it lets other tasks into the process. */
+/** How long a task that runs alone may wait for another task before other tasks are let into the process. */
 export const YIELD_MS = 500;
-/** How long a handler that has lost its lease or timed out keeps a suspect waiting. It may never end. */
+/**
+ * How long a handler that has lost its lease or timed out delays a task that must run alone. That handler may never
+ * end.
+ */
 export const ABANDONED_MS = 5_000;
 
 export interface TaskEffect<Task> {
-  /** `start` and `standby` go to the broker. `run` calls the handler, and `resume` ends its waits. */
+  /**
+   * `standby` asks the broker not to count a crash against the task, and `start` ends that. `run` calls the handler,
+   * and `resume` lets it continue after a wait.
+   */
   type: "run" | "release" | "start" | "standby" | "resume";
   task: Task;
 }
@@ -17,11 +23,11 @@ export interface TaskEffect<Task> {
 export interface TaskState<Task> {
   task: Task;
   isSuspect: boolean;
-  /** That of the handler. A task that is released has ended. */
+  /** The phase of the task's handler. A task that is returned to its queue counts as ended. */
   phase: "unstarted" | "running" | "ended";
   standby: "off" | "entering" | "on" | "leaving";
   hasLease: boolean;
-  /** When its lease ended. */
+  /** When the task's lease ended. */
   abandonedAt: number;
   /** How many other tasks the handler waits for. */
   waits: number;
@@ -32,19 +38,25 @@ export interface TaskState<Task> {
 
 export class Isolation<Task> {
   readonly #tasks = new Set<TaskState<Task>>();
-  /** The suspects, and the tasks that have been on standby for one. Without any, there is nothing to plan. */
+  /**
+   * The tasks that must run alone, and those that have been put on standby to let one run. Without any, there is
+   * nothing to plan.
+   */
   readonly #involved = new Set<TaskState<Task>>();
-  /** The suspect that has the process. */
+  /** The task that now runs alone in the process, because it may have killed a worker. */
   #alone: TaskState<Task> | undefined;
 
   constructor(private readonly emit: (effect: TaskEffect<Task>) => void) {}
 
-  /** Whether the process takes no tasks. */
+  /** Whether the process takes no new tasks, because one runs alone or waits to do so. */
   get isClosed(): boolean {
     return !!(this.#alone ?? this.#nextSuspect());
   }
 
-  /** A task survives only so many deaths on standby, so a second suspect does not wait here. */
+  /**
+   * Returns whether the process can take a task. Only one suspect (a task that may have killed a worker) may wait here,
+   * because the broker excuses only a limited number of crashes while a task waits.
+   */
   accepts(isSuspect: boolean): boolean {
     return isSuspect ? ![...this.#involved].some(({ phase }) => phase === "unstarted") : !this.isClosed;
   }
@@ -59,7 +71,10 @@ export class Isolation<Task> {
     this.#involved.delete(state);
   }
 
-  /** Takes the response for a task that has started before. A handler continues after a refusal too. */
+  /**
+   * Applies the broker's response to a `start` or `standby` request for a task that is already running. Its handler
+   * continues even after a refusal.
+   */
   confirmed(state: TaskState<Task>, now: number): void {
     if (state.standby === "entering") state.standby = "on";
     else if (state.standby === "leaving") {
@@ -74,7 +89,7 @@ export class Isolation<Task> {
     state.isPaused = false;
   }
 
-  /** Returns when to plan again. */
+  /** Decides which tasks start or pause now, and returns the time at which to plan again. */
   plan(now: number, isPulling: boolean): number {
     if (this.#alone && quietAt(this.#alone) <= now) this.#alone = undefined;
     if (this.#alone) return this.#planAlone(this.#alone, now);
@@ -97,7 +112,8 @@ export class Isolation<Task> {
       this.#alone = next;
       this.#start(next);
     }
-    // Waiting handlers stand by last, so that they are paused no longer than the suspect runs.
+    // Pause the handlers that wait for other tasks only once nothing else is active, so that they are paused no longer
+    // than the isolated task runs.
     if (active.every((state) => canStandBy(state) || state.standby === "entering")) {
       for (const state of active.filter(canStandBy)) this.#standBy(state);
     }

@@ -24,7 +24,7 @@ export class Lease {
   /** Called if the lease is lost before `finish`. */
   onLost: ((error: LeaseLost) => void) | undefined;
   onEnded: (() => void) | undefined;
-  /** The handler's waits for tasks of its own queue. */
+  /** The number of tasks of its own queue for which the handler now waits. */
   ownWaits = 0;
   onOwnWait: ((lease: Lease) => void) | undefined;
   /** The time limit of the attempt counts from this time, if it is later than the attempt's start. */
@@ -74,13 +74,16 @@ export class Lease {
     return Promise.resolve();
   }
 
-  /** Notes work of up to `ms` that has a time limit of its own. */
+  /** Extends the attempt's time limit for work of up to `ms` that has its own, such as a step. */
   allowTime(ms: number): Promise<void> {
     this.excusedUntil = Math.max(this.excusedUntil, performance.now() + ms);
     return Promise.resolve();
   }
 
-  /** On standby, the worker's death uses no attempt. Returns false if the delivery has ended, or is ending. */
+  /**
+   * Puts the lease on standby, where the worker's death costs the task no attempt, or ends that with `start`. Returns
+   * false if the delivery has ended, or is ending.
+   */
   async changeStandby(action: "start" | "standby"): Promise<boolean> {
     return !this.#finished && (await this.#send(action, {})) && !this.isFinishing;
   }

@@ -88,7 +88,7 @@ function messageOf(thrown: unknown): string {
 
 function stacksOf(error: Partial<Error>, causesMax = 8): string[] {
   const stack = applicationStack(error);
-  // In a replay, only the log knows where the step has failed.
+  // Add the step's recorded stack trace, because a replay does not have the original error.
   if (error instanceof StepFailed && error.traceback) return [stack, error.traceback];
   return [stack, ...(error.cause instanceof Error && causesMax ? stacksOf(error.cause, causesMax - 1) : [])];
 }

@@ -1,4 +1,4 @@
-// Pulls from one subscription when its intake allows, through outages, and owns the leases.
+// Pulls from one subscription when the scheduler allows, retries through outages, and owns the leases.
 
 import { asError, Refused, Unavailable } from "../errors.js";
 import { decodeTagged } from "../messaging/registry.js";
@@ -19,7 +19,7 @@ const ABORT_AGE_MS = 500;
 const STOP_MS = 2_000;
 /** An interrupt can overtake its pull, so it is repeated after this time, and then at growing intervals. */
 const INTERRUPT_AGAIN_MS = 50;
-/** How long the peek lasts with which a worker on a pattern leaves. */
+/** A worker on a topic pattern leaves by disconnecting from a peek (a pull that leases nothing) after this time. */
 const LAST_PEEK_MS = 100;
 /** How long closing waits for the last settlements. */
 export const CLOSE_MS = 5_000;
@@ -35,9 +35,9 @@ export interface Receiver {
   fail(error: Error): void;
 }
 
-/** Tells a puller when to call the broker, and takes what that brings. */
+/** Tells a puller when to send a request to the broker, and receives the deliveries. */
 export interface Intake extends Omit<Receiver, "capacity"> {
-  /** Asks for one `Puller.call`. */
+  /** Reports that the puller is idle, and waits for the next `Puller.call`. */
   ready(): void;
   answered(answer: Answer): void;
 }
@@ -74,7 +74,10 @@ export class Puller implements Feed {
   #isStopped = false;
   #hasJoined = false;
   #hasSetPolicy = false;
-  /** Whether the broker knows peeks and interrupts. It is presumed to, until a response shows otherwise. */
+  /**
+   * Whether the broker can peek (report tasks without leasing them) and interrupt a pull. Presumed until a response
+   * shows otherwise.
+   */
   #isExact = true;
   /** Whether the last response came from a broker that does not know workflows. */
   #isOldBroker = false;
@@ -103,7 +106,7 @@ export class Puller implements Feed {
     this.changed.notify();
   }
 
-  /** Ends the wait of the current call. Unlike an abort, that cannot lose a response with leases. */
+  /** Asks the broker to end the waiting pull. Unlike an abort, that cannot lose a response with leases. */
   interrupt(): void {
     if (this.#next) this.#next = { ...this.#next, waits: false };
     const request = this.#request;
@@ -142,7 +145,7 @@ export class Puller implements Feed {
   async #leave(): Promise<void> {
     if (!this.#hasJoined) return;
     if (!this.source.topic.includes("*")) await this.#notify({ leave: true });
-    // A pattern takes no `leave`, but a disconnect has the same effect.
+    // A topic pattern does not support `leave`, but disconnecting from a waiting request has the same effect.
     else if (this.#isExact) await this.#notify({ peek: true, wait_ms: WAIT_MS }, AbortSignal.timeout(LAST_PEEK_MS));
   }
 
@@ -158,7 +161,8 @@ export class Puller implements Feed {
     for (let failures = 0; ;) {
       this.intake.ready();
       await this.changed.until(() => this.#isStopped || !!this.#next);
-      // The settlements of this turn go first, so that the new leases can share their write.
+      // Send the acks of this event loop iteration before the pull, so that the broker can write the new leases with
+      // them.
       await nextTurn();
       const call = this.#next;
       this.#next = undefined;
@@ -198,7 +202,7 @@ export class Puller implements Feed {
       await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
     } catch (error) {
       if (error instanceof Refused) this.#isExact = false;
-      // An older broker knows no peeks. Any other refusal comes again for the pull.
+      // Ignore a refused peek, which an older broker does not support. Any other cause will refuse the next pull too.
       if (call.max || !(error instanceof Refused)) throw error;
     } finally {
       this.intake.answered({ hasMore, isExact: this.#isExact });
@@ -244,7 +248,7 @@ export class Puller implements Feed {
     const messages = batch.map(({ message }) => message);
     for (const message of messages) message.isFromOldBroker = this.#isOldBroker;
     await decodeTagged(this.transport, messages, this.#abort.signal);
-    // A suspect comes first, so that it need not wait for the rest of its batch.
+    // A task that must run alone comes first, so that it need not wait for the rest of its batch.
     batch.sort((a, b) => Number(!a.message.runs_alone) - Number(!b.message.runs_alone));
     let pausedAt = performance.now();
     for (const lease of batch) {

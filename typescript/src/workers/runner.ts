@@ -200,7 +200,10 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     return timedOut ?? verdict;
   }
 
-  /** Like `after`, but waits longer for a workflow whose steps have time limits of their own. */
+  /**
+   * Calls `expire` after `ms`, or later for a workflow whose steps have their own time limits. Returns a function that
+   * cancels the timer.
+   */
   #limit(lease: Lease, ms: number, expire: () => void): () => void {
     const check = () => {
       const leftMs = lease.excusedUntil + this.#timeoutMs - performance.now();
@@ -211,7 +214,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     return () => cancel();
   }
 
-  /** Returns nothing if the attempt has ended otherwise. */
+  /** Interrupts a handler at its time limit, and returns the failure, or undefined if it was already interrupted. */
   #timeOut(ctx: Context): Verdict | undefined {
     if (ctx.cancelled) return undefined;
     const error = new TimeoutError(`the handler exceeded its time limit of ${this.#timeoutMs / 1000} s`);

@@ -1,7 +1,8 @@
 // Decides which worker of this process may pull and which task may run. It does no I/O, and reads no clock.
 //
 // Invariant: a worker asks for no more tasks than can start at once, unless its broker cannot interrupt a pull.
-// Invariant: a suspect starts in this process only when no pull is under way, and every other lease is on standby.
+// Invariant: a suspect (a task that may have killed a worker) starts in this process only when no pull is under way,
+// and every other lease is on standby, where a crash costs no attempt.
 
 import { Isolation, type TaskEffect, type TaskState } from "./isolation.js";
 
@@ -9,14 +10,22 @@ import { Isolation, type TaskEffect, type TaskState } from "./isolation.js";
 export const OVERDUE_MAX = 32;
 /** A slot takes its next task while the last is being settled, up to this many leases. */
 const LEASES_PER_SLOT = 3;
-/** How long a waiting pull keeps its child processes from other workers. A rate-limited queue always looks ready. */
+/**
+ * How long a waiting pull may reserve idle child processes that other workers need. A rate-limited queue always looks
+ * ready, although its pulls wait.
+ */
 export const KEEP_MS = 200;
-/** How long a pull waits for children that have just taken a task. Pulls for one child each would double the requests. */
+/**
+ * How long a pull is delayed so that child processes that have just taken a task can finish it. One pull per child
+ * would double the requests.
+ */
 const LINGER_MS = 3;
-/** The broker counts a worker as live for 30 s after its last request. */
+/**
+ * The interval of a worker's keep-alive requests. The broker counts a worker as live for 30 s after its last request.
+ */
 export const KEEP_ALIVE_MS = 15_000;
 
-/** A pull for up to `max` tasks, or with 0 a peek. */
+/** A pull for up to `max` tasks. With 0 it is a *peek*, which only reports whether a task is ready. */
 export interface Call {
   max: number;
   waits: boolean;
@@ -25,7 +34,7 @@ export interface Call {
 export interface Answer {
   /** Whether the queue seems to have more tasks. */
   hasMore: boolean;
-  /** Whether the broker knows peeks and interrupts. */
+  /** Whether the broker can peek (report tasks without leasing them) and interrupt a waiting pull. */
   isExact: boolean;
 }
 
@@ -41,19 +50,19 @@ export interface Plan<Worker, Task> {
 interface WorkerState<Worker> {
   worker: Worker;
   concurrency: number;
-  /** Whether its handlers run in the child processes. */
+  /** Whether the worker's handlers run in child processes. */
   isPooled: boolean;
   isExact: boolean;
   isStopped: boolean;
-  /** Whether it can make a call now. */
+  /** Whether the worker can send a pull now. */
   isReady: boolean;
   call: Call | undefined;
   calledAt: number;
   answeredAt: number;
   isInterrupted: boolean;
-  /** The tasks that its pull may still bring. */
+  /** The number of tasks that the worker's pending pull may still deliver. */
   credit: number;
-  /** A peek has reported a task, or a task is presumed because the last pull was full. */
+  /** Why the queue seems to have a task: the broker has reported one, or the last pull was full. */
   demand: "reported" | "presumed" | undefined;
   running: number;
   overdue: number;
@@ -66,12 +75,12 @@ interface Held<Worker, Task> extends TaskState<Task> {
 }
 
 export class Slots<Worker, Task> {
-  /** In the order in which they get child processes. */
+  /** The workers, in the order in which they get idle child processes. */
   readonly #workers = new Map<Worker, WorkerState<Worker>>();
   readonly #tasks = new Map<Task, Held<Worker, Task>>();
   readonly #effects: Effect<Worker, Task>[] = [];
   readonly #isolation = new Isolation<Task>((effect) => this.#effects.push(effect));
-  /** The suspects that have a child process reserved, until the plan that runs them. */
+  /** The tasks that must run alone and have a child process reserved. Each stays here until `plan` runs it. */
   readonly #starting = new Set<Held<Worker, Task>>();
   #idleChildren = 0;
   #wakeAt = Infinity;
@@ -96,7 +105,7 @@ export class Slots<Worker, Task> {
     });
   }
 
-  /** Gives the worker no more calls, and releases its tasks that have not started. */
+  /** Schedules no more pulls for the worker, and releases its tasks that have not started. */
   stop(worker: Worker): void {
     const state = this.#workers.get(worker);
     if (!state) return;
@@ -107,7 +116,7 @@ export class Slots<Worker, Task> {
     }
   }
 
-  /** Forgets a stopped worker that has no call under way. */
+  /** Forgets a stopped worker that has no pull under way. */
   remove(worker: Worker): void {
     this.#workers.delete(worker);
   }
@@ -116,13 +125,13 @@ export class Slots<Worker, Task> {
     this.#idleChildren = count;
   }
 
-  /** Notes that the worker waits for its next call. */
+  /** Notes that the worker is ready to send its next pull. */
   ready(worker: Worker): void {
     const state = this.#workers.get(worker);
     if (state) state.isReady = !state.isStopped;
   }
 
-  /** Ends a worker's call, after its deliveries. */
+  /** Notes that a worker's pull has ended. Call it after `admit` has taken the pull's deliveries. */
   answered(worker: Worker, { hasMore, isExact }: Answer, now: number): void {
     const state = this.#workers.get(worker);
     if (!state?.call) return;
@@ -138,13 +147,15 @@ export class Slots<Worker, Task> {
     state.credit = 0;
   }
 
-  /** Returns how many tasks a worker may ask for whose requests cannot be interrupted. */
+  /** Returns how many tasks a worker may ask for if its requests cannot be interrupted. */
   capacity(worker: Worker): number {
     const state = this.#workers.get(worker);
     return state ? this.#capacity(state) : 0;
   }
 
-  /** Takes a delivery. Returns whether its handler is to be called now. Otherwise an effect decides. */
+  /**
+   * Takes a delivery, and returns whether to call its handler now. Otherwise `plan` later runs or releases the task.
+   */
   admit(worker: Worker, task: Task, isSuspect: boolean): boolean {
     const owner = this.#workers.get(worker);
     if (!owner) {
@@ -227,7 +238,8 @@ export class Slots<Worker, Task> {
     held.hasLease = false;
     held.abandonedAt = now;
     held.owner.leases--;
-    // A suspect that is about to run will not take its child process, so nothing would report that one as idle again.
+    // End a task that has only reserved a child process. It will not use that child, so nothing would report the child
+    // as idle again.
     if (held.phase === "running" && !this.#starting.has(held)) this.#isolation.resume(held);
     else this.#end(held);
   }
@@ -257,13 +269,14 @@ export class Slots<Worker, Task> {
 
   #capacity(state: WorkerState<Worker>): number {
     if (!state.isPooled) return this.#isolation.isClosed ? 0 : room(state);
-    // Every worker may ask while a child is idle, because such a pull cannot make way for another worker's.
+    // Every worker may pull while a child is idle, because a pull that cannot be interrupted cannot make way for
+    // another worker's.
     return Math.min(room(state), Math.ceil(this.#idleChildren / Math.max(1, this.#pooled().length)));
   }
 
   #accepts(owner: WorkerState<Worker>, isSuspect: boolean): boolean {
     if (!owner.isPooled) return this.#isolation.accepts(isSuspect);
-    // A child can die while a pull waits on its behalf.
+    // Check again for an idle child process, because one can die while a pull waits on its behalf.
     return (!owner.isExact && !isSuspect) || this.#idleChildren > this.#starting.size;
   }
 
@@ -313,9 +326,12 @@ export class Slots<Worker, Task> {
     }
   }
 
-  /** Has a worker that may not pull join its queue, stay a live consumer, and learn of tasks. */
+  /**
+   * Has a worker that may not lease tasks now peek instead, to join its queue, stay a live consumer, and learn of
+   * tasks.
+   */
   #watch(state: WorkerState<Worker>, competes: boolean, now: number): void {
-    // A worker that could not run a request anyway must not attract any.
+    // A worker that could not run a task anyway must not look live, or clients would send it requests.
     if (!room(state) || (state.isPooled && !this.#idleChildren && !this.#tasks.size)) return;
     if (state.isPooled && competes && !state.demand) this.#call(state, { max: 0, waits: true }, now);
     else if (!state.leases && this.#isDue(state.calledAt + KEEP_ALIVE_MS, now)) {

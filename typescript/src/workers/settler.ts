@@ -24,7 +24,7 @@ interface Holder {
   hasEnded: boolean;
 }
 
-/** An element of one of the lists of a request. */
+/** An element of one of the lists in a request to `/v1/settle`, such as an ack. */
 interface Item {
   action: string;
   json: string;
@@ -35,7 +35,7 @@ interface Entry extends Item {
   /** Set if the settlement has several items, which must be in one request. `json` then only gives their size. */
   items?: Item[];
   count?: number;
-  /** Whether it is the nack of a `Retry`. A header says so for a whole request. */
+  /** Whether this is the nack of a `Retry`, whose delay replaces the backoff. A header says so for a whole request. */
   hasExactDelay: boolean;
   settled: Deferred<Settled>;
 }
@@ -127,7 +127,10 @@ function itemsOf(receipt: string, action: string, { emit = [], record = [], ...r
   return [...outputs, ...steps, ...last];
 }
 
-/** Entries for which a whole request is invalid count as refused, because no repeat of it can have stored them. */
+/**
+ * Fails a settlement. If the whole request was invalid, its step log entries count as refused rather than in doubt,
+ * because no repeat of that request can have stored them.
+ */
 function fail({ items, settled }: Entry, error: unknown): void {
   const refuse = (type: string, message: string) => settled.resolve({ isStale: false, refusal: { type, message } });
   if (!items || !(error instanceof Refused && error.kind === "invalid")) settled.reject(error);

@@ -31,7 +31,8 @@ function install(): void {
  * keep the process alive after an error that belongs to no task.
  */
 function claim(error: unknown, origin: string): void {
-  // An I/O callback that outlives its handler may be that of a shared connection. Later tasks would fail on it, or hang.
+  // Do not swallow the error of an I/O callback that outlives its handler. It may belong to a shared connection, on
+  // which later tasks would fail or hang.
   const ctx = origin === "unhandledRejection" || isInTimer() ? originTask() : currentTask();
   const listener = ctx && listeners.get(ctx);
   if (isHandledByApplication()) return;
