@@ -52,15 +52,15 @@ impl BufferMemory {
     }
 }
 
-/// What an open connection holds.
+/// The connection slot and the memory that an open connection has reserved.
 struct Permits {
     slot: Permit,
     memory: Permit,
-    /// The size of the connection's buffers. A newcomer's `memory` may be larger.
+    /// The size of the connection's buffers. Until its first admitted call, `memory` may be larger.
     buffers_len: u64,
 }
 
-/// What a connection holds that this broker has opened for a caller.
+/// The slot and the memory of a connection that this broker has opened to another for a caller.
 pub struct OutgoingSlot {
     _outgoing: Permit,
     _slot: Permit,
@@ -74,9 +74,10 @@ pub(crate) struct Slots {
     /// Limits the part of `pool` that outgoing connections use.
     outgoing: Pool,
     memory: BufferMemory,
-    /// Whether newcomers have the small shares of unauthenticated networks.
+    /// Whether the listener requires tokens. Until its first admitted call, a connection then
+    /// counts against the small share of an unauthenticated network.
     requires_token: bool,
-    /// The slots to which established connections move, if not these.
+    /// The slots to which a connection moves at its first admitted call. `None` if it stays here.
     established: Option<Arc<Slots>>,
     newcomers: Mutex<Newcomers<Arc<Slot>>>,
     next_number: AtomicU64,
@@ -86,20 +87,20 @@ pub(crate) struct Slots {
 /// Which slots a connection may use when it is established.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
-    /// Those of its holder's share.
+    /// Only the slots within the caller's own share.
     Tenant,
-    /// Also the reserve, except for one slot that newcomers need.
+    /// The caller's share and the slots reserved for operators, except one for new connections.
     Administrator,
 }
 
-/// One open connection's place among the [`Slots`].
+/// One open connection's entry in its listener's [`Slots`].
 pub(crate) struct Slot {
     slots: Arc<Slots>,
     network: IpAddr,
-    /// Rises with the time of arrival.
+    /// The connection's sequence number, in the order of arrival.
     number: u64,
     stream: SharedStream,
-    /// `None` once the connection is closed.
+    /// The reserved slot and memory. `None` once the connection is closed.
     permits: Mutex<Option<Permits>>,
     is_established: AtomicBool,
     is_evicted: AtomicBool,
@@ -114,7 +115,8 @@ impl Slots {
         memory: BufferMemory,
     ) -> Arc<Slots> {
         let pool = Pool::of_connections(capacity);
-        // Without tokens, all clients behind one proxy are a single holder.
+        // Without tokens, all clients behind one proxy count as one caller, so allow a larger
+        // share.
         let pool = if requires_token { pool } else { pool.with_larger_lone_share() };
         Arc::new(Slots {
             name,
@@ -201,7 +203,7 @@ impl Slots {
         }
     }
 
-    /// Returns whether a slot would remain for newcomers if one more connection were established.
+    /// Returns whether a slot would remain for new connections if one more were established.
     fn has_spare_slot(&self) -> bool {
         let newcomers = self.newcomers.lock().len() as u64;
         let status = self.pool.status();
@@ -222,7 +224,7 @@ impl Slot {
     /// Counts the connection against the share of `holder`, unless it is established already.
     ///
     /// # Errors
-    /// `Exhausted` if the holder has its share. The connection then remains a newcomer.
+    /// `Exhausted` if `holder` has used up its share. The connection can then still be evicted.
     pub(crate) fn establish(&self, holder: &Holder, priority: Priority) -> Result<(), Fault> {
         if self.is_established() {
             return Ok(());
@@ -251,15 +253,16 @@ impl Slot {
         Ok(())
     }
 
-    /// Establishes the connection of another broker, which is never refused. It remains a newcomer
-    /// while it has the last slot that newcomers can use.
+    /// Establishes the connection of another broker, which is never refused. The connection can
+    /// still be evicted while it has the last slot that new connections can use.
     pub(crate) fn establish_as_broker(&self) {
         if self.is_established() || !self.slots.has_spare_slot() {
             return;
         }
         let mut newcomers = self.slots.newcomers.lock();
         if let Some(permits) = self.permits.lock().as_mut() {
-            // An operator can take all of a pool, including what this connection gives back.
+            // Ignore the results: the operator's account can take all of a pool, including what
+            // this connection gives back.
             let _ = permits.slot.try_move(&self.slots.pool.account(&Holder::Operator));
             let _ = permits.memory.try_move(&self.slots.memory.pool.account(&Holder::Operator));
         }
@@ -270,7 +273,8 @@ impl Slot {
     /// Records that the connection's buffers have grown to `len` bytes.
     ///
     /// # Errors
-    /// `Exhausted` if the connection's holder has its share. The caller must close the connection.
+    /// `Exhausted` if the client has used up its share of the memory. The caller must close the
+    /// connection.
     pub(crate) fn grow_buffers(&self, len: u64) -> Result<(), Fault> {
         let mut permits = self.permits.lock();
         let Some(permits) = permits.as_mut() else { return Ok(()) };
@@ -280,7 +284,8 @@ impl Slot {
 
     /// Closes the connection and frees its slot. Its pending reads and writes fail.
     pub(crate) fn close(&self) {
-        // First, so that no newcomer is listed without a permit.
+        // Leave the list of evictable connections first, so that none is listed without its
+        // permits.
         if !self.is_established() {
             self.slots.newcomers.lock().remove(self.network, self.number);
         }
@@ -288,7 +293,8 @@ impl Slot {
         *self.permits.lock() = None;
     }
 
-    /// Closes a newcomer that is no longer listed, and returns its permits for another.
+    /// Closes a connection that was taken from the list of evictable ones, and returns its permits
+    /// for a new connection.
     fn evict(&self) -> Option<Permits> {
         self.is_evicted.store(true, Relaxed);
         self.stream.close();
