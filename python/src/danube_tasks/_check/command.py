@@ -30,12 +30,12 @@ def add_check_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--concurrency", "-c", type=int, default=256, metavar="N", help="replay N tasks at a time (default: 256)")
     add("--timeout", default="60s", metavar="DURATION", help="how long the replay of a task may take (default: 60s)")
-    # A `@worker` would log each finding for each task.
+    # At a lower log level, a plain `@worker` would log each finding of the check once for each task.
     parser.set_defaults(log_level="error")
 
 
 def run_check(load: Callable[[], dict[str, Worker]], connect: Callable[[], Client], options: argparse.Namespace) -> int:
-    """Returns the exit code. `load` imports the workers, and returns them by `module:name`."""
+    """Runs the check, and returns its exit code. `load` imports the workers, and returns them by `module:name`."""
     with as_usage_error():
         timeout_s = seconds(options.timeout)
     if timeout_s <= 0:
@@ -86,6 +86,6 @@ async def _check(client: Client, worker: Worker, report: Report, concurrency: in
             else:
                 report.add(task.exported.id, running.result())
         if hanging:
-            # Each further one could cost the whole timeout, and would stay in memory.
+            # The check stops here, because each further replay that hangs would cost the whole timeout and stay in memory.
             report.gap = "stopped at a replay that has not ended"
             return

@@ -69,7 +69,7 @@ class DryContext(Context[Any]):
         return False
 
     async def join(self, children: Any, *, return_errors: bool = False, result_type: Any = Any) -> Any:
-        """Decodes the results that have arrived. A real join does that only when it has all."""
+        """Joins children, but first type-checks the results that have arrived. A real join decodes only when it has all."""
         if isinstance(children, Iterable):
             children = list(children)
             self._decode_results(children, result_type)
@@ -80,7 +80,7 @@ class DryContext(Context[Any]):
         for child in children:
             outcome = steps.log.replay.outcome(child)
             if outcome and not failure_of(child, outcome):
-                # The observer gets the error.
+                # The decoding has already reported this error as a finding of the check.
                 with suppress(InvalidPayload):
                     steps._result_of(child, outcome, kind)
 

@@ -1,4 +1,4 @@
-"""Replays one task as its next delivery would, up to the first step that would run, and says what that shows."""
+"""Replays one task as its next delivery would, up to the first step that would run, and returns the problems found."""
 
 import re
 
@@ -21,7 +21,7 @@ _NEEDS_BROKER = "the handler needs a response from the broker outside a step"
 _UNKNOWN_STEP = "is running or was interrupted, so its current step is unknown; do not rename or patch that step"
 _HOLDS_LATER = "it is held at any new call that may be this one under another name"
 _SUBJECTS = {"step": "the value of step", "wait": "the signal for", "signal": "a signal", "join": "a result of"}
-# The errors by which a handler learns of a failure that is in the log. The old code gets them too.
+# The errors by which a handler learns of a failure that is in the step log. The deployed code gets them too.
 _RECORDED_ERRORS = (StepFailed, ChildFailed, WaitTimeout)
 
 
@@ -39,18 +39,18 @@ class _Observer:
         self._is_parked = is_parked
 
     def diverged(self, reason: str) -> None:
-        # Otherwise the check itself has ended the handler early.
+        # If the handler has needed a broker, the check itself has ended it early, so the divergence is not real.
         if not self._client.has_needed_broker:
             self.divergences.append(reason)
 
     def misfit(self, tag: str, name: str, message: str) -> None:
-        # A task that still waits has skipped the signal under the old code too.
+        # If the task is still parked, the deployed code has skipped this ill-typed signal too, so it is only a warning.
         kind = Kind.WARNING if tag == "signal" and self._is_parked else Kind.MISFIT
         self.misfits.append(Finding(kind, f"{_SUBJECTS[tag]} `{_unnumbered(name)}` does not fit its type", message))
 
 
 class _DryRun:
-    """Middleware runs, since a handler may depend on it. The handler has no span and no Sentry scope."""
+    """The replay of one task. Middleware runs, since the handler may depend on it, but without a span or a Sentry scope."""
 
     def __init__(self, worker: Worker, task: Unfinished) -> None:
         self._worker = worker
@@ -81,14 +81,14 @@ class _DryRun:
         return None
 
     async def _load(self) -> None:
-        """A plain worker would not read its log if the new code makes no durable call."""
+        """Loads the step log up front, since a plain worker whose new code makes no durable call would never read it."""
         self._ctx._main_branch = current_branch()
         self._ctx._follow(self._worker._policy)
         await self._ctx._own_steps().log.load()
 
     def findings(self, error: BaseException | None) -> list[Finding]:
         misfits = self._observer.misfits
-        # A handler that fails before the end of its log is held in place of that error.
+        # If a handler fails before the end of its step log, `Held` is raised, with the handler's error as its context.
         cause = error.__context__ if isinstance(error, Held) else error
         if isinstance(cause, InvalidPayload) and any(finding.kind is Kind.MISFIT for finding in misfits):
             return misfits
@@ -107,7 +107,8 @@ class _DryRun:
         if reasons := self._observer.divergences:
             kind = Kind.HELD if is_workflow else Kind.REPEATS
             return [Finding(kind, reason, failure.reason if failure else "") for reason in reasons]
-        # A handler that has caught the interruption has gone on without the response.
+        # The task counts as unchecked if it needed a broker before the end of its log, or if its handler caught `NeedsBroker` and
+        # went on without the response.
         if self._client.has_needed_broker and (unreached or not isinstance(error, NeedsBroker)):
             return [Finding(Kind.UNCHECKED, _NEEDS_BROKER)]
         if failure and (unreached or not (failure.is_retry or _is_recorded(error))):
@@ -115,18 +116,20 @@ class _DryRun:
         awaits_answer = isinstance(outcome, Parked) and outcome._wait is None
         if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
             return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
-        # Such a call was removed, or now comes later. No replay can tell whether it then has another name.
+        # A recorded call that the replay has not reached was removed, or now comes later. The replay cannot tell whether it was
+        # also renamed.
         warnings = []
         for call_kind, name in unreached:
             reason = f"does not reach its recorded `{_unnumbered(log.path.describe(name))}`"
             warnings.append(
                 Finding(Kind.WARNING, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else "")
             )
-        # That is harmless for a new prompt. In a loop with another order, it holds the task once the recorded item comes.
+        # Changed arguments may be harmless, as with an edited LLM prompt. But if a loop has changed its order, the task is held
+        # once the loop reaches the recorded item.
         for name in log.path.changed_arguments:
             reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
-        # The replay has stopped before such a step, and the task may never get there.
+        # A step that may have been renamed is only a warning: the replay has stopped before it, and the task may never reach it.
         if log.path.renames.are_possible:
             for reason in filter(None, map(log.path.rename_to, dict.fromkeys(log.path.renames.names))):
                 warnings.append(Finding(Kind.WARNING, f"may be held later: {reason}"))
@@ -134,7 +137,11 @@ class _DryRun:
 
 
 def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
-    """A join, a sleep and `ctx.park` end without an entry, so an unused call after their beginning holds the next new one."""
+    """Returns why the task may be held once its current wait ends, or None.
+
+    A join, a sleep and `ctx.park` write no log entry when they end. A call that was recorded after they began, and that the
+    replay has not reached, therefore holds the task at its next new call.
+    """
     marks = [log.path.mark] if awaits_answer else []
     for need in log.needs:
         if need.children:

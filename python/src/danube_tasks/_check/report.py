@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-# Names that contain a task's data give each task a reason of its own.
+# The most reasons listed for each kind of finding. Step names that contain task data give each task a different reason.
 REASONS_SHOWN = 20
 _EXAMPLES_SHOWN = 3
 _DETAIL_LEN = 300
 
 
 class Kind(StrEnum):
-    """In the order of the report. All but `WARNING` fail the check."""
+    """The kinds of findings, in the order in which the report lists them. All but `WARNING` fail the check."""
 
     HELD = "would be held"
     HELD_LATER = "may be held after a wait"
@@ -28,7 +28,7 @@ class Finding(NamedTuple):
     kind: Kind
     reason: str
     detail: str = ""
-    """What may differ among tasks with this reason. Only the first task's is shown."""
+    """Further text, which may differ among the tasks with the same reason. The report shows only the first task's."""
 
 
 @dataclass
@@ -70,7 +70,7 @@ class Report:
                 group.examples.append(task)
 
     def text(self) -> str:
-        # Names and messages may quote a task's data.
+        # Control characters are replaced, because step names and error messages may quote a task's data.
         return "\n".join(re.sub(r"[\x00-\x1f\x7f-\x9f]+", " ", line) for line in self._lines())
 
     def _lines(self) -> Iterator[str]:

@@ -32,14 +32,17 @@ class SavedTask:
 @dataclass(frozen=True)
 class SavedLog:
     entries: list[Any]
-    """`StepEntry` messages."""
+    """The entries of the log, as `StepEntry` messages."""
     now: int
     task: SavedTask | None
-    """A response of `:steps` does not have it."""
+    """The task that owns the log, or None if the file has only responses of the HTTP route `:steps`."""
 
 
 def read_log(file: str | os.PathLike[str], task: str | None) -> SavedLog:
-    """`task` selects one of several. Raises `ValueError` for a part of a log, with which recorded steps would run again."""
+    """Reads a step log from a file. If the file has several tasks, `task` is the id of the one to read.
+
+    Raises `ValueError` for an incomplete log, with which recorded steps would run again.
+    """
     content = Path(file).read_bytes()
     try:
         document = json.loads(content)

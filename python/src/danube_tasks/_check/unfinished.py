@@ -15,9 +15,9 @@ _UNIMPLEMENTED = 12
 
 class Unfinished(NamedTuple):
     exported: Any
-    """An `ExportedTask` message."""
+    """The task, as an `ExportedTask` message."""
     entries: list[Any]
-    """Its whole log."""
+    """The task's whole step log."""
     now: int
     schema: Schema | None
 
@@ -54,7 +54,7 @@ async def _pages(client: Client, worker: Worker) -> AsyncIterator[Any]:
 
 
 async def _with_whole_log(client: Client, worker: Worker, task: Unfinished) -> Unfinished | None:
-    """Returns None if the task has finished meanwhile, and its log is gone."""
+    """Returns the task with the rest of its step log fetched, or None if it has finished meanwhile and its log is gone."""
     while True:
         page = await client._call("ReadSteps", task=task.exported.id, subscription=worker.subscription, after=len(task.entries))
         if page.is_expired:

@@ -1,4 +1,4 @@
-"""Ends a check whose event loop a handler blocks, where no timeout can."""
+"""Ends the check's process if a handler blocks the event loop, in which case no asyncio timeout can fire."""
 
 import asyncio
 import os
@@ -6,7 +6,7 @@ import threading
 import time
 
 _TICK_S = 0.25
-# Lets the timeout of a replay come first, which can name its task.
+# The watchdog waits this much longer than `--timeout`, so that a replay's own timeout, which names the task, fires first.
 _MARGIN_S = 2.0
 
 
@@ -20,7 +20,7 @@ def fail_if_blocked(timeout_s: float) -> None:
         loop.call_later(_TICK_S, beat)
 
     def watch() -> None:
-        # The time passes in ticks, so that a pause of the whole process uses up only one.
+        # Time is counted in ticks instead of by the clock, so that a pause of the whole process costs only one tick.
         blocked_s = 0.0
         while blocked_s < timeout_s + _MARGIN_S:
             has_turned.clear()
