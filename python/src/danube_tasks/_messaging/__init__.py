@@ -1,1 +1,1 @@
-"""What a client's calls are made of: publishing, results, schemas and traces."""
+"""The building blocks of the client's methods: publishing, results, schemas and traces."""

@@ -20,7 +20,7 @@ class Retried:
     """What a retry does with a failed task. Each list of steps has the first 50 names."""
 
     new_task: str
-    """The id under which it runs again. A blocked task keeps its own."""
+    """The id under which the task runs again. A task that was blocking its subscription keeps its id."""
     subscription: str
     repeated: tuple[str, ...]
     """The recorded steps that run again."""
@@ -37,9 +37,9 @@ class Retried:
 class ScheduleInfo:
     name: str
     when: str
-    """Its times, as text for people."""
+    """When the schedule fires, as human-readable text."""
     next: datetime | None
-    """None if it is suspended, or never fires again."""
+    """The time of the next firing, or None if the schedule is suspended or never fires again."""
 
 
 def schedule_of(listed: Any) -> ScheduleInfo:
@@ -47,7 +47,7 @@ def schedule_of(listed: Any) -> ScheduleInfo:
 
 
 async def retry_task(cluster: Cluster, timeout_s: float, request: dict[str, Any]) -> Retried:
-    """Sends the request only once, because a repeat could run the task again. A read waits out an outage first."""
+    """Sends `RetryTask` only once, because a repeat could run the task twice. A read-only call waits out any outage first."""
     task = request["task"]
     await cluster.call(TASKS + "ListTasks", task=task)
     try:

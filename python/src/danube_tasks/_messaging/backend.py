@@ -30,7 +30,8 @@ class Backend:
         self.publisher = Publisher(self.cluster, self.registry)
         self.names = Names(self.cluster, self.registry)
         self.results = Results(self.cluster)
-        # Set by the callers, so that a later submit does not overtake those that wait for the probe.
+        # Whether the broker is known to enforce `expires`. The submitters set this, and not the I/O thread, so that a later
+        # submit does not overtake those that wait for the probe.
         self.skips_expires_probe = False
         self._enforces_expires = False
         self._probing = asyncio.Lock()

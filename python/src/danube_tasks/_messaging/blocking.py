@@ -27,7 +27,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> C
 
 
 def blocking_overloaded(method: Any) -> Any:
-    """The same for a method with overloads. Annotate the result with its type from `signatures`."""
+    """Like `blocking`, for a method with overloads. Annotate the result with its type from `signatures`."""
     return blocking(method)
 
 

@@ -48,7 +48,7 @@ class Listing:
         return [info_of(task) for task in found.tasks]
 
     async def page(self, limit: int, cursor: str | None) -> TaskPage:
-        """Skips empty pages, which the broker returns because it bounds the work of each."""
+        """Returns the next page of tasks. It skips empty pages, which occur because the broker bounds its work per page."""
         while True:
             found = await self._request(limit, cursor or "start")
             self._warn_of_gaps(found)
@@ -57,7 +57,10 @@ class Listing:
                 return TaskPage([info_of(task) for task in found.tasks], cursor)
 
     async def _extend(self, first: list[TaskInfo], limit: int) -> list[TaskInfo]:
-        """Keeps `first` in front, because pages do not begin with the running or the latest tasks."""
+        """Extends the unpaged listing `first` with pages, up to `limit` tasks.
+
+        `first` stays in front, because pages do not begin with the running or the latest tasks.
+        """
         tasks = {(task.id, task.subscription): task for task in first}
         cursor = None
         while True:

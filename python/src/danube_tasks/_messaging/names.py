@@ -22,7 +22,7 @@ class Start(NamedTuple):
     naming: Naming
     message: Any
     data: Any
-    """Encoded again if the topic has a schema."""
+    """The task's data before encoding. It is encoded again if the topic enforces a schema."""
     subject: str | None
     signal: dict[str, Any] | None
 
@@ -39,7 +39,7 @@ class Names:
         self._schemas: dict[tuple[str, str | None], _Cached] = {}
 
     async def start(self, start: Start) -> str:
-        """Returns the id of the task that has the name afterwards."""
+        """Starts a task unless one has the name already. Returns the id of the task that has the name afterwards."""
         try:
             enforce_schema(start.topic, start.message, start.data, await self._schema(start.topic, start.subject))
             if (size := start.message.ByteSize()) > MESSAGE_LEN_MAX:
@@ -55,7 +55,7 @@ class Names:
                 request_id=secrets.token_hex(16),
             )
         except Refused:
-            # The schema may have changed.
+            # The refusal may mean that the topic's schema has changed, so the cached one is dropped.
             self._schemas.pop((start.topic, start.subject), None)
             raise
 

@@ -19,7 +19,7 @@ class OutputReader:
         self._read = read
         self._after = after
         self._lacks_start = bool(after)
-        # By part: the first half of a surrogate pair, with which its text ends so far.
+        # For each named part of the output whose text ends in the first half of a UTF-16 surrogate pair: that half.
         self._halves: dict[str, str] = {}
 
     async def events(self) -> AsyncIterator[OutputEvent]:
@@ -52,7 +52,7 @@ class OutputReader:
                 self._rejoined(event_of(event))
             next_after = page.events[-1].id if page.events else page.next_after
             if page.has_ended or next_after in ("", after):
-                # The event has expired meanwhile.
+                # The event `until` was not found, so it has expired meanwhile.
                 self._halves.clear()
                 return
             after = next_after

@@ -23,7 +23,8 @@ class Registry:
         self._cluster = cluster
         self._versions: dict[tuple[int, int], Schema] = {}
         self._fetching = asyncio.Lock()
-        # The status codes of the refusals that are raised, instead of being taken as a fact about the schema.
+        # The gRPC status codes of the refusals that a lookup raises. Any other refusal means that the schema is missing or
+        # unusable.
         self.raised_codes: set[int] = set()
 
     async def of_message(self, message: Any) -> Schema:

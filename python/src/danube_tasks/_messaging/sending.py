@@ -32,7 +32,10 @@ def sending(
 
 
 def send_encoded(data: Any, attributes: dict[str, str], send: Callable[[bytes, dict[str, str]], Awaitable[T]]) -> Awaitable[T]:
-    """Calls `send` with the payload and its attributes, which name its classes if there is room."""
+    """Encodes `data`, and calls `send` with the payload and its attributes.
+
+    The attribute that names the payload's Python classes is left out if the message would exceed a limit with it.
+    """
     payload, with_classes = encode_with_classes(data, attributes)
     if with_classes is attributes:
         return send(payload, attributes)
@@ -52,7 +55,7 @@ async def _traced(
     submission: Submission, attributes: dict[str, str], send: Callable[[dict[str, str]], Awaitable[T]], may_grow: bool
 ) -> T:
     if submission.method == "schedule":
-        # Each firing begins a trace of its own.
+        # Each firing of a schedule begins a trace of its own, so the current task's trace context is removed.
         if (ctx := current_task()) and attributes.get(SENTRY_TRACE) == ctx.attributes.get(SENTRY_TRACE) and sentry():
             attributes.pop(SENTRY_TRACE, None)
         return await send(without_inherited(attributes))
@@ -60,7 +63,7 @@ async def _traced(
         return await _if_it_fits(_with_context(attributes, may_grow), attributes, send)
     with active.send(submission.topic, attributes) as (span, traced):
         result = await _if_it_fits(traced, attributes, send)
-        # A child has no id yet.
+        # The result is None for a spawned child, whose id the broker assigns later.
         if submission.method != "request" and result is not None:
             with tolerating("OpenTelemetry"):
                 span.set_attribute("messaging.message.id", str(result))

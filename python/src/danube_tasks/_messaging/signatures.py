@@ -1,4 +1,4 @@
-"""The types of the calls that have overloads. `blocking` cannot derive those of their blocking forms."""
+"""The types of the blocking methods that have overloads, which `blocking` cannot derive from the async methods."""
 
 from collections.abc import Iterable
 from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
@@ -16,7 +16,7 @@ R = TypeVar("R")
 V = TypeVar("V")
 
 TaskRef: TypeAlias = str | TaskName[Any, Any]
-"""An id, a name, or the text of one."""
+"""A task's id, a `TaskName`, or a `TaskName` as a string."""
 
 
 class RequestOptions(Options, total=False):

@@ -12,7 +12,7 @@ _logged: set[tuple[str, type]] = set()
 
 @contextmanager
 def tolerating(sdk: str) -> Iterator[None]:
-    """Ends the block at an error, and logs the first error of each type."""
+    """Suppresses any error that the block raises, and logs the first error of each type for each SDK."""
     try:
         yield
     except Exception as error:

@@ -23,7 +23,7 @@ _W3C_FIELDS = ("traceparent", "tracestate")
 
 
 class Tracing:
-    """The use of an OpenTelemetry SDK."""
+    """Creates spans and propagates their context through the application's OpenTelemetry SDK."""
 
     def __init__(self, provider: Any) -> None:
         from opentelemetry import context, propagate, trace
@@ -114,7 +114,7 @@ _tracing: Tracing | None = None
 
 
 def tracing() -> Tracing | None:
-    """Returns None unless the application has set a tracer provider. It never imports OpenTelemetry by itself."""
+    """Returns the process's `Tracing`, or None unless the application has imported OpenTelemetry and set a tracer provider."""
     global _provider, _tracing
     trace: Any = sys.modules.get("opentelemetry.trace")
     if not hasattr(trace, "get_tracer_provider"):
@@ -152,7 +152,8 @@ def without_inherited(attributes: dict[str, str]) -> dict[str, str]:
 
 def _described(operation: str, topic: str) -> dict[str, Any]:
     return {
-        # The conventions have renamed the first to the second. Most backends, and the broker's spans, use the first.
+        # OpenTelemetry has renamed `messaging.system` to `messaging.system.name`. Most backends, and the broker's spans, use the
+        # old name.
         "messaging.system": "danube",
         "messaging.system.name": "danube",
         "messaging.operation.name": operation,
