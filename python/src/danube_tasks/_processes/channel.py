@@ -45,11 +45,11 @@ class Interrupt(NamedTuple):
 
 
 class ShuttingDown:
-    """The grace period has begun."""
+    """Tells a child that the grace period of a shutdown has begun."""
 
 
 class Call(NamedTuple):
-    """Calls a coroutine method of the lease of the `Start` with this `number`."""
+    """A child's request to call a coroutine method of its task's lease. `number` is that of the task's `Start` message."""
 
     id: int
     number: int
@@ -112,7 +112,7 @@ class Channel:
                 self._loop.add_writer(self._socket, self._write_rest)
 
     def read(self) -> bool:
-        """Handles what has arrived. Returns whether there may be more."""
+        """Reads once from the socket, and handles each complete message. Returns whether there may be more to read."""
         try:
             size = self._socket.recv_into(self._buffer)
         except BlockingIOError:

@@ -32,7 +32,10 @@ from .signals import install
 
 
 class ChildProgram:
-    """Must be created before the application is imported, so that no process that it starts inherits the sockets."""
+    """The program of a child process.
+
+    Create it before importing the application, whose subprocesses must not inherit its sockets.
+    """
 
     def __init__(self, descriptors: str, reports_memory: bool) -> None:
         self._tasks, self._control_socket = (socket.socket(fileno=int(number)) for number in descriptors.split())
@@ -45,7 +48,8 @@ class ChildProgram:
             sys.stdout.reconfigure(line_buffering=True)
         self._reports_memory, self._process = reports_memory, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
-        # The main thread sets the first and then reads the second, and the I/O thread does the reverse.
+        # The main thread sets `_current` and then reads `_interrupt`, and the I/O thread does the reverse, so no interrupt is
+        # missed.
         self._current: tuple[int, Job] | None = None
         self._interrupt: Interrupt | None = None
         self._is_shutting_down = False
@@ -53,10 +57,11 @@ class ChildProgram:
         self._answers: dict[int, asyncio.Future[Answer]] = {}
 
     def serve(self, workers: Mapping[str, Worker], client: Client) -> None:
-        """Returns when the supervisor ends the stream of tasks."""
+        """Runs tasks until the supervisor closes its end of the task socket."""
         self._workers, self._client = workers, client
         self._variables = contextvars.copy_context()
-        # A signal to every process of a service is for the supervisor to handle. Subprocesses would inherit SIG_IGN.
+        # The child ignores these signals, which a service manager may send to every process, because the supervisor handles them.
+        # It uses an empty handler, since subprocesses would inherit SIG_IGN.
         install([signal.SIGINT, signal.SIGTERM], lambda number, frame: None)
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.siginterrupt(number, False)
@@ -82,7 +87,7 @@ class ChildProgram:
             exit_unless(loop.is_closed, 0, is_supervised=True)
 
     async def _serve_coroutines(self) -> Start | None:
-        """Returns the first task that is for a `def` handler."""
+        """Runs the tasks of `async def` handlers. Returns the first task for a `def` handler, or None at the stream's end."""
         loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(self._tasks, is_readable.set)
         try:

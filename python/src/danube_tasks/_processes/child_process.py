@@ -21,12 +21,12 @@ from .launch import KILLED_S, Launcher, Reaper, describe_exit, kill_group
 from .memory import format_size, resident_of
 from .remote_lease import perform, snapshot
 
-# Tells the program that it is a child, and names the descriptors of its two sockets.
+# The environment variable that tells a process that it is a child, and names the descriptors of its two sockets.
 CHILD_VARIABLE = "DANUBE_TASKS_CHILD"
 # How long an idle child has to flush its reports and exit, in seconds. A grace period above the default replaces it.
 RETIRE_S = 5.0
 DEFAULT_GRACE_S = 10
-# How long a child has to take a task. What an earlier task has left running may block it.
+# How long a child has to read a task from its socket, in seconds. Code that an earlier task has left running may block it.
 _TAKE_S = 30.0
 _MEMORY_POLL_S = 0.1
 
@@ -44,10 +44,10 @@ class ChildLimits:
 
 class JobOwner(Protocol):
     def returned(self, job: Job, outcome: Outcome | None) -> None:
-        """There is no outcome if the handler was interrupted. Its process is gone by then."""
+        """Receives a job's outcome. That is None if the handler was interrupted, in which case its process is gone."""
 
     def put_back(self, job: Job) -> None:
-        """The child died before it took the job."""
+        """Takes back a job whose child process died before reading it."""
 
 
 @dataclass(slots=True)
@@ -58,23 +58,26 @@ class _Assignment:
 
 
 class Child:
-    """Runs one job at a time. `on_change` is called when `is_slot` changes, before the owner of a job hears of it."""
+    """One child process, which runs one job at a time.
+
+    `on_change` is called when the child starts or stops counting as a slot of the pool, before the job's owner is notified.
+    """
 
     def __init__(self, workers: list[str], limits: ChildLimits, on_change: Callable[[], None]) -> None:
         self._workers, self._limits, self._on_change = workers, limits, on_change
         self.is_idle = self.was_ready = False
         self.tasks_taken = 0
-        # How long it took to become ready, or its time limit if it has exceeded that.
+        # How long the child took to become ready, in seconds, or the time limit for that if it was exceeded.
         self.start_s: float | None = None
         self._created_at = time.monotonic()
         self._abandoned: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._assignment: _Assignment | None = None
         self._is_stopping = self._has_exited = False
-        # Why the supervisor has killed it.
+        # Why the supervisor has killed the child: outside a task, or during one.
         self._start_error: str | None = None
         self._failure: Failure | None = None
         self._resident_at_ready = self._resident_before_job = 0
-        # The deadline of its start, of its exit or of its disappearance after a kill.
+        # The timer for the child's current deadline: to become ready, to exit, or to disappear after a kill.
         self._deadline: asyncio.TimerHandle | None = None
         self._is_killed = False
         self._take_timer: asyncio.TimerHandle | None = None
@@ -173,7 +176,7 @@ class Child:
         self.kill()
 
     def _abandon(self) -> None:
-        """Frees the slot. With a SIGKILL pending, the process runs no more code of its task."""
+        """Stops waiting for a killed child, to free its slot. With a SIGKILL pending, it runs no more code of its task."""
         log.error("child process %d still exists %g s after it was killed; continuing without it", self._process.pid, KILLED_S)
         self._abandoned.set_result(-signal.SIGKILL)
 
@@ -185,7 +188,10 @@ class Child:
         self._deadline = asyncio.get_running_loop().call_later(limit_s, on_expiry)
 
     def _watch_taking(self, delay_s: float) -> None:
-        """Checks whichever task the child has by then, so that a series of short ones needs no timer for each."""
+        """Schedules a check that the child has read its task.
+
+        The check applies to whichever task the child has by then, so that a series of short tasks needs only one timer.
+        """
         self._take_timer = asyncio.get_running_loop().call_later(delay_s, self._check_taken)
 
     def _check_taken(self) -> None:
@@ -199,7 +205,8 @@ class Child:
 
     def _stop_within(self, limit_s: float, on_expiry: Callable[[], None]) -> None:
         self._is_stopping, self.is_idle = True, False
-        # A busy child gets the end of the stream after its outcome, because a readable socket would keep its event loop spinning.
+        # A busy child's task socket is shut down only after its outcome, because a readable socket would keep its event loop
+        # spinning.
         if not self._assignment:
             self._tasks.end_stream()
         self._set_deadline(limit_s, on_expiry)
@@ -215,7 +222,7 @@ class Child:
     def _wait(self) -> int:
         code = self._process.wait()
         kill_group(self._process.pid)
-        # As the first process of a container, this one inherits the group's orphans.
+        # If the supervisor is PID 1 of a container, it inherits the orphans of the child's process group, and must reap them.
         with suppress(ChildProcessError):
             while True:
                 os.waitpid(-self._process.pid, 0)
@@ -266,7 +273,8 @@ class Child:
         limit = self._limits.memory
         if not self._assignment or not limit or (resident := resident_of(self._process.pid)) is None:
             return
-        # What earlier tasks have leaked is not this one's fault. It finishes, and the child is replaced afterwards.
+        # Memory that earlier tasks have leaked does not count against this task. It finishes, and the child is replaced
+        # afterwards.
         if resident - max(0, self._resident_before_job - self._resident_at_ready) <= limit:
             return self._watch_memory()
         message = f"the task's process used {format_size(resident)}, and --max-memory-per-child is {format_size(limit)}"

@@ -25,7 +25,7 @@ from .memory import parse_size
 from .pool import Pool
 from .reload import RELOADED_VARIABLE, Reloader, Sources, follow_watcher
 
-# A worker's relay stops after its tasks, when little of the process's time is left.
+# The grace period of a worker's outbox relay. It is short, because the relay stops after the tasks, just before the exit.
 _RELAY_GRACE_S = 1.0
 # The garbage collector's default first threshold before Python 3.13, and from then on.
 _OLD_GC_THRESHOLD = 700
@@ -36,13 +36,13 @@ to the queue without using an attempt. A second Ctrl-C ends the wait."""
 
 @dataclasses.dataclass(frozen=True)
 class Application:
-    """What a command runs. A process calls only the functions that its role needs."""
+    """The application that a worker command runs. A supervisor, a child or a file watcher calls only the functions it needs."""
 
     workers: Callable[[], dict[str, Worker]]
     """Imports the workers. Their names are the same in every process."""
     client: Callable[[], Client]
     outbox: Callable[[], str | Store | None]
-    """Returns the database to relay, if there is one."""
+    """Returns the database whose outbox the worker relays, if there is one."""
     watched_modules: Callable[[], Iterable[str]]
 
 
@@ -98,13 +98,16 @@ def _load(application: Application, options: argparse.Namespace) -> dict[str, Wo
 
 
 def _collect_less_often() -> None:
-    """At the old threshold, the pending requests of many tasks age quickly, and cause full collections that stall all tasks."""
+    """Raises the garbage collector's first threshold to the default of Python 3.13.
+
+    At the old default, the pending requests of many tasks age quickly, and cause full collections that stall all tasks.
+    """
     if gc.get_threshold()[0] == _OLD_GC_THRESHOLD:
         gc.set_threshold(_GC_THRESHOLD)
 
 
 def _work(application: Application, options: argparse.Namespace, launcher: Launcher, grace_s: float) -> None:
-    # Before the application's modules are imported, which may choose another threshold.
+    # The garbage collector is tuned before the application's modules are imported, since they may choose another threshold.
     _collect_less_often()
     # A worker that several modules import runs once.
     workers = dict({id(worker): (name, worker) for name, worker in _load(application, options).items()}.values())
@@ -129,7 +132,10 @@ def _work(application: Application, options: argparse.Namespace, launcher: Launc
 
 
 def run_workers(application: Application, options: argparse.Namespace) -> int:
-    """Plays this process's role. A child and a reloaded worker have the same arguments as the process that started them."""
+    """Runs this process as a worker, as a child of `--processes`, or as the file watcher of `--reload`.
+
+    A child and a reloaded worker have the same arguments as the process that started them.
+    """
     descriptors, watcher = os.environ.pop(CHILD_VARIABLE, None), os.environ.pop(RELOADED_VARIABLE, None)
     if not options.processes and (options.max_tasks_per_child or options.max_memory_per_child):
         raise UsageError("--max-tasks-per-child and --max-memory-per-child need --processes")

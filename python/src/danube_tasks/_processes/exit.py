@@ -13,8 +13,8 @@ from .._workers.call import flush_reports
 
 # How long a process has to exit by itself, and how long its `atexit` functions have after that, in seconds.
 EXIT_S = 2.0
-# The time passes in steps, so that a pause of the whole process uses up only one.
-# A step is as long as the watchdog's tick. Late wake-ups then delay both alike, and the watchdog stays the last to act.
+# `EXIT_S` is counted in this many short sleeps, so that a pause of the whole process uses up only one. A sleep is as long as the
+# watchdog's tick. Late wake-ups then delay both alike, and the watchdog stays the last to act.
 _STEPS = 8
 _REPORT_STEPS = 4
 _GRACE_REMEDY = "; to allow more time, raise --grace, or `grace` of `run`"
@@ -37,7 +37,7 @@ def exit_unless(
     atexit_remedy = remedy
 
     def exit_now() -> None:
-        # The interpreter sets this name when the program ends with an exception.
+        # The interpreter sets `sys.last_value` when the program ends with an exception.
         os._exit(1 if hasattr(sys, "last_value") else code)
 
     def watch() -> None:
@@ -70,19 +70,19 @@ def exit_unless(
 
     def cut_off_atexit() -> None:
         if is_overdue(_STEPS):
-            # Not through the log, whose handlers may be closed by now, or be the ones that hang.
+            # The message bypasses `logging`, whose handlers may be closed by now, or may be what hangs.
             with suppress(OSError):
                 os.write(2, f"danube-tasks: exiting before the atexit functions have finished{atexit_remedy}\n".encode())
             _flush_streams()
             exit_now()
 
     def back_up() -> None:
-        # A full pipe blocks the report.
+        # This thread ends the process if `cut_off_atexit` blocks while writing its message to a full pipe.
         if is_overdue(_STEPS + _REPORT_STEPS):
             exit_now()
 
     atexit.register(runs_atexit.set)
-    # All start now, because an interpreter that is exiting may refuse new threads.
+    # All threads start now, because an interpreter that is exiting may refuse new threads.
     for function in [watch] if is_supervised else [watch, cut_off_atexit, back_up]:
         threading.Thread(target=function, name="danube-exit", daemon=True).start()
 
@@ -115,7 +115,7 @@ def exit_despite(threads: set[threading.Thread], code: int, has_grace: Callable[
             time.sleep(EXIT_S / _STEPS)
 
     def begin() -> None:
-        # The function that is registered last runs first.
+        # `atexit` runs the function that is registered last first, so the event is set before the application's functions run.
         atexit.register(has_joined.set)
         is_exiting.set()
 

@@ -12,9 +12,10 @@ def is_first_process() -> bool:
 
 
 def exit_on(number: int) -> bool:
-    """Makes the C library's `_exit` the handler, which needs no GIL and takes the signal's number for the exit status.
+    """Makes a signal end the process, by installing the C library's `_exit` as its handler.
 
-    Returns False if this interpreter cannot call the C library.
+    That needs no GIL, and the signal's number becomes the exit status. Returns False if this interpreter cannot call the C
+    library.
     """
     try:
         import ctypes

@@ -1,4 +1,4 @@
-"""Starts this program again in another role, and keeps such processes from outliving it."""
+"""Starts this program again as a child or as a reloaded worker, and keeps such processes from outliving their parent."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ from .._transport.io import log
 KILLED_S = 10.0
 _KILLED_REAPER_S = 1.0
 
-# The last line of its input lists the process groups to kill when the input ends.
+# The script of the reaper process. When its input ends, it kills the process groups that the last line lists.
 _REAPER = """# danube-tasks reaper
 import os, signal, sys
 for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
@@ -31,7 +31,10 @@ for group in line.split():
 
 
 class Launcher:
-    """Must be created before the application is imported, which may change the directory and the environment."""
+    """Starts copies of this program.
+
+    Create it before importing the application, which may change the directory and environment.
+    """
 
     def __init__(self) -> None:
         self._command = [sys.executable, *sys.orig_argv[1:]]
@@ -61,7 +64,7 @@ class Reaper:
         self._send()
 
     def close(self) -> None:
-        """Kills the reaper, and with it no group."""
+        """Kills the reaper process itself, which leaves the process groups that it watches running."""
         if process := self._process:
             self._process = None
             private_files.discard(process.stdin)
@@ -93,7 +96,7 @@ def kill_group(leader: int) -> None:
 
 
 def describe_exit(code: int) -> str:
-    """Takes a `returncode`, and returns the rest of a sentence about its process."""
+    """Describes a process's `returncode` as the end of a sentence, such as `was killed by SIGTERM`."""
     if code >= 0:
         return f"ended with exit code {code}"
     name = next((known.name for known in signal.Signals if known == -code), f"signal {-code}")

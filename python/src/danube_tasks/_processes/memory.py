@@ -7,7 +7,7 @@ from fractions import Fraction
 
 
 def parse_size(text: str) -> int:
-    """Returns bytes. `512MB` counts in thousands; `512MiB`, `512Mi` and `512M` count in 1,024s."""
+    """Parses a size into bytes. `512MB` uses powers of 1,000; `512MiB`, `512Mi` and `512M` use powers of 1,024."""
     parts = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgtp])(i?b?)|b?)", text.strip().lower())
     if not parts or not Fraction(parts[1]):
         raise ValueError(f"{text!r} is not a size; write for example 512MiB or 2GB")

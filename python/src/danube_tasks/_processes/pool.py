@@ -1,4 +1,4 @@
-"""Keeps the child processes of `--processes` running. Each that is ready is one slot. It lives on the I/O thread."""
+"""Keeps the child processes of `--processes` running, on the I/O thread. Each ready child is a slot for one task."""
 
 import asyncio
 import time
@@ -24,12 +24,12 @@ _POLL_S = 0.1
 
 
 class Pool:
-    """`workers` has the names under which a child finds them."""
+    """A pool of child processes. The keys of `workers` are the names by which a child finds each worker."""
 
     def __init__(self, size: int, limits: ChildLimits, launcher: Launcher, workers: Mapping[str, Worker]) -> None:
         self.size, self._limits, self._launcher = size, limits, launcher
         self._names = {id(worker): name for name, worker in workers.items()}
-        # The children start together, and may have to share one core.
+        # The time limit for a start grows with the pool, because the children start together and may have to share one core.
         self._start_limit_s = max(_START_S, max(_START_FACTOR, 2 * size) * (time.monotonic() - _IMPORTED_AT))
         self._reaper = Reaper()
         self._children: list[Child] = []
@@ -88,7 +88,7 @@ class Pool:
             finally:
                 self._children.remove(child)
             if child.start_s is not None:
-                # An import that is only slow thus gets enough time in the end.
+                # The time limit doubles after each timeout, so that a slow import eventually gets enough time.
                 start_limit_s = max(self._start_limit_s, 2 * child.start_s)
             if child.tasks_taken or (child.was_ready and time.monotonic() - began > _LAST_BACKOFF_S):
                 backoff_s = _FIRST_BACKOFF_S

@@ -13,7 +13,7 @@ from pathlib import Path
 from .._transport.io import log
 from .launch import KILLED_S, Launcher, describe_exit, kill_group
 
-# Tells the program that it is the subprocess, and holds the id of the watching process.
+# The environment variable that tells a process that it is the reloaded worker, and holds the file watcher's process id.
 RELOADED_VARIABLE = "DANUBE_TASKS_RELOADED"
 _POLL_S = 0.1
 # Large trees are scanned less often, so that scanning takes at most this share of the time.
@@ -74,7 +74,7 @@ class Reloader:
         self._is_stopping = False
 
     def run(self) -> int:
-        """Returns the exit code, after Ctrl-C or SIGTERM."""
+        """Runs and restarts the worker until Ctrl-C or SIGTERM, and returns the exit code."""
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._signalled)
         while not self._is_stopping:
@@ -84,7 +84,8 @@ class Reloader:
             if self._is_stopping:
                 return code
             for file in changed | self._sources.changed():
-                # Python trusts its bytecode after an edit that keeps the size and the second of the last one.
+                # The cached bytecode is deleted, because Python misses an edit that keeps the file's size and its time in whole
+                # seconds.
                 with suppress(OSError):
                     Path(importlib.util.cache_from_source(file)).unlink()
         return 0
@@ -106,7 +107,8 @@ class Reloader:
         self._stopping_worker = worker
         worker.terminate()
         try:
-            # A worker that is still importing its modules has no signal handler yet.
+            # Death by a signal counts as a clean exit, because a worker that is still importing its modules has no signal handler
+            # yet.
             return max(0, worker.wait(self._grace_s + _OVERRUN_S))
         except subprocess.TimeoutExpired:
             log.warning("killing the worker, which has not exited in time; to allow more time, raise --grace")

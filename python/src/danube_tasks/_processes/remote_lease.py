@@ -30,7 +30,7 @@ async def perform(lease: Lease, call: Call) -> Any:
 
 
 class RemoteLease:
-    """`forward` takes a method's name and its arguments. Like those of a `Lease`, the methods run on the I/O thread."""
+    """A proxy that passes each method's name and arguments to `forward`. As on a `Lease`, the methods run on the I/O thread."""
 
     def __init__(self, fields: dict[str, Any], forward: Callable[..., Awaitable[Any]]) -> None:
         vars(self).update(fields)

@@ -14,7 +14,7 @@ from typing import Any
 from .._transport.fork import private_files
 from .._transport.io import io_thread
 
-# The signal with this count ends the process at once.
+# After this many signals, the process ends at once.
 _FATAL_COUNT = 3
 _PASSES_CREDENTIALS: int | None = getattr(socket, "SO_PASSCRED", None)
 
@@ -47,8 +47,10 @@ def install(numbers: list[int], handler: Callable[[int, Any], None]) -> None:
 def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[socket.socket | None]:
     """Calls `callback` on the I/O thread for each signal. Unless `numbers` is empty, it must be entered on the main thread.
 
-    Python runs a handler on the main thread, which native code may block. The wake-up socket needs no such thread, but the
-    application may replace it with its own. So both are counted, and the one that is ahead makes the call.
+    Python runs a signal handler on the main thread, which native code may block. The socket of `signal.set_wakeup_fd` needs no
+    such thread, but the application may replace it with its own. So signals are counted on both paths, and the first to see one
+    calls `callback`.
+
     Yields the reading end of that socket, in which a signal stays until it has been counted.
     """
     if not numbers:
@@ -69,7 +71,7 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[soc
         if handled >= _FATAL_COUNT:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
-            # Only the first process of a container survives that.
+            # Only PID 1 of a container survives the signal's default action, and gets here.
             os._exit(128 + number)
         io.post(count, "handler")
 
@@ -126,12 +128,12 @@ def keeping_wakeup() -> Iterator[None]:
             signal.set_wakeup_fd(current)
         _relay = None
         private_files.discard(relay)
-        # The I/O thread may be sending.
+        # The socket is closed on the I/O thread, which may be sending on it right now.
         io_thread().post(relay.close)
 
 
 def _copy_socket(descriptor: int) -> socket.socket | None:
-    """Returns None for a pipe."""
+    """Returns a non-blocking duplicate of a socket, or None if the descriptor is a pipe."""
     try:
         borrowed = socket.socket(fileno=descriptor)
     except OSError:
@@ -144,7 +146,10 @@ def _copy_socket(descriptor: int) -> socket.socket | None:
 
 
 def _peek_signal(reader: socket.socket) -> int | None:
-    """Returns None for a signal of a process that native code has forked, which bypasses Python's fork hooks."""
+    """Returns the number of the next signal in the wake-up socket, without removing it.
+
+    Returns None if it comes from a process that native code has forked, which bypasses Python's fork hooks and keeps the socket.
+    """
     if _PASSES_CREDENTIALS is None:
         return reader.recv(1, socket.MSG_PEEK)[0]
     data, ancillary, _, _ = reader.recvmsg(1, socket.CMSG_SPACE(12), socket.MSG_PEEK)
@@ -173,7 +178,8 @@ def _restore() -> None:
 
 
 def _block() -> None:
-    # Python discards a signal that its handler has caught in a new child. A blocked one waits until the handler is gone.
+    # Signals are blocked during a fork, because Python discards one that its handler catches in a new child. A blocked signal
+    # waits until the child has removed that handler.
     if numbers := frozenset(_replaced):
         _forking.blocked = numbers - signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 

@@ -14,13 +14,16 @@ from . import watchdog_main
 from .first_process import exit_on, is_first_process
 from .watchdog_main import GRACE_OVER, STOPPING
 
-# The real-time signal that ends the first process of a container, counted from SIGRTMIN. Libraries take those at either end.
+# The real-time signal that ends PID 1 of a container, as an offset from SIGRTMIN. Libraries use the ends of that range.
 _SPARE_SIGNAL = 9
 _START_S = 30.0
 
 
 class Watchdog:
-    """Does nothing unless `start` has succeeded. Its other methods run on the I/O thread."""
+    """The handle of the watchdog process.
+
+    It does nothing unless `start` has succeeded. Its other methods run on the I/O thread.
+    """
 
     def __init__(self, grace_s: float, on_grace_over: Callable[[], None]) -> None:
         self._grace_s, self._on_grace_over = grace_s, on_grace_over
@@ -29,7 +32,7 @@ class Watchdog:
         self._is_stopping = False
 
     def start(self, wakeup: socket.socket, numbers: list[int]) -> None:
-        """`wakeup` receives the number of each signal, and those in `numbers` begin a shutdown."""
+        """Starts the watchdog process. `wakeup` receives the number of each signal, and those in `numbers` begin a shutdown."""
         if not _can_start():
             return
         ours, theirs = socket.socketpair()
@@ -56,16 +59,17 @@ class Watchdog:
             self._control = None
             io_thread().loop.remove_reader(control)
             private_files.discard(control)
-            # Unlike closing, this also ends the copies in processes that native code has forked.
+            # Unlike `close`, `shutdown` also ends the copies of the socket in processes that native code has forked.
             with control, suppress(OSError):
                 control.shutdown(socket.SHUT_RDWR)
 
     def _launch(self, sockets: list[socket.socket], arguments: list[float]) -> None:
-        """The standard input of the process has one line for each socket."""
+        """Starts the watchdog script, and passes it the sockets on its standard input, one on each line."""
         command = [sys.executable, "-I", "-S", watchdog_main.__file__, *map(str, arguments)]
         null = subprocess.DEVNULL
         if sys.platform == "win32":
-            # A socket is shared with a process id, and the executable of a virtual environment only starts the interpreter.
+            # Windows shares a socket with a specific process id, so the real interpreter is started, and not the launcher of a
+            # virtual environment.
             command[0] = getattr(sys, "_base_executable", sys.executable)
             # A process in a new group does not get the console's Ctrl-C.
             flags = subprocess.CREATE_NEW_PROCESS_GROUP
@@ -88,7 +92,8 @@ class Watchdog:
         if has_ended:
             self.close()
         elif self._is_stopping:
-            # The worker's own grace period began late if the GIL was held when the signal came.
+            # The watchdog's ping ends the grace period, since the worker's own timer began late if the GIL was held when the
+            # signal came.
             self._on_grace_over()
             self.report_shutdown(has_grace=False)
 

@@ -14,10 +14,10 @@ import threading
 import time
 from contextlib import suppress
 
-# The worker's messages. The second is also the ping and its answer.
+# The messages that the worker sends. `GRACE_OVER` is also the watchdog's ping and the worker's answer to it.
 STOPPING, GRACE_OVER = b"s", b"g"
 
-# The time after the grace period passes in ticks, so that a pause of the whole machine uses up only one.
+# The time after the grace period is counted in ticks, so that a pause of the whole machine costs only one tick.
 _TICK_S = 0.25
 _SILENT_TICKS = 20
 _OVERTIME_TICKS = 48
@@ -26,7 +26,7 @@ _REPORT = b"danube-tasks: killing the worker, because native code blocks its shu
 
 
 def _receive(connection: socket.socket, flags: int = 0) -> bytes | None:
-    """Returns None if nothing is waiting."""
+    """Reads from a socket without blocking. Returns None if it has no data."""
     try:
         return connection.recv(4096, flags)
     except BlockingIOError:
@@ -34,7 +34,10 @@ def _receive(connection: socket.socket, flags: int = 0) -> bytes | None:
 
 
 def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace_s: float, numbers: list[int]) -> bool:
-    """Returns False, or raises OSError, when the worker has ended or has dismissed this process."""
+    """Watches the worker, and returns True once its shutdown is stuck.
+
+    Returns False, or raises `OSError`, when the worker has ended or has dismissed this process.
+    """
     grace_ends, is_stopping, silent_ticks, overtime_ticks = math.inf, False, 0, 0
     while silent_ticks < _SILENT_TICKS and overtime_ticks < _OVERTIME_TICKS:
         if time.monotonic() < grace_ends:
@@ -44,12 +47,14 @@ def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace
             time.sleep(_TICK_S)
             silent_ticks += 1
             overtime_ticks += 1
-        # The worker reports a signal before it removes it from the socket, so this order misses none.
+        # The worker reports a signal on `control` before it removes it from `wakeup`, so checking `wakeup` first misses no
+        # signal.
         unread = sum(number in numbers for number in _receive(wakeup, socket.MSG_PEEK) or b"")
         messages = _receive(control)
         if messages == b"":
             return False
-        # A process that native code has forked may keep the socket of a dead worker open. On Windows, signal 0 is Ctrl-C.
+        # Signal 0 checks that the worker is alive, since a process that native code has forked may keep a dead worker's socket
+        # open. On Windows, signal 0 would be Ctrl-C.
         if sys.platform != "win32":
             os.kill(worker, 0)
         if messages:
@@ -77,12 +82,13 @@ def _main(worker: str, fatal_signal: str, grace_s: str, *numbers: str) -> None:
     if sys.platform != "win32":
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_IGN)
-        # As the worker's child, it would block a handler that waits for all its children.
+        # The watchdog forks to detach itself. As the worker's child, it would block a handler that waits for all its children.
         if os.fork():
             os._exit(0)
     with suppress(OSError), _open(lines[0]) as control, _open(lines[1]) as wakeup:
         if _must_kill(int(worker), control, wakeup, float(grace_s), [int(number) for number in numbers]):
-            # The report comes first, because this process ends with a container's first one. A full pipe would block it.
+            # The message is written before the kill, because killing PID 1 of a container ends this process too. A thread writes
+            # it, since a full pipe would block.
             with suppress(RuntimeError):
                 reporter = threading.Thread(target=os.write, args=(2, _REPORT), daemon=True)
                 reporter.start()
