@@ -1,6 +1,7 @@
-"""Tracks the calls that the concurrent branches of a handler are in, and decides when they merge into one park.
+"""Tracks the durable calls of a handler's concurrent branches, and parks the task once all of them wait.
 
-Invariant: after the park is decided, no call succeeds, so a handler that catches `Parked` cannot record anything.
+A branch is an asyncio task or a thread. Invariant: after the park is decided, no call succeeds, so a handler that catches
+`Parked` cannot record anything.
 """
 
 import asyncio
@@ -25,15 +26,15 @@ from .replay import Moment, Need
 from .store import StepStore
 from .turns import Turns, let_branches_run
 
-# A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
+# How long a branch gets to reach its next durable call before the task parks, in seconds. Between calls it cannot be seen.
 QUIET_S = 0.1
-# That time passes in steps, so that a stall of the process uses up only one.
+# `QUIET_S` is counted in this many short sleeps, so that a stall of the process uses up only one.
 _QUIET_STEPS = 10
 # The interval at which a waiting branch reads the log while a step of another branch runs, in seconds.
 _POLL_S = 1.0
-# The interval at which a call that has ended looks whether an earlier one is still to come, in seconds.
+# The interval at which a finished call checks whether a call that ended earlier has yet to return, in seconds.
 _CATCH_UP_S = 0.001
-# How many quiet periods a parked branch waits for the handler to await it.
+# How long a parked branch waits for the handler to await it, in multiples of `QUIET_S`.
 _UNOBSERVED_PERIODS = 10
 
 
@@ -51,7 +52,10 @@ def running_task() -> asyncio.Task[Any] | None:
 
 
 class _Use(NamedTuple):
-    """When a branch made its first call, which identifies it, and when it used a name. Both are counts of changes."""
+    """A branch's use of a call name, in the logical time of `Branches._changes`.
+
+    `began` is when the branch made its first call, which identifies the branch, and `at` is when it used the name.
+    """
 
     began: int
     at: int
@@ -64,7 +68,7 @@ class _Waiter:
 
 
 class Branches:
-    """`main` is the branch in which the handler was called. The lock of the log guards the state."""
+    """The branches of one run of a handler. `main` is the one that called the handler. The step log's lock guards the state."""
 
     def __init__(self, task: str, step_log: StepLog, main: int, late: LateBranches, store: StepStore) -> None:
         self._store = store
@@ -74,11 +78,11 @@ class Branches:
         self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
         self.has_others = self._has_ended = False
         self._park: Parked | None = None
-        # Whether the park has reached the main branch, or is on its way there.
+        # Whether `Parked` has been raised in the handler's main branch, or is propagating to it.
         self._is_main_unwinding = False
         self._passes_on_parks = False
         self.interruptible: asyncio.Task[Any] | None = None
-        """The main task, if it is to be cancelled when a park cannot reach it in another way."""
+        """The handler's main asyncio task, if it is to be cancelled when `Parked` cannot propagate to it."""
         self._interrupted: asyncio.Task[Any] | None = None
         # The branches that are expected to make calls after the park, for example in a `finally`.
         self._unwinding = {main}
@@ -87,16 +91,16 @@ class Branches:
         self._tasks_in_calls: set[asyncio.Task[Any]] = set()
         self._sibling_polls = 0
         self._last_uses: dict[tuple[str, str], _Use] = {}
-        # The number of open calls that do not wait, and a counter of its changes.
+        # The number of durable calls that are in progress and not waiting. `_changes` counts the changes of that number.
         self.running = 0
         self._changes = 0
-        # An ordered set. Its first waiter reads the log and decides for all.
+        # The waiting calls, as an ordered set. The first one reads the log, and decides for all whether to continue or park.
         self._waiters: dict[_Waiter, None] = {}
         self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
         self.entries_passed = 0
-        """The number of entries before the latest turn that a call has had."""
+        """The furthest point in the log, as a number of entries, at which `take_turn` has let a call continue."""
         self._holds = 0
-        # The position and the time of the log when no waiter could continue.
+        # The log's position and the broker's time when it was last found that no waiting call could continue.
         self._all_waited_at = (0, 0)
 
     def enter(self, tag: str, name: str, is_exclusive: bool) -> None:
@@ -106,7 +110,7 @@ class Branches:
                 self._unwinding.add(branch)
                 log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
             self.check_open()
-            # A thread of a pool is not a branch, since it also runs later ones.
+            # Only asyncio tasks are tracked. A pool's thread does not identify a branch, since it runs several in sequence.
             task = None if branch == self._main else running_task()
             use = _Use(self._began.setdefault(task, self._changes), self._changes) if task else None
             if is_exclusive:
@@ -125,7 +129,7 @@ class Branches:
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
-        """Counts an open call as neither running nor waiting."""
+        """Counts a call in progress as neither running nor waiting, for the length of the block."""
         with self._lock:
             self._count(-1)
         try:
@@ -135,7 +139,7 @@ class Branches:
                 self._count(+1)
 
     def release(self, tag: str, name: str) -> None:
-        """Lets any branch use the name next."""
+        """Forgets which branch has last used a call name, so that any branch may use it next."""
         with self._lock:
             self._last_uses.pop((tag, name), None)
 
@@ -153,14 +157,14 @@ class Branches:
     async def has_unfinished(self) -> bool:
         """Returns whether another branch has made a call, and has neither ended nor been cancelled."""
         if self.has_others and not is_blocking():
-            # A cancellation reaches the tasks that a branch has started.
+            # Yielding to the event loop lets a branch's cancellation reach the asyncio tasks that the branch has started.
             await let_branches_run()
         with self._lock:
             has_thread_in_call = self.running + len(self._waiters) > len(self._tasks_in_calls)
             return has_thread_in_call or any(not (task.done() or task.cancelling()) for task in self._began)
 
     def park(self, parked: Parked) -> None:
-        """Decides the park. The caller has the lock."""
+        """Decides that the task parks, and wakes all waiting calls so that they raise `parked`. The caller holds the lock."""
         self._park = parked
         for waiter in self._waiters:
             waiter.woken.set_result(None)
@@ -170,7 +174,7 @@ class Branches:
             raise copy.copy(self._park)
 
     async def unwind(self, parked: Parked) -> None:
-        """Call it before a park leaves a call. It keeps the branches that await this one from taking it for completed."""
+        """Keeps the branches that await this one from taking its park for a completion. Call it before a call raises `Parked`."""
         self._unwinding.add(current_branch())
         task = running_task()
         # A test that calls a handler directly has no main branch.
@@ -185,13 +189,16 @@ class Branches:
                 pass_on_parks(self._main)
 
     def take_interruption(self) -> bool:
-        """Returns whether only a park has cancelled the main task, and withdraws that cancellation."""
+        """Undoes the cancellation by which a park has interrupted the main asyncio task. Returns whether it was the only one."""
         task = self._interrupted
         self._interrupted = self.interruptible = None
         return task is not None and task.uncancel() == 0
 
     async def _until_observed(self, task: asyncio.Task[Any]) -> None:
-        """A branch that ended now would look completed to a handler that begins to await it later."""
+        """Waits until the handler awaits this parked branch. After a timeout, it cancels an interruptible handler.
+
+        A branch that ended now would look completed to a handler that begins to await it later.
+        """
         for _ in range(_UNOBSERVED_PERIODS * _QUIET_STEPS):
             if self._is_main_unwinding or self._has_ended:
                 return
@@ -232,12 +239,13 @@ class Branches:
         if is_blocking():
             return
         if not self.has_others and self._log.replay.has_read(end.entries):
-            # A task that the handler has just created makes its first call.
+            # Yielding once lets an asyncio task that the handler has just created make its first durable call.
             await asyncio.sleep(0)
             with self._lock:
                 unused = self._log.replay.path.next_unused(START)
             if unused and unused.first < end.entries:
-                # So does one that has recorded an earlier entry, however deeply it is nested.
+                # An earlier entry has not been replayed yet, so its asyncio task gets time to make that call, however deeply it
+                # is nested.
                 await let_branches_run()
         self._look_for_others(_entries_due(end))
         if self.has_others:
@@ -248,9 +256,10 @@ class Branches:
             self.entries_passed = max(self.entries_passed, end.entries)
 
     async def await_siblings(self) -> None:
-        """Call it before a failure is raised, for which a task group would cancel its other branches.
+        """Gives the other branches of a task group time to replay. Call it before raising a failure that would cancel them.
 
-        One of them may have recorded a call just after the failure. Cancelled while it is late, it would leave that unused.
+        One of them may have recorded a call just after the failure. If it were cancelled too early, it would never reach that
+        call.
         """
         with self.holding_turns():
             while self._sibling_polls * POLL_S < self.late.quiet_s and self._has_late_sibling():
@@ -267,7 +276,7 @@ class Branches:
             return has_late_sibling(task, self._tasks_in_calls, self._main)
 
     def _look_for_others(self, entries: int) -> None:
-        """Notices a branch that has made no call yet, if it may be late for one of these entries."""
+        """Looks for a branch that has made no durable call yet, and may still replay one of the first `entries` log entries."""
         with self._lock:
             if self.has_others or not (self.late.busy or self.late.missing(entries)):
                 return
@@ -277,7 +286,10 @@ class Branches:
                 self.late.give_up(entries)
 
     async def end_of_sleep(self, name: str) -> Moment:
-        """An entry that is being written may have a time before the end of the sleep."""
+        """Returns where a sleep has ended in the log's order.
+
+        It first waits for the entries that are being written, since their times may be before the end of the sleep.
+        """
         replay = self._log.replay
         if self.has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
             with self.holding_turns():
@@ -288,7 +300,7 @@ class Branches:
 
     @contextmanager
     def holding_turns(self) -> Iterator[None]:
-        """Lets no call return while this one finds out when it has ended."""
+        """Keeps other durable calls from returning during the block, while the caller determines its position in the log."""
         with self._lock:
             self._holds += 1
         try:
@@ -298,7 +310,7 @@ class Branches:
                 self._holds -= 1
 
     async def end(self, waits_for_steps: bool) -> None:
-        """Lets no further call begin."""
+        """Marks the handler as ended, so that no further durable call can begin, and optionally waits for the running steps."""
         with self._lock:
             self._has_ended = True
             self._wake_first()
@@ -306,7 +318,10 @@ class Branches:
             await pause(QUIET_S / _QUIET_STEPS)
 
     def _claim(self, tag: str, name: str, use: _Use | None) -> None:
-        """Refuses a name whose number would depend on timing, since a replay could then give one call the value of another."""
+        """Refuses a call name that concurrent branches share.
+
+        Its suffix, as in `name#2`, would depend on timing, so a replay could give one call the value of another.
+        """
         if (tag, name) in self._open:
             raise StepRefused(name, "Invalid", "two calls with this name run at the same time; give each its own name")
         if use:
@@ -328,7 +343,8 @@ class Branches:
                     is_behind = True
                 else:
                     self._all_waited_at = (replay.seen, replay.now)
-            # A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own.
+            # A waiting sleep or join may have ended before an entry that this run has written, which only reading the log shows.
+            # That does not apply to a wait for a signal, which writes an entry when it ends.
             needs = (waiter.need() for waiter in self._waiters)
             must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
             is_late = not (is_behind or must_read or self._park) and self.late.should_wait(_entries_due(end))
@@ -341,7 +357,7 @@ class Branches:
         return is_late or is_behind or must_read
 
     async def _wait_once(self, waiter: _Waiter) -> bool:
-        """Returns whether the waiter still needs something."""
+        """Waits or polls once for a waiting call. Returns False if the call can continue, and True if it must check again."""
         with self._lock:
             self.check_open()
             if waiter.need() is None:
@@ -400,12 +416,15 @@ class Branches:
 
 
 def _entries_due(end: Moment) -> int:
-    """Returns how many entries should have been asked for before a turn. The gate waits for them itself."""
+    """Returns how many log entries the handler should have replayed before a call that ended at `end` may return.
+
+    That is 0 for `Replay.end_of_read`, because `Gate` waits for those entries itself.
+    """
     return 0 if end.at == math.inf else end.entries
 
 
 class OpenCall:
-    """Counts a call as open in its branch for the length of a block."""
+    """Counts a durable call as in progress in its branch, for the length of a block."""
 
     __slots__ = ("_branches", "_is_exclusive", "_name", "_tag")
 
@@ -429,6 +448,6 @@ class OpenCall:
 
 
 async def pause(duration_s: float) -> None:
-    """Sleeps on an event loop, and also within `block`."""
+    """Sleeps, whether the caller runs on an event loop or synchronously within `block`."""
     with suppress(TimeoutError):
         await Promise().wait(duration_s)

@@ -44,11 +44,11 @@ NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"
 _WITH_ACK = "submit_with_ack"
 
 Build = Callable[[Sequence[Any]], Awaitable[list[Any]]]
-"""Makes the messages for the data of children."""
+"""A function that builds one message from the data of each child task."""
 
 
 class Steps:
-    """`policy` has the defaults of a workflow's steps, and is None for a plain worker."""
+    """The durable calls of one run of a handler. `policy` has a workflow's step defaults, and is None for a plain worker."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Steps:
 
     @property
     def current(self) -> str | None:
-        """The numbered name of the step whose function runs here."""
+        """The name of the step whose function the calling code runs in, with its suffix such as `#2`, or None."""
         return self._tries.current
 
     @property
@@ -101,21 +101,21 @@ class Steps:
             return self._gate.mark()
 
     async def begin(self) -> None:
-        """Call it before a workflow's handler, which is held even if it makes none of its recorded calls."""
+        """Loads the step log before a workflow's handler starts, so that the task is held even if it makes no recorded call."""
         if not self.log.is_loaded:
             await self.log.load()
         if not is_blocking():
             self._branches.interruptible = asyncio.current_task()
 
     def check_may_act(self) -> None:
-        """Raises the park of a workflow in place of a further effect."""
+        """Prevents a further side effect, by raising if the step's try has ended or the workflow has parked."""
         self._tries.check_current()
         if self.is_workflow:
             self._branches.raise_if_parked()
 
     @contextmanager
     def acting(self) -> Iterator[None]:
-        """Surrounds a call that is not durable, so that other branches do not overtake this one."""
+        """Marks this branch as busy during a call that is not durable, such as `submit`, so that others do not overtake it."""
         self.check_may_act()
         branch = object()
         if self.current is None:
@@ -156,7 +156,11 @@ class Steps:
         may_insert: bool = False,
         mark: int | None = None,
     ) -> Any:
-        """Without a policy, an error that is not permanent is raised unrecorded. A step that `may_insert` is never held."""
+        """Runs a step, or returns its recorded value.
+
+        Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step never
+        holds the task.
+        """
         cause = None
         async with self._open("step", name):
             call = await self._ask("step", name, fingerprint, mark)
@@ -172,7 +176,10 @@ class Steps:
         return with_sorted_sets(value) if kind is not Any and entry.is_workflow else value
 
     async def fail_try(self, name: str, error: Exception, fingerprint: str, is_permanent: bool) -> NoReturn:
-        """Records the error of a released step by the workflow's policy. Parks until the next try, or raises `StepFailed`."""
+        """Records a failed try of a step whose name `release` has freed, by the workflow's retry policy.
+
+        It then parks the task until the next try, or raises `StepFailed`.
+        """
         failure = of_exception(error)
         if isinstance(failure, Parked):
             raise failure
@@ -187,7 +194,7 @@ class Steps:
         raise self._failure_of(entry, error) from error
 
     async def fingerprints(self) -> list[str]:
-        """Returns those of the recorded steps and tries, in order."""
+        """Returns the fingerprints of the recorded steps and tries, in the order of the log."""
         await self._load()
         with self._lock:
             return self._replay.fingerprints()
@@ -210,7 +217,7 @@ class Steps:
             await self._races.take_turn(call, await self._branches.end_of_sleep(call.name))
 
     async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
-        """Returns None after a timeout, if it `may_time_out`."""
+        """Waits for any of the signals. After a timeout, returns None if `may_time_out`, and else raises `WaitTimeout`."""
         for signal in signals:
             check_name(signal)
         name = "|".join(sorted(signals))
@@ -219,13 +226,14 @@ class Steps:
             found = self._replay.find("wait", call.name)
             ended = json.loads(found.value) if found else {}
             racing = self._races.current
-            # A wait that has ended before a deploy put it into `ctx.race` keeps its place.
+            # In a race, a wait is ordered by when its signal or timeout came. One that ended before a deploy moved it into
+            # `ctx.race` keeps the position of its log entry.
             if racing and (not found or ended.get("in_race")):
                 racing.ended_at = lambda: self._replay.end_of_wait(call.name, signals, ended)
             try:
                 if not found:
                     await self._gate.admit(call)
-                    # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
+                    # If this wait has lost a race in an earlier run, it is cancelled again here, before it can take a signal.
                     await self._branches.take_turn(self._replay.end_of_read())
                     ended = await self._waits.await_signal(call, signals, timeout_ms, kind)
                     await self._waits.record_end(call, {**ended, "in_race": True} if racing else ended, may_time_out)
@@ -263,7 +271,7 @@ class Steps:
             call = Call("patch", name, self._gate.mark())
             with self._gate.patching():
                 answer = not await self._gate.has_passed(call.mark)
-            # A replay answers at once, so no other branch may get ahead in this run either.
+            # On a replay `patched` returns at once, so no other branch may get ahead while its answer is being recorded.
             with self._branches.holding_turns():
                 with self._lock:
                     is_first = name not in self._patches
@@ -313,7 +321,7 @@ class Steps:
             call = await self._ask("defer", name, fingerprint_of([data], target=topic))
             if not self._has_result(call):
                 with self._gate.preparing(call):
-                    # An old broker would publish the task at once.
+                    # An old broker would publish the deferred task at once.
                     if not await on_io(self._store.knows_workflows()):
                         raise StepRefused(call.name, "Unsupported", NO_WORKFLOWS)
                     messages = await build([data])
@@ -369,7 +377,8 @@ class Steps:
             with self._lock:
                 answer, step = self.continuing.ask()
             if step is not None:
-                # A replay answers at once, so no other branch may get ahead in this run either.
+                # On a replay `should_continue` returns at once, so no other branch may get ahead while its answer is being
+                # recorded.
                 with self._branches.holding_turns():
                     await self.log.record(step)
             return answer
@@ -379,7 +388,7 @@ class Steps:
             # Another branch must not get a signal that the successor's data can no longer reflect.
             with self._branches.holding_turns():
                 await self._load()
-                # An old broker would publish an ordinary child, and drop the signals.
+                # An old broker would publish the successor as an ordinary child, and drop the waiting signals.
                 if not await on_io(self._store.knows_workflows()):
                     raise StepRefused(CONTINUE, "Unsupported", NO_SESSIONS)
                 message = await build()
@@ -388,7 +397,10 @@ class Steps:
             self.continuing.successor = step
 
     async def check_return(self, result: Any) -> None:
-        """Call it before `end`, and treat its error as the handler's."""
+        """Raises if the handler would lose work by returning after `continue_with`.
+
+        Call it before `end`, and treat its error as the handler's.
+        """
         if self.continuing.successor is not None:
             self.continuing.check_end(result, await self._branches.has_unfinished())
 
@@ -400,7 +412,8 @@ class Steps:
         if part is None:
             part = emitter or "main"
             if is_successor:
-                # Readers see a chain as one output, in which this part would replace that of an earlier task.
+                # Readers see a task and its successors as one output. Without the offset, this part would replace that of an
+                # earlier task.
                 part += "@" + self._task.rpartition("@")[2]
         else:
             check_name(part)
@@ -433,7 +446,7 @@ class Steps:
             self._origins.clear()
         if is_interrupted:
             return
-        # The error of a handler that has failed says more.
+        # Lost output is not reported if the handler has failed, because the handler's own error is more useful.
         is_loss_reported = isinstance(error, Parked | None) or self._branches.is_parked
         if (loss := self.log.unreported_loss(None)) and is_loss_reported and not self._branches.is_held:
             raise loss
@@ -451,7 +464,7 @@ class Steps:
         await self._hand_over(None if error is None else of_exception(error), is_final)
 
     async def _hand_over(self, failure: Failure | Parked | None, is_final: Callable[[Failure], bool]) -> None:
-        """Prepares to give back the signals of cancelled waits, and warns of what the task leaves behind."""
+        """Prepares to give back the signals of cancelled waits, and warns of unconsumed signals and unjoined children."""
         if isinstance(failure, Parked):
             return self.continuing.check_park(failure)
         if self._store.dry_run or (failure and not is_final(failure)):
@@ -466,13 +479,13 @@ class Steps:
             self._unwaits = unwaits if is_supported else []
 
     def explain(self, failure: Failure) -> Failure:
-        """Names the call that has failed. Call it after `end`."""
-        # The entry of a last attempt would otherwise renew the retries.
+        """Returns the failure with the name of the durable call that has raised it. Call it after `end`."""
+        # A recorded final failure is made permanent, because its log entry would otherwise restart the task's retry count.
         is_permanent = failure.is_permanent or self._has_failed_for_good
         return replace(failure, step=self._origin.name if self._origin else "", is_permanent=is_permanent)
 
     def entries_for_ack(self) -> bytes:
-        """Returns the part of a `Settle` that goes with the ack. Call it after `end`."""
+        """Returns the log entries to store atomically with the ack, as a serialized `Settle`. Call it after `end`."""
         steps = list(self._unwaits)
         for topic, messages in self._with_ack.items():
             for step in spawn_steps("submit", topic, messages):
@@ -514,7 +527,10 @@ class Steps:
             )
 
     def _check_room(self, name: str, children: int) -> None:
-        """The broker would refuse only the last entries of a large fan-out, after the children of the others have started."""
+        """Refuses a fan-out up front if the step log cannot hold all its children.
+
+        The broker would refuse only its last entries, after the children of the earlier entries have started.
+        """
         if children > (room := self._replay.room_for_children()):
             advice = "give each child several items, or let children spawn the rest"
             raise StepRefused(name, "StepLogFull", f"the log has room for {room} children, not {children}; {advice}")
@@ -552,7 +568,7 @@ class Steps:
     ) -> Exception | None:
         if self._replay.tries(call.name):
             call.is_new = False
-            # A check finds out now whether the next try would be held.
+            # A deploy check skips the backoff, to find out now whether the next try would be held.
             if not self._store.dry_run:
                 await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
         await self._gate.admit(call, may_insert)
@@ -602,7 +618,10 @@ class Steps:
         return self._raised_by(tag, name, InvalidPayload(message), is_recorded=False)
 
     async def _admit_children(self, call: Call, topic: str, items: Sequence[Any], build: Build) -> Iterator[Any]:
-        """Returns their entries. Refusals come before the gate, so that a handler that has caught one gets it again."""
+        """Builds the log entries that spawn the children, and returns them unless the task must be held.
+
+        `StepRefused` is raised before the check for a hold, so that a handler that has caught it gets it again on a replay.
+        """
         with self._gate.preparing(call):
             messages = await build(items)
         if key := shared_dedup_key(messages):
@@ -617,7 +636,7 @@ class Steps:
         return iter(steps)
 
     async def _record_failed_join(self, failed: ChildFailed) -> None:
-        """Marks the place at which a retry of the task cuts its log."""
+        """Records that a join has found a failed child. An operator's retry of the task truncates the log at that entry."""
         with self._lock:
             is_new = self._replay.use("join", failed.step) and not self._replay.find("join", failed.step)
         if is_new:
@@ -631,7 +650,7 @@ class Steps:
         if (origin := self._origin) and origin.is_recorded:
             is_continued = self.path.has_recorded_after(origin.calls)
             step = json_step("failed", origin.name, {"tag": origin.tag, "is_continued": is_continued})
-        # The handler's error says more than a full log or a lost lease.
+        # An error of this write, such as a full log or a lost lease, must not replace the handler's own error.
         with suppress(DanubeError):
             await self.log.record(step)
             self._has_failed_for_good = True

@@ -16,7 +16,7 @@ from .._wire import Step
 from .log import ENTRY_LEN_MAX
 from .replay import CHILDREN_PER_ENTRY_MAX
 
-# Room for an entry's name and topic, and for what is stored with each message.
+# The bytes reserved in a spawn entry for its name and topic, and for the overhead of each message.
 _ENTRY_COST = 4 << 10
 _MESSAGE_COST = 16
 _ENDINGS = ("done", "failed", "cancelled", "expired", "purged")
@@ -42,7 +42,7 @@ async def child_message(topic: str, data: Any, options: Options, setting: TopicS
 
 
 def spawn_steps(tag: str, topic: str, messages: Sequence[Any]) -> Iterator[Any]:
-    """Yields `Step` messages without a name. A message that is too large gets one of its own."""
+    """Packs the children's messages into `Step` entries, which have no name yet. An oversized message gets its own entry."""
     first, size = 0, _ENTRY_COST
     for number, message in enumerate(messages):
         cost = message.ByteSize() + _MESSAGE_COST
@@ -55,7 +55,7 @@ def spawn_steps(tag: str, topic: str, messages: Sequence[Any]) -> Iterator[Any]:
 
 
 def shared_dedup_key(messages: Sequence[Any]) -> str | None:
-    """Returns a key by which several of the messages would be one task."""
+    """Returns a deduplication key that several of the messages share, so that only one would run, or None."""
     keys = Counter(message.attributes.get(PREFIX + "dedup-key") for message in messages)
     return next((key for key, count in keys.items() if key and count > 1), None)
 

@@ -1,4 +1,7 @@
-"""The state of one `ctx.race`: which calls its contestants have made, and which of them may go on in a replay."""
+"""The state of one `ctx.race`: which calls its contestants have made, and which of them may go on in a replay.
+
+A *contestant* is one argument of `ctx.race`, which may make several durable calls.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -14,10 +17,10 @@ from .replay import Moment
 class Contestant:
     contest: "Contest"
     mark: int
-    """The mark after the last of its calls that has returned."""
+    """The log index that the contestant has reached: `Path.mark` after the last of its calls that has returned."""
     ended_at: Moment = field(default_factory=lambda: Moment(0))
     calls: dict[str, "RacingCall"] = field(default_factory=dict)
-    """By label."""
+    """The contestant's durable calls, by their label, which is made of the call's kind and name."""
     open: set["RacingCall"] = field(default_factory=set)
     is_done: bool = False
 
@@ -29,10 +32,10 @@ class Contestant:
 @dataclass(eq=False)
 class RacingCall:
     contestants: list[Contestant]
-    """Those to which it belongs, from the innermost race outwards."""
+    """The contestants to which the call belongs, from the innermost race outwards."""
     call: Call | None = None
     ended_at: Callable[[], Moment | None] = lambda: None
-    """Returns when the event happened that ends it. A wait records its entry only later."""
+    """Returns when the event that ends the call happened. A wait records its entry only after that event."""
     turn: Moment | None = None
 
     def labels(self, kind: str, name: str) -> Iterator[tuple[Contestant, str]]:
@@ -57,13 +60,16 @@ class Contest:
         self.contestants = [Contestant(self, mark) for _ in range(size)]
         self.result: RaceResult | None = None
         self.winner: Contestant | None = None
-        """The contestant that `result` stands for."""
+        """The contestant that has won according to the recorded `result`."""
         self.is_over = False
         self.changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._results = results
 
     def identify(self, label: str) -> None:
-        """Looks for the recorded result after a further call. A result whose winner a deploy has removed does not count."""
+        """Looks for this race's recorded result by a call that a contestant has just made.
+
+        A result whose winner a deploy has removed does not count.
+        """
         previous = self.winner
         self.winner = self._winner_by(self.result) if self.result else None
         while self.winner is None:
@@ -97,7 +103,10 @@ class Contest:
         return {"index": self.contestants.index(winner), "won": won, "returned": returned, "cancelled": cancelled}
 
     def returned_waits_of_losers(self, winner: Contestant) -> Iterator[str]:
-        """Yields only the last wait of each name: a loop that waits again has dealt with its earlier signals."""
+        """Yields the names of the losers' waits that have returned.
+
+        Only the last wait of each name counts, since a loop that waits again has dealt with its earlier signals.
+        """
         for contestant in self.contestants:
             if contestant is not winner:
                 waits = [each.call for each in contestant.calls.values() if each.call and each.call.kind == "wait"]
@@ -110,7 +119,7 @@ class Contest:
         self._notify()
 
     def _winner_by(self, result: RaceResult) -> Contestant | None:
-        """Calls count before the index, because a deploy may have reordered the contestants."""
+        """Finds a recorded result's winner, by its calls before its index, since a deploy may have reordered the contestants."""
         for contestant in self.contestants:
             if result.won in contestant.calls:
                 return contestant

@@ -15,10 +15,12 @@ from .path import START
 from .replay import Replay, SignalKey
 
 CONTINUE = "continue"
-# Each message of a session replays the log, so these bound its cost. Both packages use the same.
+# The entries and bytes at which `should_continue` returns True. Each message of a session replays the log, so they bound its
+# cost. The TypeScript package uses the same values.
 LONG_ENTRIES = 30
 LONG_LEN = 1 << 20
-# From here on, an unused call before the mark counts as removed by a deploy.
+# From this many entries or bytes, a recorded call that the replay has skipped counts as removed by a deploy, and no longer keeps
+# `should_continue` False.
 _OVERDUE_ENTRIES = 1_000
 _OVERDUE_LEN = 8 << 20
 _NAMES_SHOWN = 5
@@ -26,11 +28,11 @@ _ADVICE = "make `continue_with` the handler's last call, and `return` it"
 
 
 class Continuing:
-    """The state of one run of a handler. The lock of the log guards it."""
+    """Tracks what `should_continue` and `continue_with` need during one run of a handler. The step log's lock guards it."""
 
     def __init__(self, replay: Replay, is_named: bool) -> None:
         self.successor: Any = None
-        """The `Step` that starts it, once the handler has asked for one."""
+        """The `Step` message that starts the successor task, once the handler has called `continue_with`."""
         self._replay = replay
         self._is_named = is_named
         self._questions = 0
@@ -46,7 +48,7 @@ class Continuing:
         if kind == "wait":
             self._returned_waits.add(name)
             if self.successor is not None:
-                # The successor's data cannot reflect this signal.
+                # This signal has arrived after `continue_with`, so the successor's data cannot reflect it.
                 self._late_call = self._late_call or name
 
     def spawned(self, children: list[Child[Any]]) -> None:
@@ -59,9 +61,10 @@ class Continuing:
             self._received_len += len(self._replay.outcome(child).value)
 
     def ask(self) -> tuple[bool, Any]:
-        """Returns the answer of `should_continue`, and a `Step` to record before it, or None.
+        """Returns the answer of `should_continue`, and a `Step` to record before answering, or None.
 
-        Only the first True is recorded. It never comes while recorded calls are ahead, which the successor's data would lack.
+        Only the first True is recorded. The answer is False while recorded calls remain to be replayed, since the successor's
+        data would lack their results.
         """
         self._questions += 1
         if entry := self._replay.find("long", "log"):
@@ -100,7 +103,7 @@ class Continuing:
         return self._replay.signals_except(self._taken())
 
     def complaint(self, has_succeeded: bool) -> str | None:
-        """Returns what a task that ends now leaves behind."""
+        """Returns a warning about the unjoined children or unconsumed signals of a task that ends now, or None."""
         if has_succeeded and self.successor is not None:
             if not self._unjoined:
                 return None

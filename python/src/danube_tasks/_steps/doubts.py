@@ -1,4 +1,4 @@
-"""Finds what a workflow warns of before an effect: risks for which the log has too little evidence to hold the task."""
+"""Finds the warnings that a workflow logs before a side effect: signs of changed code that are too weak to hold the task."""
 
 from .late import LateBranches
 from .path import KINDS_WITH_EFFECTS, Call, unnumbered
@@ -18,21 +18,27 @@ class Doubts:
         self._changes_seen = 0
 
     def before(self, call: Call) -> list[str]:
-        """Returns the ends of sentences that begin with "task ID runs NAME"."""
+        """Returns the warnings to log before a call runs. Each completes a sentence that begins with `task ID runs NAME`."""
         if call.kind not in KINDS_WITH_EFFECTS:
             return []
         doubts = (self._skipped_call(call), self._changed_arguments(), self._lost_attempt(call), self._renamed_step(call))
         return list(filter(None, doubts))
 
     def _skipped_call(self, call: Call) -> str | None:
-        """No rule can tell a call that was renamed, moved and changed from one call removed and another added."""
+        """Returns a warning if the replay has skipped a recorded call of the same kind as this new one.
+
+        No rule can tell a call that was renamed, moved and changed from one call removed and another added.
+        """
         if self._has_reported_skip or not (skipped := self._path.maybe_replaced_by(call)):
             return None
         self._has_reported_skip = True
         return f"and has skipped its recorded `{skipped.name}`; if that is the same call, it runs twice"
 
     def _changed_arguments(self) -> str | None:
-        """A new prompt affects all waiting tasks, so a process reports each name only once a minute."""
+        """Returns a warning if a replayed call has other arguments than were recorded.
+
+        An edited LLM prompt affects all waiting tasks, so a process reports each name only once a minute.
+        """
         names = self._path.changed_arguments[self._changes_seen :]
         self._changes_seen += len(names)
         for name in map(unnumbered, names):
@@ -53,7 +59,7 @@ class Doubts:
         if self._has_run_step or call.kind != "step":
             return None
         self._has_run_step = True
-        # A test restarts the handler after each step.
+        # An interruption counts only with a real broker, because a test restarts the handler after each step.
         if (self._is_durable and call.follows_interruption) or (call.is_new and self._replay.may_have_lost_step(self._attempt)):
             return "after an attempt that ended without a record; if it began there under another name, its key has changed"
         return None

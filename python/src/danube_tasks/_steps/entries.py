@@ -9,7 +9,8 @@ from .._values.codec import JSON, encode
 from .._values.floats import non_finite
 from .._wire import Step
 
-# The broker takes 256 bytes, which leaves room for the numbers of repeats and splits.
+# The longest name, in bytes. The broker accepts 256, which leaves space for suffixes: `#2` for a repeat, `/2` for a split
+# fan-out.
 NAME_LEN_MAX = 200
 
 

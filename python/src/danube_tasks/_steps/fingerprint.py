@@ -1,7 +1,8 @@
-"""Hashes the arguments of a call, equally in every process.
+"""Hashes the arguments of a durable call into a fingerprint, which is the same in every process.
 
 It calls no serializer and no property, which could consume an iterator or load a row. A stored fingerprint is
-`HASH@TARGET:PARTS`: the hashes of all arguments, of the function or queue that gets them, and of each of the first.
+`HASH@TARGET:PARTS`: the hash of all arguments, that of the function or queue that gets them, and one for each of the first few
+arguments.
 """
 
 import dataclasses
@@ -27,9 +28,9 @@ from .._values.conversion import simplify
 _DIGITS = 16
 _TARGET_DIGITS = 8
 _PART_DIGITS = 6
-# The broker's limit.
+# The broker's limit on the length of a fingerprint.
 _STORED_LEN_MAX = 64
-# An argument with more values or levels counts only with its outline, which has the ends of its top levels.
+# An argument with more values or nesting levels is hashed only by its outline: the first and last items of its top levels.
 _VALUES_MAX = 2_000
 _DEPTH_MAX = 50
 _OUTLINE_DEPTH = 2
@@ -39,9 +40,10 @@ _OTHER_SCALARS = (date, time, timedelta, UUID, Decimal, PurePath, Enum)
 
 
 def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = None, target: str = "") -> str:
-    """Leaves out what cannot be encoded, such as a connection. Only the target is stored if no argument remains.
+    """Returns a call's fingerprint, without the arguments that cannot be encoded, such as a connection.
 
-    Objects of other classes count only if nothing else does, because the state of a client differs between processes.
+    If no argument remains, it has only the hash of `target`, the function or queue. Objects of unknown classes count only if no
+    other argument does, because the state of a client object differs between processes.
     """
     if not (arguments or named):
         return _without_arguments(target)
@@ -55,7 +57,7 @@ def fingerprint_of(arguments: Sequence[Any], named: Mapping[str, Any] | None = N
 
 
 def fingerprint_of_items(items: Iterable[Any], topic: str) -> str:
-    """For several items of a fan-out, the hash is followed by a dot and one that ignores their order."""
+    """Returns a fan-out's fingerprint. For several items, a dot and an order-independent hash follow the main hash."""
     texts = [text for item in items if (text := _encoded(item))]
     if len(texts) > 1:
         return _stored(f"{_hashed(texts)}.{_hashed(sorted(texts))}", topic, texts)
@@ -67,7 +69,7 @@ def hash_in(fingerprint: str) -> str:
 
 
 class Signature(NamedTuple):
-    """What a fingerprint shows of a call. A field is empty if that is unknown."""
+    """The hashes in a fingerprint of a call's function or queue, and of each argument. A field is empty if it is unknown."""
 
     target: str
     arguments: frozenset[str]
@@ -79,7 +81,7 @@ class Signature(NamedTuple):
 
 
 def is_of_agent(fingerprint: str) -> bool:
-    """All steps of an agent's run have the fingerprint `run:RUN:PROMPT`."""
+    """Returns whether a fingerprint has the form `run:RUN:PROMPT`, which all steps of an agent's run have."""
     return fingerprint.startswith("run:")
 
 
@@ -131,7 +133,7 @@ def _hashed(texts: list[str]) -> str:
 def _encoded(argument: Any) -> str | None:
     if type(argument) is str:
         return _write(argument)
-    # Another thread may be changing it.
+    # Errors are ignored, because another thread may be changing the argument.
     with suppress(Exception):
         try:
             copied = _Copier(is_outline=False).copy(argument, 0)

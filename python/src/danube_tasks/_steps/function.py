@@ -23,15 +23,15 @@ from .targets import target_of
 
 # The threads for the `def` steps of an event loop. Its default executor has only four more than there are cores.
 STEP_THREADS = 1_024
-# The attribute in which `@step` leaves its `Declared`.
+# The attribute of a function in which the `@step` decorator stores its options, as a `Declared`.
 DECLARED = "_danube_step"
-# How many parts of an untyped value are searched for a type that gets lost.
+# How many nested values of an unannotated step's result are searched for a type that JSON would not preserve.
 _PARTS_MAX = 64
 
 # The time limit for an `async def` step that runs on an event loop of its own, in seconds.
 _limit_s: ContextVar[float | None] = ContextVar("danube_step_limit", default=None)
 _return_types: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
-# By loop, so that a forked process does not count on its parent's threads.
+# The thread pools for `def` steps. Each event loop has its own, so that a forked process does not rely on its parent's threads.
 _executors: WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPoolExecutor] = WeakKeyDictionary()
 
 
@@ -53,7 +53,10 @@ def policy_for(function: Callable[..., Any], defaults: StepPolicy | None) -> Ste
 
 
 def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> str:
-    """Includes what a `partial` or a `lambda item=item:` has bound. A closure's variables may change, so they are left out."""
+    """Returns the fingerprint of a step's arguments, including those that a `partial` or a `lambda item=item:` has bound.
+
+    A closure's variables may change, so they are left out.
+    """
     if isinstance(function, partial):
         return fingerprint_for(function.func, (*function.args, *arguments), {**function.keywords, **named})
     if declared := _declared(function):
@@ -64,7 +67,7 @@ def fingerprint_for(function: Callable[..., Any], arguments: tuple[Any, ...], na
 
 
 async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any:
-    """Raises `TimeoutError` after the limit. A coroutine is cancelled, and a thread is left behind."""
+    """Runs `call`, and raises `TimeoutError` after `limit_s`. A coroutine is then cancelled, but a thread keeps running."""
     if is_blocking():
         return await _on_own_thread(call, limit_s)
     try:
@@ -78,7 +81,7 @@ async def call_within(call: Callable[[], Awaitable[Any]], limit_s: float) -> Any
 
 
 class _StepThread:
-    """Runs the steps with a time limit for one thread of `def` handlers. It ends when this object is dropped."""
+    """A helper thread that runs the steps with a time limit for one handler thread. It ends when this object is dropped."""
 
     idle = threading.local()
 
@@ -139,7 +142,7 @@ def warn_of_opaque_arguments(name: str) -> None:
 
 
 async def call_typed(kind: Any, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-    """Calls a typed step of a workflow. Raises `InvalidPayload` if the handler would get another member of a union."""
+    """Calls a typed step of a workflow. Raises `InvalidPayload` if its value would be decoded as another member of a union."""
     value = await call_step_function(function, arguments, named)
     check_classes(value, kind)
     return value
@@ -154,7 +157,7 @@ async def call_untyped(name: str, function: Callable[..., Any], arguments: tuple
 
 
 def _lost_type(value: Any) -> str | None:
-    """Returns the type of a part that JSON does not have. Of a list, it looks only at the first item that is not None."""
+    """Returns the name of a type in `value` that JSON would not preserve. Of a list, it checks only the first non-None item."""
     parts = [value]
     for part in itertools.islice(parts, _PARTS_MAX):
         if isinstance(part, dict):
@@ -198,7 +201,7 @@ def _call_on_thread(call: Callable[[], Any]) -> Any:
     try:
         return call()
     except StopIteration as error:
-        # A future does not accept this exception, and would never end.
+        # A future does not accept `StopIteration`, and would never complete.
         raise RuntimeError("the function of a step raised StopIteration") from error
 
 

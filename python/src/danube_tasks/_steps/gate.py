@@ -1,6 +1,7 @@
-"""Stops a call before its effect if the handler has left its recorded path.
+"""Stops a durable call before its side effect if the handler has diverged from its step log.
 
-`Path` decides. This module lets the other branches replay first, and then holds a workflow, or warns about a worker.
+`Path` detects that. This module lets the other branches replay first, and then holds a workflow's task, or logs a warning for a
+plain worker.
 """
 
 import asyncio
@@ -35,29 +36,30 @@ class Gate:
         self._late = branches.late
         self._doubts = Doubts(attempt, step_log.replay, branches.late, store.is_durable)
         self.is_holding = False
-        """Whether a hold waits for the running calls."""
+        """Whether the task is to be held as soon as its running calls have ended."""
         self._holds = holds
         self._store = store
         self._dry_run = store.dry_run
-        # A side branch may be late, so the entries that others have got meanwhile say nothing about its place in the log.
+        # The log index that each branch other than the main one has reached. A branch may lag, so the entries that others have
+        # replayed meanwhile say nothing about its position.
         self._side_marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self._main_mark = START
-        # The calls that wait for a decision. The first one decides.
+        # The calls that wait for the decision whether the task is held. They are decided one at a time, in order.
         self._queue: deque[Promise] = deque()
-        # The value of `Path.replayed` at which the other branches have come to rest.
+        # The number of replayed calls (`Path.replayed`) at which the other branches last stopped making progress.
         self._rested_at: int | None = None
-        # A worker's calls that have gone on without a decision.
+        # The calls of a plain worker that were let through before it was decided whether they diverge from the log.
         self._undecided: dict[Call, None] = {}
         self._has_warned = False
         self._open_patches = 0
 
     def mark(self) -> int:
-        """Returns the mark for a call that begins in the current branch."""
+        """Returns the log index that the current branch has reached, at which its next call begins."""
         if not self._branches.has_others or self._branches.is_main():
             return self._path.mark
         if task := running_task():
             return self._side_marks.get(task, self._path.mark)
-        # A thread of a pool runs several branches, in any order.
+        # A pool's thread runs several branches in any order, so it uses the log index of the main branch.
         return self._main_mark
 
     def returned(self, call: Call) -> None:
@@ -72,7 +74,7 @@ class Gate:
 
     @contextmanager
     def preparing(self, call: Call) -> Iterator[None]:
-        """Surrounds the waits of a call that has not been admitted yet."""
+        """Notes a call as abandoned if it is cancelled during the block, before it was allowed to run."""
         try:
             yield
         except asyncio.CancelledError:
@@ -82,7 +84,7 @@ class Gate:
 
     @contextmanager
     def patching(self) -> Iterator[None]:
-        """Keeps other branches from giving up on this one while it waits for the answer of `patched`."""
+        """Keeps other branches from timing out on this one while it determines the answer of `ctx.patched`."""
         with self._lock:
             self._open_patches += 1
         try:
@@ -99,19 +101,23 @@ class Gate:
             return self._warn_of_doubts(call)
         with self.preparing(call):
             if self._branches.has_others and self._replay.seen:
-                # If it has lost a race in an earlier run, it is cancelled again here.
+                # If this call has lost a race in an earlier run, it is cancelled again here.
                 await self._branches.take_turn(self._replay.end_of_read())
             if may_insert:
                 call.is_inserted = call.is_inserted or not self.is_clear(call)
             elif self._queue or not self.is_clear(call):
                 await self._await_decision(call)
-                # A winner that was late has only now asked for its entry.
+                # The winner of a race may have replayed its entry only during that wait, and must get the chance to cancel this
+                # call.
                 await self._branches.take_turn(self._replay.end_of_read())
         self._branches.raise_if_parked()
         self._warn_of_doubts(call)
 
     async def admit_end(self, kind: str) -> None:
-        """Decides about the handler's end, which is `return` or `fail with TYPE`. A hold is left for `Branches` to raise."""
+        """Checks whether the handler may end here without diverging from its log. `kind` is `return` or `fail with TYPE`.
+
+        If the task must be held, `Branches` raises that later.
+        """
         call = Call(kind, "", self._path.mark)
         if not self._holds:
             self._observe(call, may_insert=False)
@@ -128,15 +134,15 @@ class Gate:
                 self._branches.leave(kind, "")
 
     def close(self) -> None:
-        """Decides about the calls of a worker that have not returned."""
+        """Checks the calls of a plain worker that have not returned, and warns if they have diverged from the log."""
         with self._lock:
             for call in list(self._undecided):
                 self._warn_if_diverged(call)
 
     async def has_passed(self, mark: int) -> bool:
-        """Returns whether an earlier run has gone on from this mark with a call that no other branch asks for.
+        """Returns whether an earlier run has recorded a call after the log index `mark` that no other branch replays.
 
-        It answers before any later entry is returned, so that races keep their winners.
+        It answers before the call of any later entry returns, so that races keep their winners.
         """
         self._late.is_enabled = True
         previous = None
@@ -150,7 +156,7 @@ class Gate:
                 await self._let_threads_replay(mark, unused)
             else:
                 await let_branches_run()
-                # This turn waits for a late branch to ask for the entry, and comes before that call returns.
+                # This waits for a lagging branch to reach the recorded call, and continues before that call returns.
                 await self._branches.take_turn(Moment(unused.first + 1, -1))
 
     async def _let_threads_replay(self, mark: int, unused: Recorded) -> None:
@@ -215,7 +221,10 @@ class Gate:
         return self._late.quiet_s if not self._branches.is_main() or has_other_tasks() else 0
 
     async def _hold_if_diverged(self, call: Call) -> None:
-        """Waits for running steps first, because a task group would cancel them, and they would run again."""
+        """Holds the task if the call diverges from the log.
+
+        It waits for running steps first, because a task group would cancel them, and they would run again.
+        """
         while True:
             with self._lock:
                 self._branches.check_open()
@@ -233,11 +242,14 @@ class Gate:
         self._branches.raise_if_parked()
 
     def _observe(self, call: Call, may_insert: bool) -> None:
-        """A worker's call does not wait. When it returns, the other branches have replayed."""
+        """Notes a plain worker's call that may diverge from the log, without delaying it.
+
+        The call is judged when it returns, by which time the other branches have replayed.
+        """
         with self._lock:
             if not (may_insert or self._has_warned or self._path.is_clear(call)):
                 self._undecided[call] = None
-                # Its own entry will match it, which may end the confusion.
+                # The call is judged now, because once its own entry is recorded, the signs of reordered arguments may be gone.
                 if not self._branches.has_others and self._path.later_hold():
                     self._warn_if_diverged(call)
 

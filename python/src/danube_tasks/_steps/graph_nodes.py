@@ -58,18 +58,19 @@ class _NodeRun:
 
 
 class GraphNodes:
-    """The nodes of one delivery. The caller holds the lock of the log."""
+    """Names the durable calls that LangGraph nodes make in one delivery. The caller holds the lock of the step log."""
 
     def __init__(self, task: str, replay: Replay, is_workflow: bool, is_quiet: bool) -> None:
         self._task = task
         self._replay = replay
         self._is_workflow = is_workflow
         self._is_quiet = is_quiet
-        # By the id of the scratchpad, which the run keeps alive.
+        # The runs of nodes, by the `id` of their LangGraph scratchpad, which each `_NodeRun` keeps alive.
         self._runs: dict[int, _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
         self._hidden_runs = itertools.count()
-        # The first node of each family to make a call, by its place and its fingerprint. None stands for any.
+        # Among nodes that may be reruns of each other (`_family_of`), the first to make each call, by the call and its
+        # fingerprint. None stands for any fingerprint.
         self._callers: dict[tuple[_Place, str | None], str] = {}
 
     def name(self, kind: str, name: str, fingerprint: str, number: Callable[[str, str], str]) -> Named:
@@ -97,17 +98,17 @@ class GraphNodes:
         return Named(numbered)
 
     def is_repeat(self, kind: str, name: str) -> bool:
-        """Does the same for a call that takes no number."""
+        """Notes a call whose name gets no number, and returns whether it repeats one from an earlier run of its node."""
         return self.name(kind, name, "", lambda kind, name: name).is_repeat
 
     def peek(self, kind: str, name: str) -> str | None:
-        """Returns the name that the next such call would repeat, if any."""
+        """Returns the numbered name that the node's next call of this kind and name would reuse from an earlier run, if any."""
         run = self._current_run() if self._repeats_names else None
         first = self._calls.get(_Place(run.node, kind, name, run.uses[kind, name] + 1)) if run else None
         return first.name if first else None
 
     def check_race(self, calls: Sequence[Awaitable[Any]]) -> None:
-        """Refuses a repeat, since a race is recorded under the calls that its contestants have reached."""
+        """Refuses `ctx.race` in a node that runs again, since a race is recorded under the calls that its contestants reached."""
         if self.is_repeat("race", "race"):
             for call in filter(inspect.iscoroutine, calls):
                 call.close()
@@ -126,7 +127,10 @@ class GraphNodes:
 
     @property
     def _repeats_names(self) -> bool:
-        """A task keeps the rule with which it began, or its later calls would get other numbers."""
+        """Whether a node that runs again reuses its call names, which applies to tasks that began as workflows.
+
+        A task keeps the rule with which it began, or its later calls would get other numbers.
+        """
         began = self._replay.began_as_workflow
         return self._is_workflow if began is None else began
 
@@ -153,7 +157,10 @@ def _scratchpad_in(config: dict[str, Any]) -> Any:
 
 
 def _node_of(config: dict[str, Any]) -> str:
-    """A namespace has the form `PARENT:ID|NODE:ID`. In a subgraph without checkpoints, the last id is new in each run."""
+    """Returns an id that is the same in all runs of a node, from its checkpoint namespace `PARENT:ID|NODE:ID`.
+
+    In a subgraph without checkpoints, the namespace's last id is new in each run, so it is replaced.
+    """
     namespace: str = config["configurable"]["checkpoint_ns"]
     without_id = namespace.rpartition(":")[0]
     metadata = config.get("metadata", {})
@@ -163,12 +170,12 @@ def _node_of(config: dict[str, Any]) -> str:
 
 
 def _family_of(config: dict[str, Any]) -> str:
-    """Returns what a node has in common with those that may be its earlier runs, although LangGraph does not link them."""
+    """Returns a key that a node shares with the nodes that may be its earlier runs, although LangGraph does not link them."""
     metadata = config.get("metadata", {})
     outermost, is_nested, _ = metadata.get("langgraph_checkpoint_ns", "").partition("|")
     path = metadata.get("langgraph_path")
     match path:
         case (_, parent, _, True):
-            # This is a `@task`, whose number counts on when its parent is retried.
+            # This is a LangGraph `@task`. Its number keeps growing when its parent is retried, so only the parent's path counts.
             path = parent
     return repr([outermost if is_nested else "", metadata.get("langgraph_node"), metadata.get("langgraph_step"), path])

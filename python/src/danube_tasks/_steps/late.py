@@ -1,4 +1,4 @@
-"""Decides how long a run waits for a branch that awaits something other than a durable call."""
+"""Decides how long a replay waits for a *late* branch: one that lags because it awaits something other than a durable call."""
 
 import threading
 import time
@@ -7,14 +7,14 @@ from functools import lru_cache
 from .path import Path, unnumbered
 from .store import BrokerStore, StepStore
 
-# How long other branches get to ask for a further entry, in seconds.
+# How long other branches get to reach their next recorded call during a replay, in seconds.
 REPLAY_QUIET_S = 1.0
-# That time passes in steps, so that a stall of the process uses up only one.
+# `REPLAY_QUIET_S` is counted in sleeps of this length, so that a stall of the process uses up only one.
 POLL_S = 0.01
-# A delivery waits in vain at most this often, because a deploy may have removed a step from a long loop.
+# A delivery times out on lagging branches at most this often, because a deploy may have removed a step from a long loop.
 _TIMEOUTS_MAX = 3
-# For this many seconds after a wait in vain, the tasks of that partition skip the same wait.
-# Thousands of them would otherwise take up all slots.
+# For up to this many seconds after a wait for a lagging branch has timed out, the tasks of that partition skip the same wait.
+# Thousands of them would otherwise take up all of the worker's slots.
 _CONFIRMED_S = 60
 
 
@@ -28,26 +28,26 @@ class LateBranches:
         self.is_enabled = is_enabled
         self.quiet_s = REPLAY_QUIET_S
         self.busy: set[object] = set()
-        """The branches that are known to be on their way: in `progress` or `submit`, or between two calls in a race."""
+        """The branches that are known to be still working: in `progress` or `submit`, or between two calls in a race."""
         self._partition = task.rpartition("@")[0]
         self._path = path
         self._store = store
         self._given_up_before = 0
         self._awaited_entries = 0
         self._timeouts = 0
-        # The polls since the run last got further, and how far that was.
+        # The number of polls since the handler last began a durable call, and its number of calls at that time.
         self._polls = 0
         self._calls = 0
 
     def confirmation(self, subject: str) -> threading.Event:
-        """Returns the flag that says whether this process has lately waited in vain for the same thing."""
-        # Only a broker tries a task again that was held by mistake.
+        """Returns the flag that says whether this process has recently timed out on `subject`, for a task of this partition."""
+        # Tests and deploy checks never skip a wait, because only a broker redelivers a task that was held by mistake.
         if not isinstance(self._store, BrokerStore):
             return threading.Event()
         return _confirmation(self._partition, subject, int(time.monotonic() // _CONFIRMED_S))
 
     def missing(self, entries: int) -> str | None:
-        """Returns the name of a call among the first entries for which a branch may still ask."""
+        """Returns the name of a call among the first `entries` log entries that a lagging branch may still replay, if any."""
         unused = self._path.unused_between(self._given_up_before, entries) if self.is_enabled else None
         return unnumbered(unused.name) if unused else None
 
@@ -55,13 +55,13 @@ class LateBranches:
         self._given_up_before = max(self._given_up_before, entries)
 
     def should_wait(self, entries: int) -> bool:
-        """Returns whether to pause for `POLL_S` and ask again, before the run goes past that many entries."""
+        """Returns whether to wait `POLL_S` for a lagging branch and ask again, before the run passes `entries` log entries."""
         if not self.is_enabled or self._timeouts == _TIMEOUTS_MAX:
             return False
         missing = self.missing(entries)
         if not self.busy and (missing is None or self.confirmation(missing).is_set()):
             self.give_up(entries)
-            # The turns of a blocked gate come in between, and must not restart the wait.
+            # A call that is blocked in `Gate` asks in between with fewer entries, which must not restart the timeout.
             if entries >= self._awaited_entries:
                 self._polls = 0
             return False

@@ -62,7 +62,7 @@ class OutputLost(Exception):
 
 
 class StepLog:
-    """The public methods may be called from any thread. `lock` guards `replay` and the output."""
+    """The step log of one delivery. Its public methods may be called from any thread. `lock` guards `replay` and the output."""
 
     def __init__(self, task: str, store: StepStore, on_record: Callable[[], None], is_workflow: bool) -> None:
         self.replay, self.lock = Replay(), threading.Lock()
@@ -75,7 +75,7 @@ class StepLog:
         self._pending: deque[_Pending] = deque()
         self._is_sending = False
         self._has_sent_names = False
-        # Once set, nothing more is sent. After an error with an unknown effect, the next index would be a guess.
+        # Once this error is set, nothing more is sent. After a write with an unknown outcome, the next index would be a guess.
         self._error: Exception | None = None
         self._output = OutputBuffer()
         self._output_index = 0
@@ -84,9 +84,10 @@ class StepLog:
         self._is_output_watched = False
         self._output_due = -math.inf
         self._has_output_timer = False
-        # Once set, `emit` takes no chunk, so that no reader gets a part with a hole.
+        # The first refusal of output. Once it is set, `emit` accepts no chunk, so that no reader gets output with a hole.
         self._refused_output: _RefusedOutput | None = None
-        # The emitters of the chunks that were dropped since the broker has refused one, and those for which `emit` has raised.
+        # The steps whose chunks were dropped after the broker refused output, and the steps for which `emit` has raised. None
+        # stands for the handler.
         self._dropped: set[Emitter] = set()
         self._informed: set[Emitter] = set()
         self._is_output_in_doubt = False
@@ -104,7 +105,7 @@ class StepLog:
         size = check_size(step)
         if call:
             step.is_inserted = call.is_inserted
-            # A value that only just fits is worth more than its fingerprint.
+            # The fingerprint is left out if it would push the entry over the size limit.
             if _may_be_large(step) or size + _FINGERPRINT_COST <= ENTRY_LEN_MAX:
                 step.fingerprint = call.stored_fingerprint
         await self._queue(step, check_size(step))
@@ -146,8 +147,8 @@ class StepLog:
         await self._queue(None, 0)
 
     async def drain(self, has_running_calls: bool) -> None:
-        """Waits until everything that the handler has handed in is stored, or cannot be."""
-        # A process that the handler has forked leaves the handler too, but has no I/O thread to wait for.
+        """Waits until all entries and output that the handler has queued are stored, or have failed."""
+        # A process that the handler has forked also gets here when the handler ends, but has no I/O thread to wait for.
         if (self._has_emitted or has_running_calls or self._is_sending or self._pending) and os.getpid() == self._process:
             if not self._refused_output:
                 with self.lock:
@@ -209,7 +210,7 @@ class StepLog:
         return self._is_sending
 
     def _poll_output(self) -> bool:
-        """Returns whether there is output to send now. Before it is due, it sets the timer."""
+        """Returns whether there is output to send now. If the next send is not due yet, it sets a timer for it."""
         if self._io.loop.time() < self._output_due:
             if not self._has_output_timer:
                 self._has_output_timer = True
@@ -224,7 +225,10 @@ class StepLog:
         self._wake()
 
     async def _send_while_due(self) -> None:
-        """Under load the next request is due when an answer arrives. A task for each would keep the garbage collector busy."""
+        """Sends requests for as long as another is due, which under load is whenever a response arrives.
+
+        An asyncio task for each request would keep the garbage collector busy.
+        """
         await self._send_next()
         while self._claim_sending():
             await self._send_next()
@@ -240,7 +244,7 @@ class StepLog:
         except Exception as error:
             self._error = error
             self._is_output_in_doubt |= bool(records)
-        # Before the handler continues, so that its end has nothing to wait for.
+        # The flag is cleared before the handler is woken, so that `drain` has nothing to wait for when the handler ends.
         self._is_sending = False
         for pending in batch:
             if self._error:
@@ -279,7 +283,7 @@ class StepLog:
         if refusal is None:
             self._stored(len(records), entries)
         elif len(records) + len(entries) > 1:
-            # A refusal does not say which item has caused it, and the others must not suffer.
+            # A refusal does not say which item has caused it, so each item is sent again by itself.
             for record in records:
                 await self._send([record], ())
             for pending in entries:

@@ -20,17 +20,17 @@ from .._workers.outcome import Parked, of_exception
 
 @dataclass
 class Observers:
-    """The futures that would learn of a task's end, directly or through others."""
+    """The futures that await an asyncio task, directly or through other futures."""
 
     tasks: list[asyncio.Task[Any]] = field(default_factory=list)
     collectors: list[asyncio.Future[Any]] = field(default_factory=list)
-    """Those of `asyncio.wait` and `gather`, which may take an exception for a completion."""
+    """The futures of `asyncio.wait` and `gather`, which may treat an exception as a normal completion."""
     groups: list[asyncio.TaskGroup] = field(default_factory=list)
     has_main: bool = False
     has_unknown: bool = False
 
     def interrupt(self, parked: Parked) -> None:
-        """Makes the collectors raise the park."""
+        """Makes each `asyncio.wait` and `gather` that awaits the task raise `parked`."""
         for future in (*self.collectors, *self.tasks):
             future.remove_done_callback(retrieve)
             future.add_done_callback(retrieve)
@@ -40,7 +40,7 @@ class Observers:
 
 
 def observers_of(task: asyncio.Task[Any], main: int) -> Observers:
-    """Looks no further than the task with the id `main`, which runs the handler."""
+    """Returns the futures that await a task, up to the asyncio task with the id `main`, which runs the handler."""
     found = Observers()
     pending: list[asyncio.Future[Any]] = [task]
     seen = set(pending)
@@ -73,9 +73,9 @@ def has_late_sibling(task: asyncio.Task[Any], in_calls: Iterable[asyncio.Task[An
 
 
 def pass_on_parks(main: int) -> None:
-    """Makes each task of the running handler interrupt its collectors if a park ends it.
+    """Makes each asyncio task of the handler, if `Parked` ends it, raise that in any `asyncio.wait` or `gather` that awaits it.
 
-    That covers a park that travels through `as_completed`, or through the task groups of another library.
+    That covers a `Parked` that propagates through `as_completed`, or through the task groups of another library.
     """
     for task in set(_other_tasks()):
         if id(task) != main and (observers := observers_of(task, main)).collectors:
@@ -108,7 +108,7 @@ def _contexts_of_others() -> Iterator[tuple[asyncio.Task[Any], Context]]:
     if sys.version_info >= (3, 12):
         yield from ((task, task.get_context()) for task in others)
     else:
-        # Only the callback that will continue a task shows its context.
+        # Before Python 3.12, an asyncio task's context can be read only from the callback that will resume the task.
         callbacks = [(handle._callback, handle._context) for handle in list(getattr(asyncio.get_running_loop(), "_ready", ()))]
         for task in others:
             callbacks += _callbacks(getattr(task, "_fut_waiter", None))

@@ -13,14 +13,15 @@ class Origin(NamedTuple):
 
 class Origins:
     def __init__(self) -> None:
-        # By identity, because an exception need not be hashable. Keeping the error keeps its id from being reused.
+        # The errors are keyed by `id`, because an exception need not be hashable. Keeping the error keeps its id from being
+        # reused.
         self._known: dict[int, tuple[BaseException, Origin]] = {}
 
     def add(self, error: BaseException, origin: Origin) -> None:
         self._known[id(error)] = (error, origin)
 
     def find(self, error: BaseException | None) -> Origin | None:
-        """Looks at the error, and then at its members and causes, the nearest first."""
+        """Returns the call that has raised the error, or else one of its group members or causes, the nearest first."""
         errors = [error]
         seen = set()
         for candidate in errors:

@@ -17,10 +17,10 @@ OUTPUT_RECORDS_MAX = 100_000
 BUFFER_LEN_MAX = 1 << 20
 # The least time between two records, unless a flush forces one, in seconds.
 INTERVAL_S = 0.05
-# What a chunk and a record count beyond their text, so that the buffer also bounds their number.
+# The bytes that a chunk and a record count in the buffer beyond their text, so that its size limit also bounds their number.
 _CHUNK_COST = 8
 _RECORD_COST = 512
-# The most that the broker counts for a chunk beyond its text, and for a record beyond its part and chunks.
+# The most bytes of framing that the broker counts for a chunk, and for a record beyond its part's name and its chunks.
 _CHUNK_FRAMING = 4
 _RECORD_FRAMING = 9
 
@@ -57,17 +57,17 @@ class OutputBuffer:
         self._records: list[OutputRecord] = []
         # The record that takes the next chunk of each part.
         self._open: dict[str, OutputRecord] = {}
-        # The parts of this delivery, each with its only emitter, or with None if it has several.
+        # The output parts that this delivery has begun, each with the one step that has emitted to it, or else None.
         self._begun: dict[str, Emitter] = {}
-        # By part: the first half of a surrogate pair, which waits for the next chunk.
+        # For each output part whose last chunk ended in the first half of a surrogate pair: that half, kept for the next chunk.
         self._halves: dict[str, str] = {}
-        # What the task's limits leave. The broker also counts the output of earlier deliveries.
+        # The bytes and records left within the task's output limits. The broker also counts the output of earlier deliveries.
         self._len_left, self._records_left = OUTPUT_LEN_MAX, OUTPUT_RECORDS_MAX
 
     def add(self, part: str, chunk: str, emitter: Emitter) -> bool:
-        """Returns False if the chunk would exceed the task's limits.
+        """Buffers a chunk. Returns False if it would exceed the task's output limits.
 
-        The first record of each part replaces what earlier deliveries have emitted of it.
+        The first record of each output part replaces what earlier deliveries have emitted to that part.
         """
         half = self._halves.pop(part, "")
         if not half and not chunk.startswith("\\ud", -7):
@@ -88,7 +88,8 @@ class OutputBuffer:
     def _append_text(self, part: str, text: str, emitter: Emitter) -> bool:
         chunk = encode_basestring_ascii(text)
         if len(chunk) > RECORD_LEN_MAX:
-            # The half that was put in front has made it too long.
+            # The half of a surrogate pair that was carried over from the previous chunk has made this one too long, so it is
+            # split.
             return self._append_text(part, text[0], emitter) and self._append_text(part, text[1:], emitter)
         return self._append(part, chunk, emitter)
 

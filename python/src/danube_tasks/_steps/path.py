@@ -1,9 +1,12 @@
 """Decides whether a run of a handler has left the path that its log records. It does no I/O and reads no clock.
 
-A recorded call is *unused* until the handler asks for it. The *mark* is the index of the entry that was returned last. A call
-is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed.
-An unused call before the mark may be the new one, renamed and moved, unless their fingerprints show otherwise.
-After a failure the mark proves nothing: a branch that the handler had left behind may have moved it, and may now be awaited.
+A recorded call is *unused* until the handler makes it again. The *mark* is the index of the entry that was returned last. A call
+is recorded after the mark at which it began, so an unused call after the mark of a new one shows that the code has changed. An
+unused call before the mark may be the new one, renamed and moved, unless their fingerprints show otherwise. After a failure the
+mark proves nothing: a branch that the handler had left behind may have moved it, and may now be awaited.
+
+A new call that an operator has accepted is *inserted*: it does not move the mark. A *marker* is an `again` entry, which stands
+for a call that has no result but may have had its side effect.
 """
 
 import json
@@ -22,7 +25,7 @@ from .frontier import Frontier
 from .renames import Rename, Renames
 
 START = -1
-"""The mark before any call has returned."""
+"""The replay's log index (the mark) before any call has returned."""
 
 # The kind of call that records each tag. Entries with other tags never hold a task.
 _KINDS = {
@@ -43,7 +46,7 @@ def unnumbered(name: str) -> str:
 
 def _kind_of(entry: Any) -> str | None:
     if entry.tag == "again":
-        # A worker on the HTTP API may use the same tag in another way.
+        # A value of another shape is ignored, because a worker on the HTTP API may use the tag `again` in another way.
         with suppress(ValueError, KeyError, TypeError):
             return _KINDS[json.loads(entry.value)["tag"]]
     return _KINDS.get(entry.tag)
@@ -51,21 +54,21 @@ def _kind_of(entry: Any) -> str | None:
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A call of this run. The handler's end is one too, of the kind `return` or `fail with TYPE`."""
+    """A durable call that the handler makes in this run. Its end counts as one too, of the kind `return` or `fail with TYPE`."""
 
     kind: str
     name: str
     mark: int
     fingerprint: str = ""
     is_new: bool = True
-    """Whether it had no entry when it began."""
+    """Whether the call had no entry in the step log when it began."""
     is_inserted: bool = False
     is_repeat: bool = False
-    """Whether this run has had its result before, so that it does not move the mark."""
+    """Whether this run has already received the call's result once, so that the replay's log index does not move."""
     stored_fingerprint: str = ""
-    """`fingerprint` is only the hash by which the log knows its arguments."""
+    """The whole fingerprint to store with the call. `fingerprint` is only the hash by which the log knows its arguments."""
     was_reached_before: bool = False
-    """Whether recorded entries alone have led to it."""
+    """Whether the handler reached the call by recorded results alone, so that an earlier delivery has reached it too."""
 
     @property
     def follows_interruption(self) -> bool:
@@ -73,7 +76,7 @@ class Call:
 
 
 def has_written_name(call: Call) -> bool:
-    """Returns whether it is a step that the application names, and not the adapter of an agent."""
+    """Returns whether the call is a step whose name comes from the application, and not from the agent adapter."""
     return call.kind == "step" and not is_of_agent(call.stored_fingerprint)
 
 
@@ -87,13 +90,16 @@ class Recorded:
     last: int
     is_inserted: bool
     fingerprints: set[str] = field(default_factory=set)
-    """Each try may have had other arguments, and its effect."""
+    """The argument hashes of all tries of the call. Each try may have had other arguments, and its side effect."""
     stored_fingerprint: str = ""
     has_marker: bool = False
-    """Whether an `again` entry holds its place. `last` is then that entry, so its result moves the mark no further."""
+    """Whether the call has an `again` entry, which says that it may have run without leaving a result.
+
+    `last` is then that entry's index, so a later result moves the replay's log index no further.
+    """
     ends_with_marker: bool = False
     all_stored: set[str] = field(default_factory=set)
-    """The whole fingerprints of its entries, also those without arguments."""
+    """The whole fingerprints of the call's entries, including those that have no arguments."""
 
     @cached_property
     def signatures(self) -> list[Signature]:
@@ -101,7 +107,7 @@ class Recorded:
 
 
 class _Arguments(NamedTuple):
-    """What a call and its own entry have in common, whatever their use numbers are."""
+    """The key that matches a call to a log entry by its arguments, ignoring the name's suffix such as `#2`."""
 
     kind: str
     name: str
@@ -117,13 +123,13 @@ class Path:
         self.mark = START
         self.highest_mark = START
         self.replayed = 0
-        """The number of recorded calls that this run has asked for."""
+        """The number of recorded calls that this run has replayed."""
         self.describe: Callable[[str], str] = str
-        """Gives the name under which a call appears in a reason."""
+        """Returns the name under which a call appears in the reason for a hold."""
         self.changed_arguments: list[str] = []
-        """The names of the calls that have taken an entry with other arguments."""
+        """The names of the replayed calls whose arguments differ from the recorded ones."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
-        """Gives the recorded steps for which an agent must not go on, each with its reason."""
+        """Returns the recorded steps for which the agent adapter wants the task held, each with its reason."""
         self.taken_signals: dict[str, str] = {}
         """The name of the signal that each recorded wait has taken."""
         self.has_unfit_state = False
@@ -134,27 +140,31 @@ class Path:
         self._recorded: dict[tuple[str, str], Recorded] = {}
         self._asked: dict[tuple[str, str], Call] = {}
         self._unused: OrderedDict[tuple[str, str], Recorded] = OrderedDict()
-        # The entries and the calls that were not matched with an equal fingerprint, and the arguments that are among both.
+        # The entries and the calls that have no counterpart with the same name and fingerprint. `_confused` has the arguments
+        # that occur among both, which shows that the calls were reordered.
         self._unmatched_entries: dict[_Arguments, set[Recorded]] = {}
         self._unmatched_calls: Counter[_Arguments] = Counter()
         self._confused: dict[_Arguments, None] = {}
-        # The fan-outs whose items are now in another order, so that each would get the result of another.
+        # The fan-outs whose items are now in another order, so that an item would get the result of another.
         self._reordered: list[Recorded] = []
-        # For each accepted reason, the number of the workers' entries before its latest acceptance.
+        # For each hold reason that an operator has accepted: the number of the handler's log entries before its latest
+        # acceptance.
         self._accepted: dict[str, int] = {}
-        # The calls that were given up, by each fingerprint or hash in which the accepted call differed from them.
+        # The recorded calls that count as replaced by an accepted new call, by each fingerprint or hash in which that call
+        # differed from them. A later new call with such a fingerprint may be the real replacement.
         self._doubtful: dict[str, list[Recorded]] = {}
-        # The fan-outs that now have fewer items than children.
+        # The fan-outs that now have fewer items than the log has children for them.
         self._shortened: list[Recorded] = []
-        # The fingerprints of the agents' runs that were reached or given up. The adapter judges their unused steps.
+        # The fingerprints of the agent runs that were reached or replaced. The agent adapter judges their steps that were not
+        # replayed.
         self._known_runs: set[str] = set()
-        # For each kind and name, the unmatched fingerprints by their hash.
+        # For each kind and name of call: the recorded fingerprints that no call has matched yet, by their argument hash.
         self._by_name: dict[tuple[str, str], dict[str, str]] = {}
-        # The new calls that were cancelled before they could run, with the number of entries before that.
+        # The new calls that were cancelled before they could run, each with the number of log entries replayed by then.
         self._abandoned: dict[Call, int] = {}
 
     def add(self, entry: Any) -> None:
-        """Takes each entry of a worker once, in order."""
+        """Adds a log entry that the handler has written. Call it once for each entry, in order."""
         if entry.is_failure:
             self._first_failure = min(self._first_failure, entry.index)
         if (kind := _kind_of(entry)) is None:
@@ -170,7 +180,8 @@ class Path:
         if not recorded.has_marker:
             recorded.last = entry.index
             recorded.has_marker = entry.tag == "again"
-        # Of the calls that run again, only these may have had an effect that one with another name would repeat.
+        # A call with an `again` entry must be reached only if it is a step or a spawn. Only those may have had a side effect that
+        # a renamed call would repeat.
         if key not in self._asked and (entry.tag != "again" or kind in ("step", "spawn")):
             self._unused[key] = recorded
         if not entry.fingerprint or key not in self._unused:
@@ -183,7 +194,7 @@ class Path:
             self._unmatched_entries.setdefault(_arguments_of(recorded, fingerprint), set()).add(recorded)
 
     def accept(self, reason: str, entries: int) -> None:
-        """Takes an operator's acceptance, which follows that many entries of workers."""
+        """Notes that an operator has accepted a hold reason, at a time when the handler had written `entries` log entries."""
         self._accepted[reason] = entries
 
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
@@ -211,7 +222,7 @@ class Path:
         return call
 
     def shorten(self, call: Call) -> None:
-        """Notes that a fan-out has lost items, so that the others may get the wrong results."""
+        """Notes that a fan-out has fewer items than were recorded, so that the remaining ones may get the wrong results."""
         self._shortened.append(self._recorded[call.kind, call.name])
 
     def release(self, kind: str, name: str) -> None:
@@ -220,13 +231,19 @@ class Path:
             self._match_call(call)
 
     def returned(self, call: Call) -> None:
-        """Notes that the handler gets the call's value or failure. After an inserted call, its branch is where it was before."""
+        """Moves the replay's log index when the handler gets a call's value or failure.
+
+        After a call that was inserted into the recorded history, the index is where it was when the call began.
+        """
         recorded = self._recorded.get((call.kind, call.name))
         self.mark = call.mark if recorded is None or call.is_repeat or recorded.is_inserted else recorded.last
         self.highest_mark = max(self.highest_mark, self.mark)
 
     def abandon(self, call: Call, entries: int) -> None:
-        """Notes that a new call has lost a race to one that ended after that many entries. Under its old name it may have won."""
+        """Notes that a new call has lost a race to one that ended after `entries` log entries.
+
+        If the call was only renamed, it may have won under its old name.
+        """
         if call.is_new and (skipped := self._skipped_by(call)) and skipped.first < entries:
             self._abandoned[call] = entries
 
@@ -248,7 +265,10 @@ class Path:
         return self.later_hold() or self._rename_of(call)
 
     def judge(self, call: Call) -> str | None:
-        """Does the same once they have replayed as far as they can, and makes an accepted call an inserted one."""
+        """Returns why the call must not go on, once the other branches have replayed as far as they can.
+
+        If an operator has accepted the call, it is marked as inserted.
+        """
         reason = self.reason_for(call)
         if reason is None and self._skipped_by(call):
             self._insert(call)
@@ -277,7 +297,7 @@ class Path:
         return None
 
     def rename_to(self, name: str, follows_interruption: bool = False) -> str | None:
-        """Returns the reason that holds a new step with this name, if a lost attempt may have run it under another."""
+        """Returns the reason to hold the task at a new step, if an interrupted attempt may have run it under another name."""
         rename = self._first_unaccepted(self.renames.to(name, self._has_step, follows_interruption))
         return rename.reason if rename else None
 
@@ -304,20 +324,26 @@ class Path:
         return next(self._unused_after(mark), None) if self._unused else None
 
     def unused_between(self, start: int, end: int) -> Recorded | None:
-        """Returns the first unused call that begins in this range of indexes. A marker lies before its call's turn."""
+        """Returns the first recorded call that begins in this range of log indexes and has not been replayed.
+
+        It skips calls with an `again` entry, because that entry lies before the point at which the call returns.
+        """
         first = next(
             (recorded for recorded in self._unused.values() if recorded.first >= start and not recorded.has_marker), None
         )
         return first if first and first.first < end else None
 
     def maybe_replaced_by(self, call: Call) -> Recorded | None:
-        """Returns an unused call whose effect a new one could repeat."""
+        """Returns a recorded call that has not been replayed, and whose side effect this new call could repeat."""
         if not self._unused or not call.is_new or call.is_inserted:
             return None
         return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
 
     def lasting_obstacle(self) -> Recorded | None:
-        """Returns an unused call that will hold any new call of its kind: it follows a failure, or has no fingerprint."""
+        """Returns a recorded call that has not been replayed, and will hold the task at any new call of its kind.
+
+        Such a call follows a failure, or has no fingerprint.
+        """
         effects = (old for old in self._unused.values() if old.kind in KINDS_WITH_EFFECTS and not old.ends_with_marker)
         return next((old for old in effects if not old.all_stored or self._follows_failure(old)), None)
 
@@ -325,7 +351,7 @@ class Path:
         return (call.kind, call.name) in self._recorded
 
     def unreached(self) -> list[tuple[str, str]]:
-        """Returns the kind and the name of each unused call."""
+        """Returns the kind and the name of each recorded call that has not been replayed."""
         return list(self._unused)
 
     @property
@@ -350,7 +376,7 @@ class Path:
 
     def _skipped_by(self, call: Call) -> Recorded | None:
         if not call.is_new:
-            # Its next entry would move the mark past whatever was recorded since it began.
+            # This call has entries already. Its next one would move the replay's log index past whatever was recorded since.
             begun = self._recorded[call.kind, call.name]
             return None if begun.has_marker else self.next_unused(begun.last)
         if not (self._unused or self._doubtful):
@@ -363,7 +389,10 @@ class Path:
         return accepted
 
     def _signal_confusion(self, call: Call) -> str | None:
-        """An accepted wait would take a new signal, and the calls after it would return what they recorded for an old one."""
+        """Returns the reason to hold the task at a new wait that an operator has accepted, if it could lose a signal.
+
+        The wait would take a new signal, and the calls after it would return what they recorded for an old one.
+        """
         for name, signal in self.taken_signals.items():
             old = self._recorded["wait", name]
             if old.last <= call.mark or ("wait", name) in self._asked or unnumbered(name) == unnumbered(call.name):
@@ -372,7 +401,7 @@ class Path:
                 f"would take a new signal in `{self._shown(call)}`, and may lose it to the results recorded after "
                 f"`{self._shown(old)}`; roll back, or use `patched`"
             )
-            # Only a wait for other signals can be a harmless addition.
+            # A new wait for the same signal as the recorded one is never a harmless addition, so an operator cannot accept it.
             if f"|{signal}|" in f"|{unnumbered(call.name)}|":
                 return f"{reason} (accepting has no effect)"
             if old.first >= self._accepted.get(reason, 0):
@@ -380,8 +409,8 @@ class Path:
         return None
 
     def _obstacles_to(self, call: Call) -> Iterator[Recorded]:
-        """Yields the recorded calls that each hold a new one until an operator accepts that."""
-        # The accepted call may have been an addition, and this one the rename.
+        """Yields each recorded call that holds the task at this new call, until an operator accepts the change."""
+        # A call that an operator accepted earlier may have been an addition, and this call may be the recorded one, renamed.
         same_arguments = [old for old in self._doubtful.get(call.fingerprint, ()) if old.last > call.mark]
         for old in (*self._doubtful.get(call.stored_fingerprint, ()), *same_arguments):
             if (old.kind, old.name) not in self._asked:
@@ -402,7 +431,8 @@ class Path:
     def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
         if old.stored_fingerprint in self._known_runs:
             return False
-        # After a retry, unchanged code may reach a marker much later, or never.
+        # After an operator's retry, unchanged code may reach an `again` entry much later, or never, so only an equal fingerprint
+        # counts.
         if old.ends_with_marker:
             return call.stored_fingerprint in old.all_stored
         return not all(map(signature.differs_from, old.signatures))
@@ -415,7 +445,10 @@ class Path:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)
 
     def _insert(self, call: Call) -> None:
-        """Gives up the calls that an accepted one may replace, which would otherwise hold every later call."""
+        """Marks an accepted call as inserted, and stops expecting the recorded calls that it may replace.
+
+        Those would otherwise hold the task at every later call.
+        """
         call.is_inserted = True
         if not self._accepted:
             return

@@ -6,7 +6,7 @@ from .._message import whole
 from .._values.duration import Duration, millis
 from .._workers.outcome import Failure
 
-# The same as for the attempts of a task queue.
+# The default retries and backoff of a step, which are the same as for the attempts of a task queue.
 _RETRIES = 5
 _BACKOFF_MS = 1_000
 _BACKOFF_CAP_MS = 60_000
@@ -15,13 +15,13 @@ _BACKOFF_CAP_FACTOR = 16
 
 @dataclass(frozen=True, slots=True)
 class StepPolicy:
-    """None stands for an option that was not given."""
+    """The retries, backoff and timeout of a step. None stands for an option that was not given."""
 
     retries: int | None = None
     backoff_ms: int | None = None
     timeout_ms: int | None = None
     names: tuple[str, ...] = field(default=(), compare=False)
-    """In the defaults of a workflow: the step names in its source."""
+    """The step names that were found in a workflow's source. Only the workflow's default policy has them."""
 
     def over(self, defaults: "StepPolicy | None") -> "StepPolicy":
         if defaults is None:

@@ -58,11 +58,11 @@ class Races:
 
     @property
     def current(self) -> RacingCall | None:
-        """The open call of this branch, if that is in a race."""
+        """The durable call that the current branch is in, if the branch takes part in a race."""
         return self._open.get(running_task()) if self._open else None
 
     def contestants(self) -> list[Contestant]:
-        """Returns those on whose behalf this code runs."""
+        """Returns the race contestants to which the calling code belongs, from the innermost race outwards."""
         scope = _scope.get()
         if scope and scope.owner is self and (task := running_task()) and task.get_loop() is scope.loop:
             return scope.contestants
@@ -86,7 +86,10 @@ class Races:
                     self._update(contestant)
 
     async def enter(self, racing: RacingCall, kind: str, name: str, release: Callable[[], None]) -> None:
-        """Blocks a loser's call that the deciding run did not make. `release` then takes back its number."""
+        """Registers a call with its races, and blocks it if it is a loser's call that the run which decided the race never made.
+
+        If the blocked call is cancelled, `release` frees its numbered name.
+        """
         for contestant, label in racing.labels(kind, name):
             if not contestant.contest.is_over:
                 contestant.calls[label] = racing
@@ -111,7 +114,7 @@ class Races:
             raise
 
     async def enter_join(self, child: str) -> None:
-        """A join has no name, so a race knows it by its first child."""
+        """Registers a join with the current race, if any. A join has no name, so the race identifies it by its first child."""
         self._joins[child] += 1
         if racing := self.current:
             name = child if self._joins[child] == 1 else f"{child}#{self._joins[child]}"
@@ -119,7 +122,7 @@ class Races:
             await self._block(racing, "join", name, Contest.was_cancelled)
 
     async def take_turn(self, call: Call | None, end: Moment) -> None:
-        """Blocks a call that has ended until it may return, and moves the mark."""
+        """Blocks a finished call until the log's order lets it return, and then advances the replay's log index."""
         racing = self.current
         if racing:
             await self._follow_rivals(racing, end)
@@ -151,9 +154,9 @@ class Races:
             await asyncio.gather(*futures.values(), return_exceptions=True)
             raise
         finally:
-            # After a park, this lets the blocked losers raise it too.
+            # If the task has parked, ending the race wakes the blocked losers, so that they raise `Parked` too.
             contest.end()
-        # Their names and signals are free once they have ended.
+        # The race waits for its cancelled losers, because their call names and signals are free only once they have ended.
         if losers := [future for future in futures.values() if not future.done()]:
             await asyncio.gather(*losers, return_exceptions=True)
         return Winner(contest.contestants.index(winner), futures[winner].result())
@@ -161,7 +164,7 @@ class Races:
     def _start(self, contestant: Contestant, call: Awaitable[Any]) -> asyncio.Future[Any]:
         _scope.set(_Scope(self, asyncio.get_running_loop(), [contestant, *self.contestants()]))
         future = asyncio.ensure_future(call)
-        # The calls of a task that was started earlier cannot be seen.
+        # An asyncio task that was started before the race is not tracked, because the race cannot see its durable calls.
         contestant.is_done = future is call
         self._update(contestant)
         return future
@@ -192,7 +195,7 @@ class Races:
         await asyncio.wait(futures.values(), return_when=asyncio.FIRST_COMPLETED)
         first = self._ended(futures)[0]
         if not (contest.result or first.calls):
-            # Only the calls of the others can tell which race this is.
+            # The first contestant to end has made no durable call, so only the others' calls can identify the race in the log.
             async with OpenCall(self._branches, "race", "", is_exclusive=False):
                 if not self._log.is_loaded:
                     await self._log.load()
@@ -228,18 +231,19 @@ class Races:
             await pause(POLL_S)
 
     async def _record(self, contest: Contest, winner: Contestant, futures: Futures) -> Moment:
-        """Cancels the losers, and returns when the race has ended."""
+        """Cancels the losers, records the result if that is safe, and returns the point in the log at which the race ended."""
         value = contest.describe(winner)
         self._warn_of_consumed_signals(contest, winner)
         self._cancel(contest, futures)
         error = None if futures[winner].cancelled() else futures[winner].exception()
         origin = self._origins.find(error)
-        # The next attempt may not get an error that the log does not have.
+        # A race that ends with an unrecorded error is not recorded either, since the next attempt might not get that error.
         if error is not None and not (origin and origin.is_recorded):
             return Moment(0)
         if self._has_unused(contest.mark):
             await self._branches.take_turn(self._replay.end_of_replay())
-            # The result of changed code must not outlast a rollback.
+            # If recorded calls were skipped, the code has changed. Its result is not recorded, since it must not outlast a
+            # rollback.
             if self._has_unused(contest.mark):
                 return Moment(0)
         self._branches.check_open()
@@ -290,7 +294,8 @@ class Races:
             if rival is None:
                 break
             if rival is previous:
-                # The rival may wait at the gate for the entries that follow this call.
+                # The rival call may be blocked in `Gate` until the entries after this call are replayed, so waiting for it could
+                # deadlock.
                 if rival.call and not rival.turn and not self._gate.is_clear(rival.call):
                     break
                 if self._gate.is_holding:
@@ -298,7 +303,8 @@ class Races:
                 if self._branches.is_restarting:
                     await self._branches.until(lambda: Need("race"))
                 await pause(POLL_S)
-                # On a busy event loop no turn passes during the pause, and this call would be first again for ever.
+                # On a busy event loop no other call is released during the pause. Without queueing behind them, this call would
+                # starve them.
                 await self._branches.take_turn(self._replay.end_of_read())
                 self._branches.check_open()
             previous = rival

@@ -10,20 +10,20 @@ from dataclasses import dataclass
 from typing import Any
 
 NO_CALLS = ""
-"""Stands for the label in a race that has made no durable call."""
+"""The label under which the result of a race without any durable call is found."""
 
 
 @dataclass(slots=True)
 class RaceResult:
     entries: int
-    """The number of the workers' entries up to and including its own."""
+    """The number of log entries that the handler has written, up to and including the race's own."""
     index: int
     won: str | None
     """The first call of the winner."""
     lost: set[str]
     """All calls of the losers."""
     cancelled: set[str]
-    """Those of them that had not returned."""
+    """The calls of the losers that had not returned when the race ended."""
     is_claimed: bool = False
 
 
@@ -31,14 +31,14 @@ class RaceResults:
     def __init__(self) -> None:
         self.unclaimed = 0
         self.is_complete = False
-        """Whether further entries are this run's own."""
+        """Whether all races of earlier runs have been added, so that further entries are this run's own."""
         self._by_label: dict[str, list[RaceResult]] = {}
 
     def add(self, entry: Any, find: Callable[[str, str], Any]) -> None:
-        """Takes an entry of an earlier run. It is void if an operator's retry has dropped the failure that ended the race."""
+        """Adds the race entry of an earlier run, unless an operator's retry has dropped the failure that ended the race."""
         if self.is_complete:
             return
-        # A worker on the HTTP API may use the same tag in another way.
+        # A value of another shape is ignored, because a worker on the HTTP API may use the tag `race` in another way.
         with suppress(ValueError, KeyError, TypeError):
             value = json.loads(entry.value)
             if (failure := value["failure"]) and not find(failure["tag"], failure["name"]):

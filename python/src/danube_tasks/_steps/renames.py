@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from .source_names import COMPUTED
 
 ENTRY_NAME = "step names"
-# The packages find different names in the same workflow, so each reads only its own lists.
+# The Python and TypeScript packages find different step names in the same workflow, so each reads only its own lists.
 _LANGUAGE = "python"
-# More would not fit into a reason.
+# The most former step names that the reason for a hold lists. More would not fit.
 _SHOWN_MAX = 3
 
 
@@ -24,13 +24,13 @@ class _Version(NamedTuple):
     names: Counter[str]
     listed_at: int
     attempt: int
-    """0 after an operator's retry, which does not keep it."""
+    """The attempt that has listed these step names, or 0 after an operator's retry, which does not keep that number."""
 
 
 class Rename(NamedTuple):
     new: str
     old: str
-    """The names that it may have had, quoted."""
+    """The names that the step may have had before, quoted for a message."""
     listed_at: int
     """The index of the entry with the old names."""
 
@@ -42,16 +42,16 @@ class Rename(NamedTuple):
 class Renames:
     def __init__(self) -> None:
         self.names: tuple[str, ...] = ()
-        """Those of the running code, once for each place that has them."""
+        """The step names in the running code, once for each call site."""
         self.attempt = 1
         self._latest: _Version | None = None
         self._interrupted: list[_Version] = []
-        # The versions with a name that the running code lacks.
+        # The recorded versions of the code that have a step name which the running code lacks.
         self._outdated: list[_Version] = []
         self._is_listed = False
 
     def add(self, entry: Any) -> bool:
-        """Takes the entries of workers in order. Returns whether this one is a list of names."""
+        """Reads the next log entry that the handler has written. Returns whether it is a list of step names."""
         if entry.tag != "again" or entry.name != ENTRY_NAME:
             return False
         with suppress(ValueError, KeyError, TypeError):
@@ -67,7 +67,10 @@ class Renames:
         return False
 
     def needs_entry(self) -> bool:
-        """An entry renews the retries, so two versions that crash by turns must not write one each time."""
+        """Returns whether the running code's step names have yet to be listed in the log.
+
+        An entry restarts the retry count, so two versions of the code that crash alternately must not write one each time.
+        """
         if self.names and self._latest and not self._is_listed:
             own = Counter(self.names)
             self._is_listed = any(version.names == own for version in (self._latest, *self._interrupted))
@@ -81,11 +84,11 @@ class Renames:
         return bool(self._outdated)
 
     def to(self, name: str, is_recorded: Callable[[str], bool], follows_interruption: bool = False) -> Iterator[Rename]:
-        """Yields one for each interrupted version that lacks this name, and has one that is gone."""
+        """Yields a `Rename` for each interrupted version of the code that lacks this step name, and has one that is now gone."""
         return self._since(self._interrupted_before(self.attempt, follows_interruption), name, is_recorded)
 
     def unproven(self, name: str, is_recorded: Callable[[str], bool]) -> Iterator[Rename]:
-        """Does the same for every version, because the log does not show every interruption."""
+        """Yields possible renames like `to`, but for every version of the code. The log does not show every interruption."""
         for version in self._outdated:
             yield from self._since([version], name, is_recorded)
 
@@ -95,10 +98,10 @@ class Renames:
         if written is None:
             return
         for version in versions:
-            # A later version was held before it could run this step under another name.
+            # This version already had the name. Any later version was held before it could run the step under another name.
             if max(version.names[written], version.names[name]) >= own[written]:
                 return
-            # The other rules hold a task for a recorded step that the code has lost.
+            # Recorded steps that the code no longer has are left out, because the rules of `Path` hold the task for them.
             if gone := [f"`{old}`" for old in version.names - own if old in own or not is_recorded(old)]:
                 yield Rename(name if written == COMPUTED else written, " or ".join(gone[:_SHOWN_MAX]), version.listed_at)
 

@@ -32,11 +32,14 @@ class Need(NamedTuple):
 class SignalKey(NamedTuple):
     name: str
     number: int
-    """From 1, among the signals of this name."""
+    """The signal's number among the signals of this name, from 1."""
 
 
 class Moment(NamedTuple):
-    """When a call has ended: the number of the workers' entries up to then, and for ties a time and a position."""
+    """When a call has ended, in the log's order.
+
+    `entries` is the number of entries that the handler had written by then. The time and the position break ties.
+    """
 
     entries: int
     at: float = 0
@@ -56,11 +59,11 @@ class Replay:
         self.path = Path()
         self.races = RaceResults()
         self.usage = Usage()
-        # The signal that the entry of each wait names.
+        # The signal that each recorded wait has consumed, by the name of the wait.
         self.recorded_waits: dict[str, SignalKey] = {}
-        # Whether a workflow has recorded the first entry, or None without one.
+        # Whether a workflow, and not a plain worker, has recorded the first entry. It is None while there is no entry.
         self.began_as_workflow: bool | None = None
-        # The tags and numbered names that this run has used.
+        # The tag and the name, with its suffix such as `#2`, of each durable call that this run has made.
         self.used: set[tuple[str, str]] = set()
         self._children = 0
         self._last_step_attempt = 0
@@ -69,7 +72,7 @@ class Replay:
         self._outcomes: dict[tuple[int, int], Any] = {}
         # When each signal and outcome has arrived, by position.
         self._arrivals: dict[int, Moment] = {}
-        # The times of the workers' entries that were read. They never decrease.
+        # The timestamps of the handler's entries that were read from the log. They never decrease.
         self._times: list[int] = []
         self._signals: dict[str, list[Any]] = {}
         self._signal_ids: set[tuple[str, str]] = set()
@@ -79,9 +82,9 @@ class Replay:
         self._taken_by: dict[str, SignalKey] = {}
         self._expired_timers: dict[str, Any] = {}
         self._tries: Counter[str] = Counter()
-        # By name, the fingerprints of the deferrals from earlier tasks of the chain.
+        # The fingerprints of the deferred tasks that this task has inherited from its predecessors, by name.
         self._inherited_deferrals: dict[str, set[str]] = {}
-        # By name, the number of signals at the front that are known to be taken.
+        # For each signal name, how many of its oldest signals are known to be consumed.
         self._skipped: Counter[str] = Counter()
 
     def add(self, entry: Any) -> None:
@@ -141,7 +144,7 @@ class Replay:
             self._inherited_deferrals.setdefault(entry.name, set()).add(entry.fingerprint)
 
     def adds_to_inherited(self, name: str, fingerprint: str) -> bool:
-        """Returns whether a deferral has the name of inherited ones, and replaces none of them."""
+        """Returns whether a deferred task has the same name as inherited ones but other data, and so replaces none of them."""
         return name in self._inherited_deferrals and fingerprint not in self._inherited_deferrals[name]
 
     def signal_taken_by(self, wait: str) -> SignalKey | None:
@@ -185,7 +188,7 @@ class Replay:
         self.path.release(tag, name)
 
     def take_back(self, tag: str, name: str, numbered: str) -> None:
-        """Undoes the last `number` for this name."""
+        """Undoes the last call of `number` for this name, so that its next use gets the same suffix."""
         self._uses[tag, name] -= 1
         self.used.discard((tag, numbered))
 
@@ -205,7 +208,7 @@ class Replay:
         return [entry.fingerprint for entry in self._recorded.values() if entry.tag in ("step", "try", "again")]
 
     def key_name(self, name: str) -> str:
-        """Returns the text from which a step's key derives. An operator's retry may have given it a new one."""
+        """Returns the text from which a step's idempotency key derives. An operator's retry may have added a salt."""
         entry = self.find("key", name)
         return f"{name}\n{json.loads(entry.value)['salt']}" if entry else name
 
@@ -215,7 +218,7 @@ class Replay:
         return Moment(entry.index + 1 if entry else 0)
 
     def end_of_sleep(self, name: str) -> Moment:
-        """A sleep ends before the entries that have its deadline as their time."""
+        """Returns when a sleep has ended in the log's order, which is before any entry whose time equals its deadline."""
         return self._end_of_timer(self._recorded["sleep", name])
 
     def end_of_wait(self, name: str, signals: Sequence[str], ended: dict[str, Any]) -> Moment | None:
@@ -232,7 +235,7 @@ class Replay:
         return Moment(bisect_left(self._times, deadline, entry.index + 1), deadline, entry.position)
 
     def end_of_join(self, outcomes: Sequence[Any], failed: str | None) -> Moment:
-        """`failed` names the entry that the join has recorded, if any."""
+        """Returns when a join has ended in the log's order. `failed` names the failure entry that it has recorded, if any."""
         recorded = self.end_of("join", failed) if failed else Moment(0)
         return max([recorded, *(self._arrivals[outcome.position] for outcome in outcomes)])
 
@@ -240,11 +243,14 @@ class Replay:
         return Moment(len(self._times), math.inf)
 
     def end_of_replay(self) -> Moment:
-        """Like `end_of_read`, but its turn also waits for the branches that are late for their entries."""
+        """Returns a moment after all entries read.
+
+        Unlike with `end_of_read`, `take_turn` then also waits for lagging branches.
+        """
         return Moment(len(self._times), sys.maxsize)
 
     def has_read(self, entries: int) -> bool:
-        """Returns whether that many of the workers' entries were read, with all that came before them."""
+        """Returns whether that many of the handler's entries were read from the log, with all that came before them."""
         return entries <= len(self._times)
 
     def need_of_sleep(self, name: str) -> Need | None:
@@ -264,7 +270,7 @@ class Replay:
         return Need(name, signals, wake_in_ms=left_ms) if left_ms else None
 
     def end_wait(self, name: str, signals: Sequence[str]) -> dict[str, Any]:
-        """Returns the value to record for a wait that needs nothing, and keeps other waits from taking its signal."""
+        """Returns the value to record for a wait that has a signal or has timed out, and keeps other waits from that signal."""
         if key := self._next_signal(name, signals):
             self._take(name, key)
             return {"signal": key.name, "number": key.number}
@@ -274,7 +280,7 @@ class Replay:
         return self._signals[key.name][key.number - 1]
 
     def signals_except(self, keys: set[SignalKey]) -> list[Any]:
-        """Returns the other signals in the order of their arrival, without repeats."""
+        """Returns the signals that are not in `keys`, in the order of their arrival and without duplicates."""
         others = []
         for name, signals in self._signals.items():
             others += [signal for number, signal in enumerate(signals, 1) if SignalKey(name, number) not in keys]
@@ -285,7 +291,7 @@ class Replay:
         return Need(self._spawn_of(missing[0].name), children=len(missing)) if missing else None
 
     def room_for_children(self) -> int:
-        """Returns an upper bound. A child takes one entry, and a spawn two."""
+        """Returns an upper bound on how many more children the log can hold. A child takes one entry, and a spawn two."""
         free = max(0, LOG_ENTRIES - self.next_index - self._children)
         return max(0, free - 2 * math.ceil(free / (CHILDREN_PER_ENTRY_MAX + 2)))
 
@@ -301,7 +307,7 @@ class Replay:
         return Parked(_reason(needs), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
 
     def _spawn_of(self, entry: str) -> str:
-        """Returns the name that the handler has given, also for the further entries of a large fan-out."""
+        """Returns the name that the handler has given a spawn, without the suffix `/2` of a large fan-out's further entries."""
         name, _, piece = entry.rpartition("/")
         return name if piece.isdecimal() and self.find("spawn", name) else entry
 
@@ -335,7 +341,7 @@ def _reason(needs: Sequence[Need]) -> str:
 
 
 def _listed(beginning: str, names: Iterable[str]) -> str:
-    """The broker reads the names as JSON, so those that do not fit are left out whole, and counted."""
+    """Appends quoted names to a park's reason. The broker parses them as JSON, so those that do not fit are only counted."""
     text, separator = beginning, ""
     omitted = 0
     for name in names:

@@ -1,4 +1,4 @@
-"""Reads the modules of an application without running them, so that every process finds the same in them."""
+"""Parses an application's modules without running them, so that every process finds the same step names in them."""
 
 import ast
 import linecache
@@ -20,7 +20,7 @@ _CACHED_MAX = 4_096
 
 class _Application(NamedTuple):
     package: str
-    """That of the handler. It is read even if it is installed."""
+    """The top-level package of the handler. Unlike other packages, it is read even if it is in site-packages."""
     search_path: tuple[str, ...]
 
 
@@ -31,12 +31,12 @@ class Contents:
         self.steps: list[ast.expr] = []
         """The first argument of each `.step(...)`."""
         self.helpers: set[str] = set()
-        """The functions that name a step after the parameter which follows their context."""
+        """The names of the functions that pass the parameter after their context on as the name of a step."""
         self.calls: list[tuple[str, ast.expr]] = []
         """The function and the literal of each `function(ctx, "literal")`."""
         self.constants: dict[str, str] = {}
         self.imports: list[tuple[str, str]] = []
-        """Each local name, or `*`, with its absolute one."""
+        """Each imported name as the module knows it, or `*`, with its absolute dotted name."""
         self._package = package
         # The import has already reported the compiler's warnings.
         with suppress(SyntaxError, ValueError, RecursionError, MemoryError), warnings.catch_warnings(action="ignore"):

@@ -11,7 +11,7 @@ from .entries import NAME_LEN_MAX
 from .source_files import Source, dotted_name, source_with
 
 COMPUTED = "{}"
-"""Stands for a part of a name that only a run can tell."""
+"""The placeholder for a part of a step name that is computed at run time."""
 
 _NAMES_MAX = 500
 _FILES_MAX = 100
@@ -20,12 +20,15 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 
 def step_names_of(handler: Callable[..., Any]) -> tuple[str, ...]:
-    """Call it while the handler is imported, because a deploy may later replace the files of a running process."""
+    """Returns the step names in the source files of a handler.
+
+    Call it while the handler is imported, because a deploy may later replace the files of a running process.
+    """
     sources = _sources_from(source_with(_globals_of(handler)))
     helpers = {helper for source in sources for helper in source.contents.helpers}
     names: list[str] = []
     for source in sources:
-        # The literal for any other function may be a secret.
+        # Only the literals for functions that name a step are stored. A literal for any other function may be a secret.
         literals = [literal for function, literal in source.contents.calls if function in helpers]
         names += _names_in(source, (*source.contents.steps, *literals))
     return tuple(sorted(names[:_NAMES_MAX]))

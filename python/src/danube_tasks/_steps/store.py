@@ -13,7 +13,7 @@ from .._workers.support import probe_workflows
 if TYPE_CHECKING:
     from .._client import Client
 
-# Lets the quick steps of this many seconds share one message to the supervisor.
+# A delivery's time limit is extended by this many extra seconds, so that quick steps share one message to the supervisor.
 _ALLOWED_AHEAD_S = 1.0
 
 
@@ -25,11 +25,11 @@ class DryRun(Protocol):
 
 
 class StepStore(Protocol):
-    """The coroutines run on the I/O thread."""
+    """The storage of one delivery's step log and output. Its coroutines run on the I/O thread."""
 
-    # The range that names the delivery in a settlement.
+    # The offset range and attempt that identify the delivery in a `Settle` message.
     range: dict[str, int]
-    # Why nothing can be stored, if that is so.
+    # Why this task cannot store steps or output, or an empty string if it can.
     unsupported: str
     # Whether the handler is to run from the top after each entry.
     restarts: bool
@@ -42,7 +42,7 @@ class StepStore(Protocol):
     def dry_run(self) -> DryRun | None: ...
 
     def allow(self, duration_s: float) -> None:
-        """Keeps the time limit of a workflow's delivery from ending a try that has this limit of its own."""
+        """Extends the time limit of a workflow's delivery, so that it does not end a step's try within the next `duration_s`."""
 
     async def append(self, settle: Any) -> Refusal | None: ...
     async def read(self, after: int) -> Any: ...
@@ -75,7 +75,10 @@ class BrokerStore:
         return answer if answer.type else None
 
     async def read(self, after: int) -> Any:
-        """Waits out an outage, since an error could send the handler down a branch that a replay would not take."""
+        """Reads the log entries after a position, and retries through an outage.
+
+        An error could send the handler down a code path that a replay would not take.
+        """
 
         async def read_once() -> Any:
             if self._lease.is_lost:

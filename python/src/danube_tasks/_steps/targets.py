@@ -1,4 +1,4 @@
-"""Identifies the function of a step, equally in every process.
+"""Derives a step's *target*: text that identifies its function, and is the same in every process.
 
 Two functions with one target at worst hold a task, but one function with two targets can run twice. A target is therefore coarse.
 """
@@ -23,7 +23,10 @@ def target_of(function: Callable[..., Any]) -> str:
 
 @lru_cache(maxsize=1024)
 def _target_of_code(code: CodeType) -> str:
-    """Instructions, numbers and local variables are left out, because they differ between versions of Python."""
+    """Returns the names and strings in a lambda's code.
+
+    Instructions, numbers and local variables are left out, because they differ between versions of Python.
+    """
     return ascii(sorted({*code.co_freevars, *_words_in(code)}))
 
 

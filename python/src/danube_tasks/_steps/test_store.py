@@ -16,7 +16,7 @@ from .log import entry_for
 from .store import DryRun
 from .usage import LOG_ENTRIES, LOG_LEN
 
-# How many ids of signals a successor inherits.
+# How many ids of consumed signals a successor task inherits, to drop their duplicates.
 _TAKEN_IDS = 1_000
 
 
@@ -27,7 +27,7 @@ class Spawned(NamedTuple):
     number: int
     id: str
     message: Any
-    """None for a child in a loaded log."""
+    """The child's message, or None for a child in a log that was loaded from an export."""
 
 
 class MemoryStore:
@@ -88,7 +88,7 @@ class MemoryStore:
 
     async def append(self, settle: Any) -> Refusal | None:
         steps = [record.step for record in settle.records]
-        # A spawn reserves room for its confirmation and for the outcomes.
+        # A spawn reserves one log entry for the broker's confirmation, and one for each child's outcome.
         reserved = self._reserved + sum(2 + len(step.spawn.messages) if step.HasField("spawn") else 1 for step in steps)
         size = self._size + sum(step.ByteSize() for step in steps)
         if reserved > LOG_ENTRIES or size > LOG_LEN:
@@ -113,7 +113,7 @@ class MemoryStore:
         return True
 
     def allow(self, duration_s: float) -> None:
-        """A delivery in a test has no time limit."""
+        """Does nothing, because a delivery in a test has no time limit."""
 
     def arrive(self, entry: Any, at: int) -> None:
         """Appends a signal or an outcome once the clock has reached `at`."""

@@ -41,13 +41,13 @@ class Tries:
 
     @property
     def current(self) -> str | None:
-        """The numbered name of the step whose function runs here."""
+        """The name of the step whose function the calling code runs in, with its suffix such as `#2`, or None."""
         running = _running.get()
         return running.name if running and running.owner is self else None
 
     @property
     def has_ended(self) -> bool:
-        """Whether this code has outlived its try, which has timed out or lost a race."""
+        """Whether the calling code belongs to a step's try that is over, because it has timed out or lost a race."""
         running = _running.get()
         return running is not None and running.owner is self and running.has_failed
 
@@ -68,7 +68,10 @@ class Tries:
             await self._log.record(json_step("again", call.name, {"tag": "step"}), call)
 
     async def run(self, call: Call, function: Callable[[], Awaitable[Any]], policy: StepPolicy | None) -> Exception | None:
-        """Returns the error that was recorded in place of a value. Without a policy, it raises one that is not permanent."""
+        """Runs one try of a step, and records it. Returns the error that was recorded in place of a value, if any.
+
+        Without a policy, an error that is not permanent is raised instead.
+        """
         self._calls.add(call)
         if self._is_shutting_down:
             await self._record_marker(call)
@@ -127,7 +130,8 @@ class Tries:
                 raise
             cause = refused
             failure = Failure(refused.type, refused.message, is_permanent=True)
-        # The step has had its effects, so a handler that catches the error must not run it again.
+        # The step has had its side effects, so a failure is recorded. A handler that catches the error must not run the step
+        # again.
         failed = self.entry_of(call, failure, policy)
         failed.ran_ms = step.ran_ms
         await self._log.record(failed, call)

@@ -1,7 +1,8 @@
-"""Lets the calls on one event loop return one at a time, in the order in which they have ended according to the log.
+"""Lets the durable calls on one event loop return one at a time, in the order in which they have ended according to the log.
 
-The first run follows the same order as a replay, so both see the same winner of a race. Only calls that have been made are
-ordered, so an entry that the code no longer uses holds back nothing.
+A call's *turn* is the point in that order at which it may return. The first run follows the same order as a replay, so both see
+the same winner of a race. Only calls that have been made are ordered, so an entry that the code no longer uses holds back
+nothing.
 """
 
 import asyncio
@@ -16,7 +17,10 @@ _ITERATIONS = 24
 
 
 class Turns:
-    """`catch_up` looks for calls that have ended before a moment. It returns whether it had to wait."""
+    """Releases finished calls in the order of the log.
+
+    `catch_up` looks for other calls that have ended before a moment, and returns whether it had to wait.
+    """
 
     def __init__(self, catch_up: Callable[[Moment], Awaitable[bool]]) -> None:
         self._catch_up = catch_up

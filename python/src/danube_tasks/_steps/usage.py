@@ -10,17 +10,20 @@ _WARNING_INTERVAL = 5
 
 
 class Usage:
-    """It lacks the bytes of the children's messages, which a worker cannot read back."""
+    """The entries and bytes that a step log has used, without the children's messages, which a worker cannot read back."""
 
     def __init__(self) -> None:
         self.percent = 0
-        """As of the last entry of a worker, so that the delivery which records the next one sees the whole increase."""
+        """How full the log was at the handler's last entry.
+
+        The delivery that writes the next one thus sees the whole increase.
+        """
         self._entries = 0
         self._len = 0
         self._signals_len = 0
 
     def add(self, entry: Any) -> None:
-        """Takes each step, spawn, signal and outcome once."""
+        """Counts a log entry. Call it once for each step, spawn, signal and child outcome."""
         size = len(entry.value)
         self._len += size
         kind = entry.kind
@@ -28,7 +31,8 @@ class Usage:
             self._entries += 1
             self._signals_len += size
         elif kind != "outcome":
-            # A spawn reserves entries for its confirmation and its outcomes, and signals get half of the bytes.
+            # A spawn reserves entries for the broker's confirmation and its children's outcomes. Signals may use only half of the
+            # log's bytes.
             self._entries += 2 + entry.count if kind == "spawn" else 1
             self.percent = max(100 * self._entries // LOG_ENTRIES, 100 * max(self._len, 2 * self._signals_len) // LOG_LEN)
 

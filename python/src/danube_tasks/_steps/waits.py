@@ -25,7 +25,10 @@ class Waits:
         self._is_workflow = is_workflow
 
     async def await_signal(self, call: Call, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
-        """Skips signals that do not fit. Once recorded, one would fail the task and each of its retries."""
+        """Waits for a signal or the timeout, and returns the value to record.
+
+        It skips signals that do not fit the type `kind`. Once recorded, one would fail the task and each of its retries.
+        """
         while "signal" in (ended := await self._await_any_value(call, signals, timeout_ms)):
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
             try:
@@ -54,7 +57,8 @@ class Waits:
     async def record_end(self, call: Call, ended: dict[str, Any], may_time_out: bool) -> None:
         step = json_step("wait", call.name, ended)
         if "timed_out" in ended and not may_time_out:
-            # A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and so waits again.
+            # An operator's retry truncates the log at the failure. It keeps this earlier entry, which voids the timer, so the
+            # task waits again.
             await self._log.record(json_step("timer", call.name, {"expired": True}), call)
             step = failure_step("wait", call.name, "WaitTimeout", str(timeout_of(call.name)), **ended)
         await self._record(step, call)

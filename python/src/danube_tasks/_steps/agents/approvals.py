@@ -11,7 +11,10 @@ from .arguments import includes, without_overridden
 
 @dataclass
 class Request:
-    """A call that needs approval, with the arguments that the step `question` has recorded, and those of this delivery."""
+    """A tool call that needs approval.
+
+    `shown` has the arguments that were recorded for the approver in the step `question`, and `current` those of this delivery.
+    """
 
     run_id: str | None
     question: str
@@ -25,14 +28,14 @@ class Request:
         return f"would call the tool `{self.call.tool_name}` with other arguments than its approver was shown"
 
     def allows(self, approved: ToolCallPart) -> bool:
-        """The approved call has the approver's `override_args`, if there are any."""
+        """Returns whether the current arguments match those shown, apart from the `override_args` of the approver."""
         if approved.args == self.call.args:
             return includes(self.current, self.shown)
         return includes(self.current, without_overridden(self.shown, approved.args_as_dict()))
 
 
 class Approvals:
-    """The requests of one delivery. The caller holds the lock of the log."""
+    """The approval requests of one delivery. The caller holds the lock of the step log."""
 
     def __init__(self) -> None:
         self._by_call: dict[str, list[Request]] = {}
@@ -44,7 +47,10 @@ class Approvals:
         self._by_call[call_id] = [*of_other_runs, request]
 
     def decide(self, run_id: str | None, call_id: str) -> Request | None:
-        """Returns the request for a call that is made or denied. A run may carry out the calls with which another has ended."""
+        """Marks the approval request of a tool call as decided, when the call is made or denied, and returns it.
+
+        The request may be from another agent run, since a run can carry out the calls with which an earlier one has ended.
+        """
         requests = self._by_call.get(call_id, [])
         own = (request for request in requests if request.run_id == run_id)
         undecided = (request for request in reversed(requests) if not request.is_decided)
@@ -56,7 +62,7 @@ class Approvals:
         self._violated.append(request)
 
     def objections(self, includes_undecided: bool) -> Iterator[tuple[str, str]]:
-        """Yields the name of each step that holds the task, and the reason."""
+        """Yields the step name and the hold reason of each approval whose tool would now get other arguments."""
         for request in (*self._violated, *(self._at_risk() if includes_undecided else ())):
             yield request.question, request.reason
 

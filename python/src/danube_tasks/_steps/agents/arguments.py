@@ -21,7 +21,7 @@ def without_generated(ctx: RunContext[Any], call: ToolCallPart, shown: Any, curr
 
 
 def without_overridden(shown: Any, override: dict[str, Any]) -> Any:
-    # If a model is a tool's only parameter, its fields are the arguments of the call.
+    # If a Pydantic model is a tool's only parameter, its fields are the arguments of the call.
     if isinstance(shown, dict) and len(shown) == 1:
         ((parameter, fields),) = shown.items()
         if parameter not in override and isinstance(fields, dict):
@@ -38,7 +38,7 @@ def _mask_given(shown: Any, given: Any) -> Any:
 
 
 def _validate(ctx: RunContext[Any], call: ToolCallPart) -> Any:
-    """Applies only the tool's schema. Returns None if the call needs more, such as a hook that repairs it."""
+    """Returns a call's arguments as validated by the tool's schema alone, or None if they need more, such as a repair hook."""
     tools = ctx.tool_manager.tools if ctx.tool_manager else None
     try:
         validator = (tools or {})[call.tool_name].args_validator
@@ -59,7 +59,7 @@ def _mask_generated(shown: Any, first: Any, second: Any) -> Any:
 
 
 def includes(current: Any, shown: Any) -> bool:
-    """Allows added fields, and any order in a list, which may stand for a set."""
+    """Returns whether `current` matches `shown`. It may have more fields, and lists, which may be sets, in any order."""
     if shown is _ANY or current == shown:
         return True
     if isinstance(current, dict) and isinstance(shown, dict):
@@ -72,5 +72,5 @@ def includes(current: Any, shown: Any) -> bool:
                 return False
             del unmatched[index]
         return not unmatched
-    # JSON has no number for infinity and NaN.
+    # An infinity or a NaN matches any recorded value that is no number, because JSON has no number for them.
     return isinstance(current, float) and not math.isfinite(current) and not isinstance(shown, int | float)

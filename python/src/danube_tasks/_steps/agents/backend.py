@@ -13,12 +13,15 @@ from .runs import AgentSteps, Position
 from .usage import metered
 
 _TOOL_CODE = (durable.ToolsetCallToolId, durable.ToolsetValidateToolArgumentsId)
-# A new toolset or validator adds these to the past of a run.
+# The operations without side effects. A new toolset or validator inserts them into the already recorded part of an agent run.
 _READ_ONLY = (durable.ToolsetGetToolsId, durable.ToolsetGetInstructionsId, durable.ToolsetValidateToolArgumentsId)
 
 
 class StepBackend(durable.DurableOperationBackend[Any]):
-    """`JournalCallableOperationBackend` would give concurrent runs, and parallel calls of one tool, the same name."""
+    """The backend that runs Pydantic AI's operations as steps.
+
+    The library's `JournalCallableOperationBackend` would give concurrent runs, and parallel calls of one tool, the same name.
+    """
 
     def bind(self, operation: durable.DurableOperation[Any, Any, Any]) -> durable.BoundDurableOperation[Any, Any, Any]:
         return _BoundOperation(operation)

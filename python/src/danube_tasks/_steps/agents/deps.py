@@ -19,7 +19,7 @@ _MEMBERS = 2_000
 _CONTAINER_MEMBERS = 200
 _COMPLAINT = "%s changes `%s`, which a replay does not repeat; return the data from the tool instead"
 
-# For the store of each replay test, the containers that each step has changed, by path.
+# For the store of each test with `replay=True`: the containers in `deps` that each step has changed, by step and path.
 _changes: WeakKeyDictionary[object, dict[str, dict[str, Any]]] = WeakKeyDictionary()
 # The tools about which this process has warned.
 _warned: deque[str] = deque(maxlen=1_000)
@@ -33,7 +33,7 @@ class _Container(NamedTuple):
 
 @contextmanager
 def watched(task: Context[Any], step: str, tool: str, deps: object) -> Iterator[None]:
-    """Surrounds the call of a tool. A workflow's replay test remembers a change, and any other run warns of it."""
+    """Watches `deps` during a tool call. A workflow's replay test remembers a change, and any other run logs a warning."""
     before = _snapshot(deps)
     yield
     if not (changed := _changed_since(before)):
@@ -47,7 +47,10 @@ def watched(task: Context[Any], step: str, tool: str, deps: object) -> Iterator[
 
 
 def check_replay(task: Context[Any], step: str, tool: str, deps: object) -> None:
-    """Fails a replay test if the handler has built a changed container anew. One that outlives the handler is like a database."""
+    """Fails a replay test if the handler has recreated a container in `deps` that this step's tool has changed.
+
+    A container that outlives the handler keeps the change, as a database would.
+    """
     store = task._durable()._store
     if store.restarts and (changed := _changes.get(store, {}).get(step)):
         now = _snapshot(deps)
@@ -99,6 +102,6 @@ def _container(value: Any, is_root: bool) -> _Container | None:
             fields = {f".{name}": getattr(value, name, None) for name in names if not name.startswith("_")}
             return _Container(value, len(fields), fields)
     except RuntimeError:
-        # A parallel tool is changing it on another thread, and is reported itself.
+        # A parallel tool is changing the container on another thread. That change is reported for that tool.
         return None
     return None

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-# The only key of a step's value that stands for an error.
+# A step's value stands for a handled error if it is a dict with only this key.
 _KEY = "danube_handled_error"
 _FIELD_LEN = 16_384
 
@@ -15,7 +15,7 @@ def as_value(error: Exception) -> dict[str, Any]:
 
 
 def of_value(value: Any) -> Exception | None:
-    """Returns None for the value of a step that has succeeded."""
+    """Returns the error that a step's value stands for, or None if the step has succeeded."""
     return _rebuild(value[_KEY]) if isinstance(value, dict) and value.keys() == {_KEY} else None
 
 
@@ -46,7 +46,10 @@ def _describe(error: Exception) -> dict[str, Any]:
 
 
 def _rebuild(described: dict[str, Any]) -> Exception:
-    """Takes the nearest class that is loaded, so a log never causes an import. Its own constructor may need other arguments."""
+    """Rebuilds a stored error as its most specific class that is already loaded, so that a log never causes an import.
+
+    It bypasses the class's `__init__`, which may need other arguments.
+    """
     arguments = described["args"]
     if "members" in described:
         arguments = [*arguments, [_rebuild(member) for member in described["members"]]]
@@ -67,7 +70,7 @@ def _subclasses(kind: type[Exception]) -> Iterator[type[Exception]]:
 
 
 def _class_name(kind: type) -> str:
-    """Includes the bases, since Pydantic AI gives its HTTP errors the names of their categories."""
+    """Returns a class's stored name. It includes the bases, since Pydantic AI names its HTTP errors after their categories."""
     return f"{kind.__module__}.{kind.__qualname__}({', '.join(base.__name__ for base in kind.__bases__)})"
 
 

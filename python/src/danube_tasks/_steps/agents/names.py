@@ -13,9 +13,9 @@ from typing import Any
 from pydantic_ai.messages import UserPromptPart
 from pydantic_core import to_json
 
-# Leaves room, within the limit on a step's name, for numbers and for `/ask` or `/args`.
+# The longest generated step name, in bytes. It leaves space within the limit for a number and for `/ask` or `/args`.
 _NAME_LEN = 160
-# After a longer name of a run, a shortened name of a step no longer shows its operation.
+# If an agent run's name has more bytes, truncating its step names cuts off the operation.
 _RUN_LEN = 128
 _FINGERPRINT = re.compile(r"run:(\w+):(\w+)")
 _STEP_NAME = re.compile(r"(?P<run>(?P<agent>.+?)(?::[0-9a-f]{12})?(?:#\d+)?)/(?:\d+/)?(?P<operation>[^/]+).*", re.DOTALL)
@@ -26,7 +26,7 @@ TOOL_CALL = re.compile(
 )
 
 ANY_PROMPT = "any"
-"""Stands for the prompt of a run that has a `run_id`."""
+"""The placeholder for the prompt's digest in an agent run that has an explicit `run_id`."""
 
 
 def digest(data: bytes, digits: int = 16) -> str:
@@ -45,7 +45,7 @@ def is_too_long(run: str) -> bool:
 
 
 def parse_step_name(name: str) -> re.Match[str] | None:
-    """Finds the groups `run`, `agent` and `operation`."""
+    """Matches the name of an agent's step. The match has the groups `run`, `agent` and `operation`."""
     return _STEP_NAME.fullmatch(name)
 
 
@@ -60,7 +60,7 @@ def concurrent_name(agent: str, prompt: object) -> str:
 
 
 def prompt_digest(inputs: Mapping[str, Any]) -> str:
-    """A run without a prompt answers the last one in its history."""
+    """Returns the digest of an agent run's prompt, or, if it has none, of the last prompt in its message history."""
     prompt = inputs["prompt"]
     if prompt is None:
         parts = (part for message in reversed(inputs["messages"]) for part in reversed(message.parts))
@@ -84,7 +84,7 @@ class RecordedPrompts:
             self._first_runs.setdefault(found[2], found[1])
 
     def of(self, run: str) -> str | None:
-        """Returns None for a new run, and for one that a release without fingerprints has recorded."""
+        """Returns the digest of a run's prompt, or None if the run is new or was recorded by a release without fingerprints."""
         return self._by_run.get(_run_digest(run))
 
     def began_elsewhere(self, run: str, prompt: str) -> bool:
@@ -97,7 +97,10 @@ def _run_digest(run: str) -> str:
 
 
 def _bytes_of(content: object) -> bytes:
-    """Leaves out identifiers and metadata, which may be random, or change with the version of Pydantic AI."""
+    """Returns the bytes to hash for one part of a prompt.
+
+    It leaves out identifiers and metadata, which may be random, or change with the version of Pydantic AI.
+    """
     for value in (content, *(getattr(content, field, None) for field in ("content", "data", "url", "file_id"))):
         if isinstance(value, str):
             return value.encode(errors="surrogatepass")

@@ -35,7 +35,7 @@ class Position(NamedTuple):
     tool_call: str | None
 
     def follows(self, other: "Position") -> bool:
-        """The tool calls of one response run in parallel, so none of them follows another."""
+        """Returns whether this position comes after `other`. The parallel tool calls of one response have no order."""
         if self.request != other.request:
             return self.request > other.request
         return self.tool_call is not None and other.tool_call in (None, self.tool_call)
@@ -51,11 +51,11 @@ class _Run:
     name: str
     prompt: str = names.ANY_PROMPT
     novelty: str = ""
-    """What is new about it, if the log had none of its entries, or has them only through an accepted change."""
+    """What is new about the agent run, its name or its prompt, if the log lacks it or has it only by an accepted change."""
     mark: int | None = None
-    """The place in the log at which it began, until it has made a call. Other runs may replay far meanwhile."""
+    """The log index at which the agent run began, kept until its first call. Other runs may replay far meanwhile."""
     response: str = ""
-    """The name of the response whose recorded tool calls it is replaying."""
+    """The step name of the model response whose recorded tool calls the agent run is replaying."""
     unrecorded: dict[str, _Unrecorded] = field(default_factory=dict)
     failures: dict[str, StepFailed] = field(default_factory=dict)
 
@@ -74,14 +74,20 @@ class _Delivery:
     approvals: Approvals = field(default_factory=Approvals)
 
     def objections(self, branches: ref[Branches], is_check: bool) -> Iterator[tuple[str, str]]:
-        """Once its handler has ended, a deploy check also reports the calls that an approval would hold."""
+        """Yields the name of each agent step for which the task must be held, and the reason.
+
+        Once the handler has ended, a deploy check also gets the tool calls that would hold the task when they are approved.
+        """
         if self.tools:
             yield from self.tools.objections()
         checked = branches() if is_check else None
         yield from self.approvals.objections(includes_undecided=bool(checked and checked._has_ended))
 
     def describe(self, name: str) -> str:
-        """Leaves out numbers, digests and call ids, so that the tasks that one change holds have one reason."""
+        """Returns a step's name for a hold reason.
+
+        It leaves out numbers, digests and call ids, so that all tasks that one code change holds have the same reason.
+        """
         parts = names.parse_step_name(name)
         if not parts or parts["agent"] not in self.agents:
             return name
@@ -112,12 +118,16 @@ class AgentSteps:
 
     @staticmethod
     def here() -> "AgentSteps | None":
-        """Returns None outside a task, and inside a step, which records all that it does as one value."""
+        """Returns the current task's agent steps, or None outside a task or inside a step, which is recorded as one value."""
         task = current_task()
         return AgentSteps(task) if task and not is_in_step() else None
 
     async def begin_run(self, agent: str, inputs: Mapping[str, Any]) -> str:
-        """Returns the id of a run. Only the runs of the handler's own branch begin in the same order on a replay."""
+        """Names a new agent run, and returns its id.
+
+        Runs outside the handler's main branch may begin in another order on a replay, so their names include a digest of the
+        prompt.
+        """
         delivery = self._delivery
         delivery.agents.add(agent)
         if current_branch() != self.task._main_branch:
@@ -143,14 +153,14 @@ class AgentSteps:
         return name + self._id_suffix
 
     async def enter_run(self, run_id: str | None) -> None:
-        """Call it for every run, also for one with a `run_id`, which skips `begin_run`."""
+        """Prepares the replay of an agent run. Call it for every run, also for one with a `run_id`, which skips `begin_run`."""
         run = self._run(run_id)
         if names.is_too_long(run.name):
             text = 'task %s cannot notice changes to the tools of the run "%s"; give it a shorter name or `run_id`'
             log.warning(text, self.task.id, run.name)
         recorded = await self._recorded_prompts()
         if run.prompt == names.ANY_PROMPT:
-            # It may continue a run that had no id.
+            # A run with an explicit `run_id` may continue a recorded run that had none, and then keeps that run's prompt digest.
             run.prompt = recorded.of(run.name) or run.prompt
         with self.tools() as tools:
             tools.expect(run.name)
@@ -179,7 +189,11 @@ class AgentSteps:
         position: Position | None = None,
         is_read_only: bool = False,
     ) -> Any:
-        """A call without a position follows all others. One that is read-only may be added to a run that has passed it."""
+        """Runs or replays one call of an agent run as a step.
+
+        A call without a `position` counts as later than all others. A read-only call may be inserted into the recorded part of a
+        run.
+        """
         run = self._run(run_id)
         has_run = False
 
@@ -189,7 +203,7 @@ class AgentSteps:
             return await call()
 
         if name in run.failures:
-            # It was recorded after the agent's own retries and fallbacks, so a replay must not call those either.
+            # This failure was recorded after the agent's own retries and fallbacks, so a replay must not run those again.
             raise run.failures[name]
         name = self.take(name)
         run.unrecorded.pop(name, None)
@@ -198,7 +212,7 @@ class AgentSteps:
         if is_response:
             with self.tools() as tools:
                 tools.expect(run.response, has_passed=True)
-        # An operator accepts a new run as a whole.
+        # If an operator has accepted the first model call of a new agent run, its other steps may be inserted too.
         response = self._first_response(run.name)
         may_insert = bool(response and (is_read_only or response.is_inserted))
         if may_insert and not (is_read_only or self._steps.log.replay.find("step", name)):
@@ -213,7 +227,8 @@ class AgentSteps:
         except PermanentError:
             raise
         except Exception as error:
-            # A fallback or a retry takes this name, so that a replay finds its value at the first try.
+            # The failed step's name is freed for the fallback or retry, so that a replay finds the successful value at its first
+            # call.
             self._release(name)
             if self._steps.is_workflow and has_run and not isinstance(error, LeaseLost):
                 run.unrecorded[name] = _Unrecorded(error, position)
@@ -228,12 +243,18 @@ class AgentSteps:
         return value
 
     async def admit_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
-        """A tool that has become `durable=False` would repeat its recorded call. A new step before it holds the task."""
+        """Holds the task if a tool has become `durable=False`, and would therefore repeat its recorded call.
+
+        It does so by making a new, empty step before the tool runs.
+        """
         if self._steps.path.is_unused("step", self.name(run_id, request, f"tool {tool}", call_id)):
             await self._precede_inline_tool(run_id, request, tool, call_id)
 
     async def record_arguments(self, run_id: str | None, question: str, arguments: Any, position: Position) -> Any:
-        """Returns the arguments of the first delivery, or None if a release that did not record them may have asked."""
+        """Records the arguments of a tool call that needs approval, and returns those of the first delivery.
+
+        Returns None if a release that did not record arguments may already have asked for the approval.
+        """
 
         async def describe() -> Any:
             return arguments
@@ -244,7 +265,7 @@ class AgentSteps:
         return await self.step(run_id, question, describe, position, is_read_only=True)
 
     async def admit_approved_call(self, run_id: str | None, request: int, call: ToolCallPart, is_inline: bool) -> None:
-        """Holds the task before a call that has no result yet, and other arguments than its approver was shown."""
+        """Holds the task if an approved tool call has no result yet, and has other arguments than its approver was shown."""
         name = self.name(run_id, request, f"tool {call.tool_name}", call.tool_call_id)
         with self.approvals() as approvals:
             asked = approvals.decide(run_id, call.tool_call_id)
@@ -261,13 +282,13 @@ class AgentSteps:
             await self._precede_inline_tool(run_id, request, call.tool_name, call.tool_call_id)
 
     def interrupt_run(self, run_id: str | None) -> None:
-        """Call it when a cancellation or a failed step ends a run, whose other tool calls may not have begun."""
+        """Stops requiring a run's recorded tool calls, which may not have begun when a cancellation or a failed step ends it."""
         if not self._steps._branches.is_parked:
             with self.tools() as tools:
                 tools.excuse(self._run(run_id).response)
 
     async def record_handled_errors(self, run_id: str | None, position: Position | None = None) -> None:
-        """Records the errors that the run has left behind at this position, or else all of them."""
+        """Records the errors that the agent has handled: those of the calls before `position`, or all if that is None."""
         run = self._run(run_id)
         for name, failed in list(run.unrecorded.items()):
             is_behind = position is None or failed.position is None or position.follows(failed.position)
@@ -331,7 +352,7 @@ class AgentSteps:
         return self._delivery.prompts
 
     async def _has_objection(self) -> bool:
-        """Lets the parallel calls of a response ask for their steps first."""
+        """Returns whether the task would be held, after the parallel tool calls of a response have had time to replay."""
         await let_branches_run()
         with self._steps.log.lock:
             return self._steps.path.later_hold() is not None
@@ -349,5 +370,5 @@ class AgentSteps:
         async def describe() -> Any:
             return errors.as_value(error)
 
-        # The call has already run, so there is nothing left to hold.
+        # The call has already run, so holding the task would prevent nothing. Its entry may therefore be inserted.
         await self._steps.step(self.take(name), Any, describe, run.fingerprint, may_insert=True)

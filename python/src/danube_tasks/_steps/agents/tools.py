@@ -20,22 +20,24 @@ class _ToolStep(NamedTuple):
 
 
 class RecordedTools:
-    """Create it before the first step of any agent. The caller holds the lock of the log."""
+    """The tool calls in a step log. Create it before any agent's first step. The caller holds the lock of the log."""
 
     def __init__(self, replay: Replay) -> None:
         self._path = replay.path
-        # By the name of a response. The calls with which a run resumes are under the name of the run.
+        # The recorded tool steps, by the step name of their model response. Those with which a run resumes are under the run's
+        # name.
         self._steps: dict[str, list[_ToolStep]] = {}
-        # The questions whose calls have a recorded result.
+        # The names of the approval steps whose tool calls have a recorded result.
         self._carried_out: set[str] = set()
-        # The reasons for a hold, by step, until it is asked for.
+        # The recorded steps that the replay must still reach, each with the reason for a hold if it does not.
         self._expected: dict[str, str] = {}
         self._read(replay)
 
     def expect(self, response: str, has_passed: bool = False) -> None:
-        """Requires the recorded tool calls of a response that the run has taken.
+        """Requires the replay to reach the recorded tool calls of a model response that it has used.
 
-        Calls with only a marker run again, perhaps one at a time, so they count only once the run `has_passed` the response.
+        Calls that have only an `again` entry, and no result, run again, perhaps one at a time. They are therefore required only
+        once the run `has_passed` the response.
         """
         for step in self._steps.get(response, []):
             if step.name not in self._carried_out and (has_passed or not step.is_marker):
@@ -44,12 +46,12 @@ class RecordedTools:
                 self._expected[step.name] = reason
 
     def excuse(self, response: str) -> None:
-        """Withdraws `expect` for a run that was interrupted before it could ask for all calls."""
+        """Undoes `expect` for an agent run that was interrupted before it could make all tool calls of the response."""
         for step in self._steps.get(response, []):
             self._expected.pop(step.name, None)
 
     def objections(self) -> Iterator[tuple[str, str]]:
-        """Yields the name of each step that holds the task, and the reason."""
+        """Yields the name of each required tool step that the replay has not reached, and the reason for the hold."""
         self._expected = {name: reason for name, reason in self._expected.items() if self._path.is_unused("step", name)}
         yield from self._expected.items()
 
@@ -61,7 +63,8 @@ class RecordedTools:
         questions: dict[tuple[str, str], list[str]] = {}
         for entry in sorted(filter(None, found), key=lambda entry: entry.index):
             if parts := names.RESPONSE.fullmatch(entry.name):
-                # A request that is made again gets other tool calls.
+                # A model request without a recorded result is made again, and gets other tool calls, so the recorded ones are not
+                # tied to it.
                 responses[parts["request"]] = entry.name if entry.tag == "step" else parts["request"]
             elif parts := names.TOOL_CALL.fullmatch(entry.name):
                 response = responses.get(parts["request"], parts["request"])

@@ -61,7 +61,7 @@ def _metered_class(base: Any) -> Any:
     def increase(usage: RunUsage, incr_usage: RunUsage | RequestUsage) -> None:
         meter = _meter.get()
         if meter and meter.shared is usage:
-            # These change in place, and so do not pass through `set_count`.
+            # The `details` are a dict that changes in place, so their changes do not pass through `set_count`.
             meter.added.incr(RunUsage(details=incr_usage.details))
         base.incr(usage, incr_usage)
 
