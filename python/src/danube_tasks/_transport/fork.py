@@ -9,7 +9,8 @@ from typing import Any, NoReturn
 
 from .._values.escaping import escape_controls
 
-# Objects with a `fileno()`. A forked copy of a socket would keep a dead parent's session open, or wake the parent.
+# The files and sockets that a forked child must not keep. Its copy of a socket would keep a dead parent's session open, or wake
+# the parent.
 private_files: set[Any] = set()
 
 

@@ -35,7 +35,7 @@ WINDOW_LEN = 16 << 20
 # `h2` visits every stream of a connection for each new one, so calls beyond this many get another connection.
 STREAMS_PER_CONNECTION = 100
 CONNECTIONS_MAX = 16
-# How long a call may take that only finds out what answers at an address, in seconds.
+# The timeout of a call that only probes whether a broker or a proxy answers at an address, in seconds.
 PROBE_S = 5.0
 SESSION_BROKER = b"x-danube-session-broker"
 
@@ -48,7 +48,7 @@ _FINAL = {b"3", b"5", b"6", b"7", b"9", b"11", b"12", b"16"}
 _FINAL_HTTP = ("401", "403", "404")
 _OUT_OF_RANGE = 11
 _UNIMPLEMENTED = b"12"
-# No proxy means its status 413 for a request that is smaller than this.
+# For a request of at most this many bytes, a proxy's HTTP status 413 is not taken as a real size limit.
 _SMALL_REQUEST_LEN = 1 << 10
 _HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 # A `HealthCheckRequest` for a service that only a broker has.
@@ -63,7 +63,7 @@ _CONFIGURATION = H2Configuration(
 
 class _H2Connection(H2Connection):
     def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[Any]]:
-        """Leaves the accepted streams open, as RFC 9113, 6.8 allows. `h2` would refuse all further frames."""
+        """Handles GOAWAY, but leaves the accepted streams open, as RFC 9113, 6.8 allows. `h2` would refuse all further frames."""
         event = events.ConnectionTerminated()
         event.last_stream_id = frame.last_stream_id
         return [], [event]
@@ -118,7 +118,7 @@ class Connection(asyncio.BufferedProtocol):
     def __init__(self, url: str) -> None:
         self.streams: dict[int, Stream] = {}
         self.is_closed = False
-        # Whether it takes no new calls, and closes after the last one.
+        # Whether the connection takes no new calls, and closes after the last one.
         self.is_draining = False
         # The name of the reverse proxy at the other end, once a response has shown one.
         self.proxy = ""
@@ -343,7 +343,7 @@ class Channel:
             return await self._unary(method, metadata, request, timeout_s)
         except Doubtful as refusal:
             await self.require_broker(refusal, metadata)
-        # The broker may have come back only after the refusal.
+        # The call is repeated, because the refusal may have come from a proxy just before the broker came back.
         try:
             return await self._unary(method, metadata, request, timeout_s)
         except Doubtful as refusal:
@@ -351,11 +351,11 @@ class Channel:
             raise believed(refusal) from None
 
     async def require_broker(self, refusal: Doubtful, metadata: list[tuple[str, str]]) -> None:
-        """Raises `Away` unless a call gets an answer that only a broker gives. A broker's refusals carry no such mark."""
+        """Raises `Away` unless a probe shows that a broker is at this address. A refusal alone does not show who sent it."""
         with suppress(Away, Refused):
             if SESSION_BROKER in await self.greet(metadata):
                 return
-        # This needs no token, but a proxy may have no route for it.
+        # The health check needs no token, but a proxy may have no route for it.
         with suppress(Away, Refused):
             await self._unary(_HEALTH_CHECK, [], _HEALTH_OF_STREAM, PROBE_S)
             return

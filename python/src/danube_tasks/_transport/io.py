@@ -46,7 +46,7 @@ class Mailbox:
                 raise
 
     def post_at(self, when: float, function: Callable[[], object]) -> None:
-        """Must be called on the loop, with a time of its clock. The functions for one time share a timer."""
+        """Runs a function at a time of the loop's clock. Call it on the loop. The functions for one time share a timer."""
         if when not in self._timed:
             self._timed[when] = []
             self.loop.call_at(when, self._drain_timed, when)

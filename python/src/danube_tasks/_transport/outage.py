@@ -1,4 +1,4 @@
-"""Logs an outage once for all calls that wait it out, and tells it from a wrong address."""
+"""Logs an outage once for all calls that retry through it, and distinguishes an outage from a wrong address."""
 
 import time
 
@@ -14,11 +14,14 @@ class Foreign(Away):
 
 
 class Outages:
-    """What a client's calls have in common. A proxy has `patience_s` to forward to a broker for the first time."""
+    """The outage state that a client's calls share.
+
+    If no broker was ever reached and another server has refused calls for `patience_s`, the address counts as wrong.
+    """
 
     def __init__(self, patience_s: float) -> None:
         self.has_reached_broker = False
-        # The calls that wait, by the warning that was logged for them.
+        # The calls that are retrying, by the warning that was logged for them.
         self.reported: dict[str, set[Retries]] = {}
         self._patience_s = patience_s
         self._first_foreign_at: float | None = None
@@ -32,7 +35,7 @@ class Outages:
 
 
 class Retries:
-    """The failures in a row of one call."""
+    """Counts and logs the consecutive failures of one call."""
 
     def __init__(self, outages: Outages) -> None:
         self._outages = outages
@@ -40,7 +43,7 @@ class Retries:
         self._warning = ""
 
     def failed(self, why: Away) -> None:
-        """Raises `Refused` if the address is wrong."""
+        """Counts and logs a failure. Raises `Refused` if the address turns out to be wrong."""
         self._outages.check_address(why)
         self._failures += 1
         if self._failures != WARN_AT_FAILURES:

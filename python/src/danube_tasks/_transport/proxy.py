@@ -9,12 +9,12 @@ from .io import log
 
 # Bytes of payloads after which another frame begins.
 FRAME_LEN = 1 << 20
-# How long a measurement holds, in seconds. The proxy may be reconfigured.
+# How long a measurement of the proxy's request size limit stays valid, in seconds. The proxy may be reconfigured.
 _VALID_S = 30.0
 _NGINX_DEFAULT_LEN = 1 << 20
 _UNLIMITED_LEN = 1 << 40
 _PRECISION_LEN = 1 << 10
-# What a new session may have to send before its first message.
+# The bytes that a new session may have to send before its first message.
 _OPENING_LEN = 16 << 10
 
 
@@ -31,7 +31,7 @@ def printable(value: bytes, limit: int = 60) -> str:
 
 
 def proxy_name(headers: Mapping[bytes, bytes]) -> str:
-    """Returns how a proxy names itself in a response, if at all. A broker sends neither header."""
+    """Returns a proxy's name from the `server` or `via` header of a response, if any. A broker sends neither header."""
     return printable(headers.get(b"server") or headers.get(b"via", b""))
 
 

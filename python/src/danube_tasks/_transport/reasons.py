@@ -6,7 +6,7 @@ JOURNAL_BEHIND = "journal_behind"
 MESSAGE_TOO_LARGE = "message_too_large"
 TOO_MANY_ATTRIBUTES = "too_many_attributes"
 
-# The wording of version 0.2.0 and earlier.
+# The error phrases of brokers up to version 0.2.0, which send no reason code, and the code for each.
 _RELEASED_PHRASES = {
     "they are being written again": JOURNAL_BEHIND,
     "is larger than its max_message_size": MESSAGE_TOO_LARGE,

@@ -17,31 +17,31 @@ from .proxy import Doubtful, believed
 
 # The interval between heartbeats, in seconds. nginx ends a call that has no data for 60 s in either direction.
 HEARTBEAT_S = 15.0
-# How long the broker may take to answer the last frames of a full stream, in seconds.
+# How long the broker may take to answer the last frames of a stream that has reached the proxy's size limit, in seconds.
 DRAIN_S = 5.0
-# How long a full stream stays open for `before_end`, in seconds.
+# How long a stream that has reached the proxy's size limit stays open for the `before_end` callbacks, in seconds.
 HANDOVER_S = 5.0
 # A session that sends less than this does not measure the proxy's limit.
 _UNMEASURED_LEN = 16 << 10
 _LAST_FRAME_LEN = 1 << 10
-# No producer has this number. Every release confirms the request, and does nothing else.
+# The heartbeat closes producer 0, which never exists. Every release of the broker confirms that, and does nothing else.
 _HEARTBEAT: bytes = ClientFrame(close_producers=[{"producer": 0}]).SerializeToString()
 
 
 class SessionStream:
-    """`ended` resolves to the session's error, or to None."""
+    """The gRPC stream of one session. `ended` resolves to the session's error, or to None."""
 
     def __init__(self, channel: Channel, stream: Stream, metadata: list[tuple[str, str]]) -> None:
         self.call, self.limit = stream, channel.body_limit
         self.is_full = False
         self.last_frame: Callable[[], bytes] = bytes
-        # By consumer: what must happen before a full stream ends.
+        # For each consumer, a callback to await before the stream is ended at the proxy's size limit.
         self.before_end: dict[int, Callable[[], Awaitable[None]]] = {}
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[DanubeError | None] = self._loop.create_future()
         self._channel, self._metadata = channel, metadata
         self._size_max = self.limit.size if self.limit.is_current else None
-        # The frames that wait for a measurement. Each has a sender that waits for its response.
+        # The frames that wait until the proxy's size limit is measured. Each has a sender that waits for its response.
         self._held: deque[bytes] = deque()
         self._timer = self._loop.call_later(HEARTBEAT_S, self._beat)
         stream.ended.add_done_callback(lambda ended: self._end(ended.result()))
@@ -90,7 +90,7 @@ class SessionStream:
     def _end(self, error: DanubeError | None) -> None:
         self._timer.cancel()
         if error:
-            # The proxy may have cut the session at a new limit.
+            # The proxy may have cut the session because its size limit has changed, so the limit is measured again.
             self.limit.expire()
         if isinstance(error, Doubtful):
             spawn(self._verify(error))
