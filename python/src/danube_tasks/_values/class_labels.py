@@ -25,7 +25,7 @@ _LABEL_START = '{"crc32":'
 _PARENT = PREFIX + "parent-msg-id"
 _SCALARS = frozenset((str, int, float, bool, NoneType))
 _LABEL_LEN_MAX = 1_024
-# More than fit into a label.
+# The search for classes stops after this many, which is more than fit into a label.
 _ENTRIES_MAX = 256
 
 Path = tuple[Any, ...]
@@ -51,7 +51,10 @@ def has_lookalike(kind: type) -> bool:
 
 
 def records_in(value: Any, path: Path = ()) -> abc.Iterator[tuple[Path, type]]:
-    """Yields the place and class of each record. It does not enter Pydantic's types, which follow their own rules."""
+    """Yields the path and class of each dataclass or model in a value.
+
+    It does not enter Pydantic's types, which have own rules.
+    """
     parts: abc.Iterable[tuple[Any, Any]] = ()
     if isinstance(value, abc.Mapping):
         parts = value.items()
@@ -67,13 +70,13 @@ def records_in(value: Any, path: Path = ()) -> abc.Iterator[tuple[Path, type]]:
 
 
 def drop_copied_label(attributes: dict[str, str]) -> None:
-    """Keeps an application's own attribute of the same name."""
+    """Removes a class label that was copied from another task. An application's own attribute of the same name stays."""
     if str(attributes.get(CLASS_LABEL)).startswith(_LABEL_START):
         del attributes[CLASS_LABEL]
 
 
 def label_of(value: Any, payload: bytes, attributes: abc.Mapping[str, str]) -> str | None:
-    """Returns None if the value needs no label, or one that is too long."""
+    """Returns the label that names the ambiguous classes in a value, or None if it needs none or the label would be too long."""
     entries = ([kind.__name__, *path] for path, kind in records_in(value) if has_lookalike(kind))
     try:
         classes = list(islice(entries, _ENTRIES_MAX))
@@ -85,7 +88,7 @@ def label_of(value: Any, payload: bytes, attributes: abc.Mapping[str, str]) -> s
 
 
 def read_label(attributes: abc.Mapping[str, str], payload: bytes, value: Any) -> dict[int, str]:
-    """Returns the entry for `sent_classes`. It ignores a label that does not describe the payload."""
+    """Returns a label's class names by the `id` of their JSON objects. It ignores a label that does not describe the payload."""
     names = {}
     with suppress(ValueError, LookupError, TypeError, RecursionError):
         parsed = json.loads(attributes[CLASS_LABEL])

@@ -102,7 +102,10 @@ _write = writer(simplify)
 
 
 def to_json(value: Any, merges_keys: bool = False) -> bytes:
-    """Of two keys that become the same text, the later one wins if it `merges_keys`. Otherwise it raises `TypeError`."""
+    """Encodes a value as JSON.
+
+    If two dict keys become the same text, it raises `TypeError`, or with `merges_keys` keeps the later.
+    """
     try:
         try:
             text = _write(value)
@@ -182,7 +185,7 @@ def _member(value: Any, kind: Any) -> Any:
     try:
         return kind(value)
     except ValueError:
-        # The members' values may be tuples or dates, for example.
+        # The enum's values may be of types that JSON lacks, such as tuples or dates, so their JSON forms are compared.
         if not (equal := _written_as(value, kind)):
             raise
         return equal[0]
@@ -224,12 +227,16 @@ def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:
         inexact.append(converted)
     if not inexact:
         raise InvalidPayload("; ".join(errors))
-    # What a client in another language wrote need not be exact.
+    # No member of the union encodes back to the same JSON, as happens with clients in other languages, so the first that fits
+    # wins.
     return inexact[0]
 
 
 def _is_exact(converted: Any, value: Any) -> bool:
-    """A `datetime` also reads the text of a `date`, and a `float` an integer, but they would have been written differently."""
+    """Returns whether a converted scalar would be encoded as `value` again.
+
+    A `datetime` also reads the text of a `date`, and a `float` an integer, but they would have been written differently.
+    """
     if not isinstance(converted, date | time | timedelta | UUID | Decimal | int | float):
         return True
     if isinstance(converted, timedelta | int | float) and reads_step_log.get():
@@ -279,7 +286,7 @@ def _mapping(value: dict[str, Any], kind: Any, path: str) -> Any:
 
 
 def _factory(kind: Any) -> Any:
-    """Returns the factory of a `defaultdict` with values of this type, or None. The sender's own does not travel."""
+    """Returns the factory of a `defaultdict` with values of this type, or None. The sender's factory is not transmitted."""
     kind = unwrap(kind)
     origin = get_origin(kind) or kind
     if origin is defaultdict:

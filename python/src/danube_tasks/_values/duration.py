@@ -53,7 +53,7 @@ def stored_rate(given: object) -> str:
     return text
 
 
-# A replay parses the timeout of each earlier wait again.
+# The results are cached, because a replay parses the timeout of each earlier wait again.
 @lru_cache(maxsize=256)
 def _parse(given: str) -> int:
     text = given.strip().lower()

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from .._errors import InvalidPayload
 
-# Null is the default, because earlier TypeScript packages cannot parse these floats.
+# How NaN and infinities are encoded. Null is the default, because earlier TypeScript packages cannot parse them.
 _treatment: ContextVar[Literal["null", "keep", "refuse"]] = ContextVar("non_finite", default="null")
 
 
@@ -23,14 +23,18 @@ def non_finite(treatment: Literal["keep", "refuse"]) -> abc.Iterator[None]:
 
 
 def with_non_finite(dumped: Any, model: Any, options: dict[str, Any]) -> Any:
-    """Returns a model's JSON form with these floats treated. Its own serializers and `ser_json_inf_nan` still decide."""
+    """Returns a model's JSON form with NaN and infinities kept, refused or left as null, as `non_finite` has set.
+
+    The model's own serializers and its `ser_json_inf_nan` take precedence.
+    """
     if _treatment.get() == "null" or not hasattr(model, "__pydantic_serializer__") or not _has_non_finite(model, set()):
         return dumped
-    # The setting cannot be given to a single call. Pickling is the public way to get a serializer's arguments.
+    # `ser_json_inf_nan` cannot be given to a single call, so the serializer is rebuilt. Pickling is the public way to get its
+    # arguments.
     try:
         build, (schema, config, *rest) = model.__pydantic_serializer__.__reduce__()
     except TypeError:
-        # The first versions of Pydantic 2 cannot pickle a serializer, and keep these floats anyway.
+        # The first versions of Pydantic 2 cannot pickle a serializer, and keep NaN and infinities anyway.
         return dumped
     serializer = build(schema, {"ser_json_inf_nan": "constants", **(config or {})}, *rest)
     restored = _restored(dumped, serializer.to_python(model, **options))
@@ -45,7 +49,7 @@ def with_non_finite(dumped: Any, model: Any, options: dict[str, Any]) -> Any:
 def _has_non_finite(value: Any, seen: set[int]) -> bool:
     if isinstance(value, float):
         return not math.isfinite(value)
-    # A field that is not sent may refer back to its model.
+    # `seen` stops cycles, since a field that is not sent may refer back to its model.
     if value is None or isinstance(value, str | int) or id(value) in seen:
         return False
     seen.add(id(value))
@@ -65,7 +69,10 @@ def _parts(value: Any) -> abc.Iterable[Any]:
 
 
 def _restored(dumped: Any, exact: Any) -> Any:
-    """The two may differ in more than floats, if the model overrides `model_dump`."""
+    """Returns `dumped` with its nulls replaced wherever `exact` has a NaN or an infinity.
+
+    Nothing else is copied, because the two dumps may differ in other ways if the model overrides `model_dump`.
+    """
     if isinstance(dumped, dict) and isinstance(exact, dict):
         return {key: _restored(item, exact.get(key)) for key, item in dumped.items()}
     if isinstance(dumped, list) and isinstance(exact, list) and len(dumped) == len(exact):

@@ -21,8 +21,8 @@ from typing import (
     get_type_hints,
 )
 
-# What the names stand for that `get_type_hints` leaves in a recursive alias. References with one name are equal even if they
-# are from different modules, so the key is a reference's identity, and the entry keeps it alive.
+# The resolved types of the forward references that `get_type_hints` leaves in a recursive alias. References with one name are
+# equal even if they are from different modules, so the key is a reference's `id`, and the entry keeps it alive.
 _recursive: dict[int, tuple[ForwardRef, Any]] = {}
 
 
@@ -62,7 +62,7 @@ def unwrap(kind: Any) -> Any:
         return unwrap(_recursive[id(kind)][1])
     # A `NewType`, or an alias from a `type` statement.
     if underlying := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
-        # Its definition refers to itself by names that only Pydantic resolves.
+        # Pydantic's `JsonValue` counts as `Any`, because it refers to itself by names that only Pydantic resolves.
         if (origin.__module__, getattr(origin, "__name__", "")) == ("pydantic.types", "JsonValue"):
             return Any
         parameters = getattr(origin, "__type_params__", ())
@@ -76,7 +76,7 @@ def choices_of(kind: Any) -> tuple[Any, ...]:
 
 
 def is_typed_dict(kind: Any) -> bool:
-    # `typing.is_typeddict` does not know those of `typing_extensions`.
+    # `typing.is_typeddict` does not recognize the `TypedDict` of `typing_extensions`.
     return isinstance(kind, type) and hasattr(kind, "__required_keys__")
 
 
@@ -86,7 +86,7 @@ def is_record(kind: Any) -> bool:
 
 @lru_cache(maxsize=1_024)
 def required_keys(kind: Any) -> frozenset[str]:
-    """Returns those of a `TypedDict`, which itself overlooks `NotRequired` in annotations that are text."""
+    """Returns the required keys of a `TypedDict`. Its `__required_keys__` overlooks `NotRequired` in string annotations."""
     hints = get_type_hints(kind, localns={kind.__name__: kind}, include_extras=True)
     optional = {name for name, hint in hints.items() if get_origin(hint) is NotRequired}
     return frozenset(kind.__required_keys__ - optional) | {name for name, hint in hints.items() if get_origin(hint) is Required}
@@ -102,7 +102,7 @@ def _declared(kind: Any) -> dict[str, Any]:
 
 
 def field_types(kind: Any) -> dict[str, Any]:
-    """Returns those of a dataclass, `TypedDict` or `NamedTuple`, with the arguments of its generic bases filled in."""
+    """Returns the field types of a dataclass, `TypedDict` or `NamedTuple`, with the arguments of its generic bases filled in."""
     hints = _declared(get_origin(kind) or kind)
     if not hasattr(get_origin(kind) or kind, "__parameters__"):
         return hints
@@ -157,7 +157,7 @@ def entry_types(kind: Any) -> tuple[Any, Any]:
 
 
 def item_types(kind: Any, count: int) -> tuple[Any, ...]:
-    """Returns the type of each item of a collection. A tuple may need another number of them than `count`."""
+    """Returns the type of each of a collection's `count` items. For a fixed-length tuple, it returns the declared number."""
     origin = get_origin(kind) or kind
     if hasattr(origin, "_fields"):
         hints = field_types(kind)

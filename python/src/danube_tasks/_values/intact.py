@@ -1,4 +1,4 @@
-"""Compares a value with what its declared type makes of its JSON, so that a sender can refuse one that would change."""
+"""Checks that a value survives encoding to JSON and decoding as its declared type, so that a sender can refuse it otherwise."""
 
 import dataclasses
 from collections import abc, deque
@@ -17,7 +17,10 @@ _JSON_TYPES = (str, int, float, bool, NoneType, dict, list, tuple)
 
 
 def check_intact(sent: Any, arrived: Any, kind: Any, path: str = "data") -> None:
-    """Raises `InvalidPayload`. A JSON value may stand for the declared type, such as a dict for a dataclass."""
+    """Raises `InvalidPayload` if decoding has changed a value.
+
+    A JSON value may become the declared type, as a dict a dataclass.
+    """
     kind = unwrap(kind)
     if choices := [unwrap(choice) for choice in choices_of(kind)]:
         own = [choice for choice in choices if _is_instance(sent, choice)]
@@ -48,13 +51,13 @@ def check_intact(sent: Any, arrived: Any, kind: Any, path: str = "data") -> None
 
 
 def check_classes(value: Any, kind: Any) -> None:
-    """Raises `InvalidPayload` only if a union would read one of its record classes as another."""
+    """Raises `InvalidPayload` only if a union in `kind` would decode a dataclass or model in `value` as another class."""
     try:
         if not (rivals := rival_classes(kind)):
             return
         arrived = dict(records_in(decode_logged(*encode(value), kind)))
     except Exception:
-        # The caller reports such a value when it encodes and decodes it.
+        # A value that cannot be encoded or decoded is reported later, when the caller does that itself.
         return
     for path, sent in records_in(value):
         read = arrived.get(path, sent)

@@ -5,9 +5,9 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-# What `json` makes of a key that is not text.
+# Matches a dict key that `json` may have converted to text from a number, a boolean or None.
 _CONVERTED_KEY = re.compile(r'"(?:[-0-9][-+.0-9eIinfty]*+|true|false|null|NaN|Infinity)": ')
-# The end of such a key. It is several times faster to search for.
+# Matches only the end of a `_CONVERTED_KEY`, which is several times faster to search for.
 _CONVERTED_KEY_END = re.compile(r':(?<=[0-9elNy]":)(?:(?<=[0-9]":)|(?<=true":|null":|"NaN":)|(?<=false":)|(?<=Infinity":))')
 _SPACE = re.compile(r"[ \t\n\r]*")
 _DECODER = json.JSONDecoder()
@@ -21,7 +21,7 @@ def writer(default: Callable[[Any], Any]) -> Callable[[Any], str]:
     def write(value: Any) -> str:
         return "".join(make({}, default, json.encoder.encode_basestring_ascii, None, ": ", ", ", False, False, True)(value, 0))
 
-    # The accelerator is not documented, so another interpreter may lack it or call it differently.
+    # `c_make_encoder` is not documented, so it is tested first. Another interpreter may lack it or call it differently.
     probe = {"é": [float("nan"), None], 1: {}}
     try:
         return write if write(probe) == encode(probe) else encode
@@ -31,7 +31,7 @@ def writer(default: Callable[[Any], Any]) -> Callable[[Any], str]:
 
 def check_keys(text: str) -> None:
     """Raises `TypeError` if `json` has written two keys of one dict, such as 1 and "1", as the same text."""
-    # One key has no twin, and `find` skips long text faster than a pattern does.
+    # A duplicate needs two keys, so the search starts at the second colon. `find` skips long text faster than a pattern does.
     if (second := text.find(":", text.find(":") + 1)) < 0 or not _CONVERTED_KEY_END.search(text, second, text.rfind(":") + 1):
         return
     if (keys := _CONVERTED_KEY.findall(text)) and len(set(keys)) < len(keys):

@@ -51,7 +51,7 @@ for _name in _OPERATIONS:
 
 
 def with_sorted_sets(value: Any, seen: set[int] | None = None) -> Any:
-    """Takes a value that was just decoded, and changes it in place where it can."""
+    """Replaces the sets in a freshly decoded value by sets that iterate in sorted order, in place where possible."""
     kind = type(value)
     if kind in _SCALARS:
         return value
@@ -60,7 +60,7 @@ def with_sorted_sets(value: Any, seen: set[int] | None = None) -> Any:
         return (SortedSet if kind is set else SortedFrozenSet)(with_sorted_sets(item, seen) for item in value)
     if kind is tuple or (isinstance(value, tuple) and hasattr(kind, "_make")):
         return getattr(kind, "_make", tuple)(with_sorted_sets(item, seen) for item in value)
-    # A validator may have linked a part back to its parent.
+    # `seen` stops cycles, since a validator may have linked a nested value back to its parent.
     if id(value) in seen:
         return value
     seen.add(id(value))
@@ -83,7 +83,7 @@ def _in_order(items: Iterable[Any]) -> Iterator[Any]:
 
 
 def _key(item: Any) -> tuple[str, Any]:
-    """Orders any two members, also of different types. Tasks in flight depend on this order, so it must not change."""
+    """Returns a sort key for a set's member of any type. Unfinished tasks depend on this order, so it must not change."""
     if isinstance(item, int | float | Decimal) and item == item:
         return "number", item
     if isinstance(item, timedelta):

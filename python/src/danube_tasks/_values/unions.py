@@ -12,11 +12,12 @@ from typing import Any, get_args, get_origin
 from .._transport.io import log
 from .hints import choices_of, field_types, is_record, is_typed_dict, unwrap
 
-# A generic record can refer to ever new types.
+# The limit on the nested types that are searched for unions. A generic class can refer to an endless series of types.
 _SEARCHED_TYPES_MAX = 256
 
-# A replay must get the member that the first run got, which may have been in version 0.2. A step log therefore keeps that
-# version's rules: a record that needs fewer defaults comes first, and an integer is an exact `float` or `timedelta`.
+# Whether a value of a step log is being decoded. A replay must get the same union member as the first run, which may have been in
+# version 0.2. That version's rules therefore apply: a class that needs fewer defaults comes first, and an integer is an exact
+# `float` or `timedelta`.
 reads_step_log: ContextVar[bool] = ContextVar("reads_step_log", default=False)
 
 
@@ -32,12 +33,12 @@ def class_of(kind: Any) -> Any:
 
 
 def is_record_class(kind: Any) -> bool:
-    """Returns whether it is a dataclass or a Pydantic model."""
+    """Returns whether a type is a dataclass or a Pydantic model."""
     return issubclass(type(kind), type) and (dataclasses.is_dataclass(kind) or hasattr(kind, "model_fields"))
 
 
 def field_names(kind: Any) -> Set[str] | None:
-    """Returns None for a type that takes any keys, or no object at all."""
+    """Returns a type's field names, or None for a type that accepts any keys, or no JSON object at all."""
     origin = class_of(kind)
     if dataclasses.is_dataclass(origin):
         return {field.name for field in dataclasses.fields(origin)}
@@ -50,7 +51,7 @@ def field_names(kind: Any) -> Set[str] | None:
 
 
 def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) -> list[Any]:
-    """Puts the members first that would have written `value`, and those last that would drop most of its fields."""
+    """Sorts a union's members: first those that would have written `value`, last those that would drop most of its fields."""
     ranks = [_rank(value, member) for member in members]
     # A mapping fits every object, which is no reason to prefer it to a record that drops nothing.
     mapping_rank = min((rank for rank in ranks if rank and rank[0] == 0), default=(0, _Fit.SAME_FIELDS))
@@ -61,7 +62,7 @@ def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) ->
 
 
 def _rank(value: dict[str, Any], member: Any) -> tuple[int, int] | None:
-    """Returns the number of fields that a record would drop, and how it fits."""
+    """Returns how many fields of `value` a union member would drop and how well it fits, or None if it has no fixed fields."""
     names = field_names(member)
     if names is None:
         return None
@@ -96,7 +97,7 @@ def _declared_types(kind: Any) -> dict[str, Any]:
 
 @lru_cache(maxsize=1_024)
 def rival_classes(kind: Any) -> frozenset[type]:
-    """Returns the record classes that share a union with another, in any part of a type."""
+    """Returns the dataclasses and models that share a union with another such class, anywhere within a type."""
     rivals: set[type] = set()
     found = [kind]
     for part in map(unwrap, islice(found, _SEARCHED_TYPES_MAX)):
@@ -105,7 +106,7 @@ def rival_classes(kind: Any) -> frozenset[type]:
             rivals.update(records)
         inner = list(get_args(part))
         if is_record(class_of(part)):
-            # Pydantic resolves the names in its own dataclasses differently.
+            # A name may be unresolvable here, because Pydantic resolves the annotations of its own dataclasses differently.
             with suppress(NameError):
                 inner += field_types(part).values()
         found += [each for each in inner if each not in found]
