@@ -17,7 +17,7 @@ from .logs import add_task_to_records
 from .outcome import Failure, application_frames
 
 FLUSH_S = 2.0
-# The time passes in steps, so that a pause of the whole process uses up only one.
+# `FLUSH_S` is counted in this many short waits, so that a pause of the whole process uses up only one.
 _FLUSH_STEPS = 20
 
 
@@ -30,7 +30,7 @@ async def call_handler(worker: Worker, ctx: Context[Any]) -> Any:
 
 
 def call_blocking_handler(worker: Worker, ctx: Context[Any]) -> Any:
-    """Does the same for a plain `def`, on the calling thread."""
+    """Calls a plain `def` handler on the calling thread, within its log context, span, Sentry scope and middleware."""
     with CurrentTask(ctx), Chain() as chain:
         _enter(chain, worker, ctx)
         chain.result = run_blocking_to_end(worker, ctx)
@@ -44,7 +44,8 @@ async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
         await ctx._own_steps().begin()
     try:
         result = await worker(ctx)
-        # As a result, it would end the session without a successor.
+        # The handler has returned `continue_with` without awaiting it. Taken as the result, that would end the session without a
+        # successor.
         if inspect.iscoroutine(result) and result.__name__ == "continue_with":
             result = await result
         if ctx._steps:
@@ -59,7 +60,7 @@ async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
 
 
 def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
-    """Does the same for a plain `def`."""
+    """Calls a plain `def` handler, and then ends its steps and output, if it has any."""
     ctx._follow(worker._policy)
     if worker.is_workflow:
         block(ctx._own_steps().begin())
@@ -94,7 +95,7 @@ def report_failure(ctx: Context[Any], failure: Failure, error: BaseException | N
     reporter = sentry()
     # An exception that cannot be formatted must not keep its attempt from ending.
     with suppress(Exception), CurrentTask(ctx), reporter.scope(ctx) if reporter else nullcontext():
-        # Before the log record, because Sentry drops an exception that it has seen.
+        # The failure is captured before it is logged, because Sentry drops an exception that it has already seen.
         if reporter and (failure.is_permanent or ctx.is_last_attempt):
             with suppress(Exception):
                 reporter.capture(ctx, failure, error)
@@ -111,7 +112,7 @@ def _log_failure(ctx: Context[Any], failure: Failure, error: BaseException | Non
 
 def flush_reports() -> None:
     """Blocks for a few seconds at most, until reports and spans are sent. Call it before the process exits."""
-    # On threads, because an exporter may ignore a time limit.
+    # The flushes run on threads, because an exporter may ignore a time limit.
     threads = [threading.Thread(target=sdk.flush, name="danube-flush", daemon=True) for sdk in (sentry(), tracing()) if sdk]
     # No thread can start while the interpreter shuts down.
     with suppress(RuntimeError):

@@ -12,7 +12,7 @@ from .executor import Job
 from .scheduler import Phase, Scheduler, Ticket
 from .slots import Action, Effect, Member, Place
 
-# How long an unreachable broker can keep the whole process waiting at each step of an isolation, in seconds.
+# How long the process waits for each of the broker's confirmations while it isolates a task that may kill its worker, in seconds.
 CONFIRM_S = 10.0
 _POLL_S = 0.002
 
@@ -33,13 +33,13 @@ class Dispatcher:
         self._is_plan_due = False
         self._timer: asyncio.TimerHandle | None = None
         self._announced: Ticket | None = None
-        # What paused handlers wait for. Each entry ends with its ticket at the latest.
+        # The promises on which paused handlers wait, by delivery. Each is resolved when its delivery ends, at the latest.
         self._resumptions: dict[Ticket, list[Promise]] = {}
 
     def change(self) -> Scheduler:
-        """Returns the scheduler for an event, and plans after all events of this turn of the loop.
+        """Returns the scheduler to report an event to, and has it plan after all events of this event loop iteration.
 
-        Call it before a settlement is added to a frame, so that the credit goes in the same frame.
+        Call it before an ack or nack is added to a frame, so that the new credit goes in the same frame.
         """
         if not self._is_plan_due:
             self._is_plan_due = True
@@ -104,7 +104,7 @@ class Dispatcher:
         self.change().confirmed(ticket, self.io.loop.time(), is_answered)
 
     async def _await_settlements(self) -> None:
-        """Keeps a suspect from killing the process while the ack or release of another task is on its way."""
+        """Waits until the acks and releases of other tasks are confirmed, before a task starts that may kill the process."""
         with suppress(TimeoutError):
             async with asyncio.timeout(CONFIRM_S):
                 while any(runner.is_settling for runner in self.runners.values()):

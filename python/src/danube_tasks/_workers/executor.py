@@ -128,7 +128,7 @@ def run_blocking(worker: Worker, job: Job) -> Outcome | None:
 
 
 def begin(worker: Worker, job: Job) -> bool:
-    """Prepares the current context for a handler. Returns whether it is still to be called."""
+    """Prepares a job and the context variables for its handler. Returns False if the task has been cancelled meanwhile."""
     ctx = job.ctx
     ctx._subscription, ctx._main_branch = worker.subscription, id(job.task) if job.task else threading.get_ident()
     content_type = content_type_of(ctx.attributes) or (ctx._schema.format.content_type if ctx._schema else "")

@@ -42,7 +42,7 @@ class RunnerGroup:
         self._closing: asyncio.Task[None] | None = None
 
     async def start(self) -> list[asyncio.Future[Exception]]:
-        """Returns a future for each worker, for the error that ends it permanently."""
+        """Starts the workers. Returns a future for each, which resolves to the error that ends it permanently."""
         if self._pool:
             await self._pool.start()
         return [await runner.start() for runner in self._runners]
@@ -60,7 +60,7 @@ class RunnerGroup:
         await asyncio.shield(self._closing)
 
     async def cleaned_up(self) -> None:
-        """Must run on the application's event loop."""
+        """Waits until all interrupted async handlers have ended. Must run on the application's event loop."""
         for runner in self._runners:
             await runner.cleaned_up()
 

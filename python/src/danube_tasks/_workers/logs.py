@@ -17,7 +17,8 @@ from .._values.escaping import escape_controls
 @cache
 def add_task_to_records() -> None:
     """Gives `task_id` and `task_attempt` to each record that is made during a handler, unless it has them."""
-    # Not a record factory: `extra` raises KeyError for a name that a factory has set, and a later factory may replace ours.
+    # This patches `makeRecord` instead of setting a record factory: `extra` raises `KeyError` for a name that a factory has set,
+    # and a later factory may replace ours.
     make_record = logging.Logger.makeRecord
 
     @wraps(make_record)
@@ -32,8 +33,8 @@ def add_task_to_records() -> None:
 
 
 def escape_record(record: logging.LogRecord) -> bool:
-    """Escapes a record for the application's own handlers, as a logger's filter. Most records stay as they are."""
-    # The handler reports a record that cannot be formatted.
+    """A logging filter that escapes a record's control characters, for the application's own log handlers."""
+    # If the record cannot be formatted, the log handler reports that later.
     with suppress(Exception):
         message = record.getMessage()
         if (escaped := escape_controls(message)) != message:

@@ -17,12 +17,12 @@ from .._values.sizes import VALUE_LEN_MAX
 _PERMANENT = "_danube_is_permanent"
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _LIBRARY = os.path.dirname(traceback.format_tb.__code__.co_filename)
-# The code through which this package calls handlers and steps.
+# The directories of the code through which this package calls handlers and steps. Tracebacks skip their leading frames.
 _CALLERS = (_PACKAGE, os.path.join(_LIBRARY, "asyncio", ""), os.path.join(_LIBRARY, "concurrent", ""))
 
 
 class StepWait(NamedTuple):
-    """Any signal after the position `seen` ends a park, and so do that many `outcomes` of children, unless it is 0."""
+    """What wakes a parked task: any signal after the log position `seen`, or `outcomes` finished children, unless that is 0."""
 
     seen: int
     outcomes: int
@@ -53,7 +53,7 @@ class Success:
     content_type: str
     is_stored: bool
     entries: bytes = b""
-    """The part of a `Settle` that is stored atomically with the ack."""
+    """The step log entries to store atomically with the ack, as a serialized `Settle`."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ class Failure:
     is_retry: bool = False
     """Whether the handler raised nothing but `Retry`."""
     step: str = ""
-    """The call that has raised the error."""
+    """The name of the step or other durable call that has raised the error."""
 
     @property
     def reason(self) -> str:
@@ -76,7 +76,7 @@ class Failure:
 
 Outcome = Success | Failure | Parked
 Review = Callable[[int, Failure, BaseException | None], Failure]
-"""Amends the failure of a numbered attempt that has raised an error, or has exceeded its time limit without one."""
+"""A hook that amends a failure. It gets the attempt's number, the failure, and the error, which is None for a timeout."""
 
 
 def encodable(text: str) -> str:
@@ -126,9 +126,10 @@ def _is_permanent(error: BaseException) -> bool:
 
 
 def of_exception(error: BaseException) -> Failure | Parked:
-    """An exception group parks the task only if it holds no other error, and is permanent if any of its errors is.
+    """Returns the outcome of an attempt whose handler has raised `error`.
 
-    The longest delay of its `Retry`s applies, and any other error is reported in their place.
+    An exception group parks the task only if it holds nothing but `Parked`, and is permanent if any of its errors is. The longest
+    delay of its `Retry` errors applies, and any other error is reported in their place.
     """
     leaves = list(_leaves(error))
     errors = [leaf for leaf in leaves if not isinstance(leaf, Parked)]

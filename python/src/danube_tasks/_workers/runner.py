@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 # Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
 OVERDUE_MAX = 32
-# How long a workflow keeps a task from a broker that is too old before it gives the task back, in seconds.
+# How long a workflow waits before it releases a task to a broker that is too old for workflows, in seconds.
 _UPGRADE_POLL_S = 2.0
 _REPLY_TO, _CORRELATION_ID = PREFIX + "reply-to", PREFIX + "correlation-id"
 # Marks a request whose caller reads the stored result, because it cannot listen on a reply topic.
@@ -46,7 +46,7 @@ _REPLY_AS_RESULT = "x-reply-as-result"
 
 
 class Runner:
-    """Must be created on the application's event loop. Its methods run on the I/O thread.
+    """Runs one worker. It must be created on the application's event loop, and its methods run on the I/O thread.
 
     The process's scheduler decides when a task starts. With a pool, the handlers run in its child processes.
     """
@@ -120,7 +120,7 @@ class Runner:
         self._executor.close()
 
     async def cleaned_up(self) -> None:
-        """Must run on the application's event loop."""
+        """Waits until the interrupted async handlers have ended. Must run on the application's event loop."""
         await self._executor.cleaned_up()
 
     async def close(self) -> None:
@@ -167,7 +167,7 @@ class Runner:
             self._dispatcher.change().put_back(job.ctx._ticket)
 
     async def _run_if_upgraded(self, job: Job) -> None:
-        """Otherwise it gives the task back without using an attempt."""
+        """Runs a workflow's task if the broker now supports workflows, and else releases it without using an attempt."""
         lease = job.ctx._lease
         queue = self._leases.queues[lease.topic]
         with suppress(DanubeError, TimeoutError):
@@ -219,7 +219,8 @@ class Runner:
 
     def _time_out(self, job: Job, limit_s: float) -> None:
         loop = asyncio.get_running_loop()
-        # A workflow's tries have limits of their own. This one ends a handler that hangs between them, or blocks its event loop.
+        # Each try of a workflow's step has its own time limit. The delivery's limit ends a handler that hangs between tries, or
+        # blocks its event loop.
         if self._worker.is_workflow and (deadline := job.ctx._lease.allowed_until + limit_s) > loop.time():
             job.timer = loop.call_at(deadline, self._time_out, job, limit_s)
             return
@@ -260,7 +261,7 @@ class Runner:
 
     def _free_slot(self, job: Job) -> None:
         self._running.discard(job)
-        # Without the reference cycle, a task's payload is freed at once.
+        # Breaking the reference cycle between the job and its `Ticket` frees the task's payload at once.
         ticket, job.ctx._ticket = job.ctx._ticket, None
         if ticket:
             job.ctx._lease.is_settling = True
@@ -300,7 +301,7 @@ class Runner:
         spawn(self._end_with(job, settle, parked.reason))
 
     async def _end_with(self, job: Job, settle: Any, step: str) -> None:
-        """Ends an attempt with a settlement that concerns the step log, or with a failure if that is refused."""
+        """Ends an attempt with an ack or a park that involves the step log, or with a failure if the broker refuses that."""
         lease = job.ctx._lease
         try:
             refusal = await lease.append(settle.SerializeToString())

@@ -1,9 +1,10 @@
 """Decides when each task of the process runs (docs/protocol.md, "Suspects"). It does no I/O and reads no clock.
 
-Events only change the state, and `plan` returns what follows from them.
+A *suspect* is a task that may have killed earlier workers, and therefore runs alone. While a lease is on *standby*, the death of
+the process costs its task no attempt. Events only change the state, and `plan` returns what follows from them.
 
-Invariant: while a suspect's attempt counts, every other handler of the process waits for a task and is on standby. The workers
-of a pool take no part in that, because each of their tasks has a process of its own.
+Invariant: while a suspect's attempt counts, every other handler of the process waits for a task and is on standby. The workers of
+a pool take no part in that, because each of their tasks has a process of its own.
 """
 
 import math
@@ -14,37 +15,38 @@ from typing import Any
 
 from .slots import Action, Effect, Member, Place, Slots
 
-# How long a suspect that waits repeatedly stays in each state, in seconds. Other tasks can arrive, and it gets time alone.
+# A task that must run alone but keeps waiting for other tasks alternates between running and paused at this interval, in seconds.
+# Other tasks can then arrive, and it still gets time alone.
 TURN_S = 0.2
 
 
 class Phase(Enum):
     HELD = auto()
-    """It has no slot."""
+    """The task has been delivered, and waits for a free slot."""
     QUEUED = auto()
-    """A suspect that waits until the process is empty."""
+    """The task is suspected of killing workers, and waits until no other task runs in the process."""
     STARTING = auto()
     RUNNING = auto()
     PAUSING = auto()
     PAUSED = auto()
-    """Its lease is on standby, and its handler may not return from a wait."""
+    """The handler may not return from its wait, and its lease is on standby: a crash costs the task no attempt."""
     RESUMING = auto()
     ENDED = auto()
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """One delivery."""
+    """The scheduler's record of one delivery of a task."""
 
     place: Place
     runs_alone: bool
-    # False on a topic that stores nothing, which would not deliver it again.
+    # Whether the task can be given back to the broker. A topic that stores nothing would not deliver it again.
     is_releasable: bool
     driver: Any = None
     phase: Phase = Phase.HELD
     # The handler's open waits for other tasks.
     waits: int = 0
-    # Whether its last wait has ended without a result, so that the awaited task probably still needs a turn.
+    # Whether the handler's last wait has ended without a result, so that the awaited task probably still needs to run.
     is_polling: bool = False
     turn_ends: float = 0.0
 
@@ -53,7 +55,8 @@ class Scheduler:
     def __init__(self) -> None:
         # When `plan` must be called again.
         self.deadline = math.inf
-        # The suspect that has the process, and those that wait for it. Only the first in the queue can be unstarted.
+        # Of the tasks that must run alone: the one that now has the process, and those that wait for it. Only the first in the
+        # queue can be unstarted.
         self.alone: Ticket | None = None
         self.queue: deque[Ticket] = deque()
         # These dicts are ordered sets.
@@ -62,9 +65,9 @@ class Scheduler:
         self._changed: dict[Slots, None] = {}
         self._new_suspects: list[Ticket] = []
         self._confirmed_suspects: list[Ticket] = []
-        # Paused handlers of which a wait has ended.
+        # The paused handlers whose wait for another task has ended, and that want to continue.
         self._waking: dict[Ticket, None] = {}
-        # Whether handlers have been paused for the first in the queue.
+        # Whether handlers have been paused so that the first task in `queue` can run alone.
         self._is_pausing = False
         self._was_stopped = False
         self._out: list[Effect] = []
@@ -112,7 +115,7 @@ class Scheduler:
         self._changed[place.member.slots] = None
 
     def deliver(self, ticket: Ticket) -> bool:
-        """Returns True if the task runs at once, in which case no plan is needed."""
+        """Registers a delivery. Returns True if the task runs at once, in which case `plan` need not be called."""
         member = ticket.place.member
         ticket.place.delivered()
         self.tickets[ticket] = None
@@ -156,7 +159,7 @@ class Scheduler:
         ticket.waits += 1
 
     def end_wait(self, ticket: Ticket, has_result: bool) -> bool:
-        """Returns True if the handler may go on. Otherwise it must wait for `CONTINUE`."""
+        """Ends a handler's wait for another task. Returns True if it may go on, and False if it must wait for `CONTINUE`."""
         ticket.waits -= 1
         if ticket.phase in (Phase.RUNNING, Phase.ENDED):
             return True
@@ -165,7 +168,10 @@ class Scheduler:
         return False
 
     def confirmed(self, ticket: Ticket, now: float, is_answered: bool = True) -> None:
-        """Ends a `START` or `STANDBY`. Without an answer, a task that has begun goes on, and another is given up."""
+        """Handles the broker's confirmation of a `START` or `STANDBY`.
+
+        If the broker has not answered, a task that has begun goes on, and one that has not is released.
+        """
         if ticket.phase is Phase.PAUSING:
             ticket.phase, ticket.turn_ends = Phase.PAUSED, now + TURN_S
             if self.alone is ticket:
@@ -254,7 +260,7 @@ class Scheduler:
         if ticket.phase is Phase.STARTING and slots.running <= slots.capacity:
             self._request(Action.RUN, ticket, Phase.RUNNING)
         elif ticket.phase is Phase.STARTING:
-            # A child process has died meanwhile.
+            # A child process has died meanwhile, so the pool has no slot for the task.
             self._release(ticket)
 
     def _admit_held(self, slots: Slots) -> None:
@@ -302,14 +308,15 @@ class Scheduler:
             self._is_pausing = False
             self._request(Action.START, ticket, Phase.STARTING if ticket.phase is Phase.QUEUED else Phase.RESUMING)
         elif all(ticket.phase is Phase.PAUSING or (ticket.phase is Phase.RUNNING and ticket.waits) for ticket in active):
-            # Pausing a handler any earlier would make it wait for the longest of the others.
+            # Handlers are paused only once all of them wait. One that was paused earlier would have to wait for the slowest of
+            # the others.
             self._is_pausing = True
             for ticket in active:
                 if ticket.phase is Phase.RUNNING:
                     self._request(Action.STANDBY, ticket, Phase.PAUSING)
 
     def _pause_if_waiting(self, suspect: Ticket, now: float) -> None:
-        """Gives up the process while the suspect waits, because the awaited task may need it."""
+        """Pauses a task that runs alone while it waits for another task, because that task may need this process."""
         if suspect.phase is Phase.RUNNING and suspect.waits:
             if now < suspect.turn_ends:
                 self.deadline = min(self.deadline, suspect.turn_ends)

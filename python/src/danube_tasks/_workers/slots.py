@@ -1,4 +1,7 @@
-"""Decides where free slots stand as credit (docs/protocol.md, "Sharing slots"). It does no I/O and reads no clock.
+"""Distributes free task slots among brokers as credit (docs/protocol.md, "Sharing slots").
+
+A *place* is one worker's consumer in one session. A *demand* is a broker's notice that it has a task for a consumer without
+credit. This module does no I/O and reads no clock.
 
 Invariant: while all brokers of a set of slots can withdraw credit, a grant never lets running tasks and credit exceed the slots.
 """
@@ -9,10 +12,12 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-# How long credit that answers a demand stays, in seconds. The broker may have to journal a lease before it can use it.
+# How long credit that a broker has asked for is not withdrawn, in seconds. The broker may have to journal a lease before it can
+# use it.
 FIRST_KEEP_S = 0.2
 LAST_KEEP_S = 1.6
-# After this time, the credit at a silent broker is granted elsewhere. A task that still arrives without a slot is released.
+# If a broker has not confirmed a withdrawal after this many seconds, its credit is granted elsewhere. A task that still arrives
+# without a slot is released.
 WITHDRAW_S = 2.0
 
 
@@ -23,32 +28,33 @@ class Action(Enum):
     RUN = auto()
     RELEASE = auto()
     START = auto()
-    """Has the broker take the lease off standby. The answer is `Scheduler.confirmed`."""
+    """Takes the lease off standby, so that a crash costs an attempt. The broker's answer goes to `Scheduler.confirmed`."""
     STANDBY = auto()
-    """Has the broker put the lease on standby. The answer is `Scheduler.confirmed`."""
+    """Puts the lease on standby, so that a crash costs no attempt. The broker's answer goes to `Scheduler.confirmed`."""
     CONTINUE = auto()
-    """Lets the handler return from the waits that have ended."""
+    """Lets a paused handler return from its finished waits for other tasks."""
 
 
 class Effect(NamedTuple):
     action: Action
     target: Any
-    """A `Place` for the first three actions, and otherwise a `Ticket`."""
+    """The consumer (`Place`) for `GRANT`, `WITHDRAW` and `WATCH`, and otherwise the delivery (`Ticket`)."""
     messages: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """One worker."""
+    """One worker's use of a set of slots: its concurrency, running tasks and credit."""
 
     slots: "Slots"
     concurrency: int
     running: int = 0
     credit: int = 0
     is_closing: bool = False
-    # More suspects are likely to follow, and only one can be held, so the worker asks for one task at a time.
+    # Whether the worker asks for one task at a time. It does after releasing a task that must run alone, since more are likely to
+    # follow and the process can keep only one.
     is_probing: bool = False
-    # The tickets that have no slot yet. Credit bounds them.
+    # The deliveries that have no slot yet. The granted credit bounds their number.
     held: deque[Any] = field(default_factory=deque)
 
     @property
@@ -73,9 +79,10 @@ class Place:
     can_withdraw: bool
     driver: Any = None
     credit: int = 0
-    # Its deliveries that have not ended.
+    # The number of this consumer's deliveries that have not ended.
     tasks: int = 0
-    # Slots that its tasks have freed, and the share of its withdrawn credit that it gets back. Both last until the next plan.
+    # The slots that this consumer's tasks have freed, and the share of its withdrawn credit that it gets back. `distribute`
+    # resets both.
     freed: int = 0
     refund: int = 0
     is_watched: bool = False
@@ -98,7 +105,7 @@ class Place:
     def withdrawn(self) -> None:
         if self.keep_until:
             self.keep_until, self.keep_s = 0.0, min(2 * self.keep_s, LAST_KEEP_S)
-        # Moving only half keeps the credit from swinging between two busy places.
+        # Moving only half of the credit keeps it from swinging between two busy consumers.
         self.is_withdrawing, self.refund = False, self.credit // 2
         self.add_credit(-self.credit)
 
@@ -111,11 +118,11 @@ class Slots:
         self.running = self.credit = 0
         self.members: list[Member] = []
         self.places: list[Place] = []
-        # False while a broker cannot withdraw credit. Each place then has credit for all slots, and tasks wait in the process.
+        # False while a broker cannot withdraw credit. Each consumer then has credit for all slots, and tasks wait in the process.
         self.is_exact = True
         # When `distribute` must be called again.
         self.deadline = math.inf
-        # The places with an unanswered demand, oldest first.
+        # The consumers whose broker has asked for credit and has not got any yet, oldest first.
         self._demands: list[Place] = []
 
     @property
@@ -135,7 +142,7 @@ class Slots:
     def demanded(self, place: Place, now: float) -> None:
         place.is_watched = False
         if place.credit and not place.is_withdrawing:
-            # A grant has crossed the demand, and answers it.
+            # A grant was in flight when the broker asked for credit, and answers that request.
             place.keep_until = now + place.keep_s
         elif place not in self._demands:
             self._demands.append(place)
@@ -165,7 +172,7 @@ class Slots:
         room = member.concurrency - place.tasks - place.credit
         if not self.is_pooled:
             return room
-        # A worker that competes for the slots needs one waiting task to get its turn.
+        # A worker that shares the pool with others needs one task waiting in the process, to compete for the next free slot.
         wanted = max(self.capacity - self.running, int(len(self.members) > 1))
         return 0 if member.held else min(room, wanted - place.credit)
 
@@ -228,6 +235,6 @@ class Slots:
 
 
 def _neediest(places: list[Place]) -> Place | None:
-    """Returns the first of the places that may have another slot and whose worker has the fewest."""
+    """Returns the consumer to get credit next: of those that may have more, the first whose worker uses the fewest slots."""
     candidates = (place for place in places if place.member.room > 0)
     return min(candidates, key=lambda place: (place.member.running + place.member.credit, place.credit), default=None)

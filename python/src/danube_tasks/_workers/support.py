@@ -1,4 +1,7 @@
-"""Asks a broker again whether it knows workflows. It says so only at a join, and may have been finalized since."""
+"""Asks a broker again whether it supports workflows.
+
+A broker reports that only when a consumer joins, and its cluster's upgrade may have been finalized since.
+"""
 
 from typing import Any
 
@@ -10,7 +13,7 @@ NO_WORKFLOWS = "the broker is too old for workflows and deferred tasks; upgrade 
 
 
 class _Probe:
-    """The receiver of a worker without credit."""
+    """The callbacks of a consumer that joins without credit, only to learn whether the broker supports workflows."""
 
     knows_workflows = False
 
@@ -18,10 +21,10 @@ class _Probe:
         self.knows_workflows = queue.knows_workflows
 
     def delivered(self, queue: Queue, deliveries: Any) -> None:
-        """Nothing is delivered without credit."""
+        """Does nothing, because a consumer without credit gets no deliveries."""
 
     def revoked(self, queue: Queue, stale: Any) -> None:
-        """It has no leases to lose."""
+        """Does nothing, because the probe holds no leases."""
 
 
 async def probe_workflows(cluster: Cluster, partition: str, subscription: str) -> bool:

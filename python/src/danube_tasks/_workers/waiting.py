@@ -1,4 +1,7 @@
-"""Tells the scheduler while a handler waits for another task, which may be a suspect that waits for the handler's end."""
+"""Reports to the scheduler when a handler waits for another task.
+
+The awaited task may have to run alone, and would otherwise wait for the end of that same handler.
+"""
 
 import os
 from collections.abc import Callable, Coroutine
@@ -16,7 +19,10 @@ T = TypeVar("T")
 
 
 async def waiting_for_task(topic: str, wait: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Calls `wait` for a task of `topic`. Within a handler it then does not return while a suspect runs, unless cancelled."""
+    """Calls `wait`, which waits for a task of `topic`.
+
+    Within a handler, it does not return while another task runs alone in the process, unless it is cancelled.
+    """
     lease: Lease | None = getattr(current_task(), "_lease", None)
     if lease is None or PARTITION.sub("", lease.topic) != PARTITION.sub("", topic):
         return await _with_scheduler(wait)
