@@ -26,7 +26,7 @@ from ._results import Progress, fetch_task, progress_of, refused, task_result
 
 @dataclass(frozen=True)
 class _Enqueued:
-    """A task as its row describes it."""
+    """An enqueued task, as its row in the outbox describes it."""
 
     id: str
     task: Task
@@ -43,7 +43,7 @@ class Backend(BaseTaskBackend):
 
     @cached_property
     def _options(self) -> Options:
-        # On first use, so that `check` can report an error.
+        # The options are parsed on first use, so that Django's `check` can report an error in them.
         return parse_options(self.alias, self.options)
 
     def validate_task(self, task: Task) -> None:
@@ -73,7 +73,7 @@ class Backend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Asks the broker only once the task has been relayed. Raises `TimeoutError` if it then gets no response."""
+        """Returns a task's result, from the broker once the task has been relayed. Raises `TimeoutError` without a response."""
         return block(self._result(self._enqueued(result_id)))
 
     async def aget_result(self, result_id: str) -> TaskResult:

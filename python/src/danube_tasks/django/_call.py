@@ -11,7 +11,7 @@ from .._errors import InvalidPayload
 from .._values.conversion import convert
 from ._api import Task, normalize_json
 
-# Holds the task's name. The relay keeps the payload of a tracked row that has it, from which `get_result` reads the call.
+# The attribute with the Django task's name. The relay keeps the payload of a tracked row that has it, for `get_result` to read.
 TASK_ATTRIBUTE = "django-task"
 
 
@@ -28,7 +28,7 @@ class Call:
 
     @classmethod
     def of(cls, task: Task, args: Any, kwargs: Any, backend: str) -> Self:
-        """Raises `TypeError` or `ValueError` for an argument that is not JSON."""
+        """Describes a call of `task`. Raises `TypeError` or `ValueError` for an argument that is not JSON."""
         return cls(
             task=task.module_path,
             args=cast(list[Any], normalize_json(args)),
@@ -42,7 +42,7 @@ class Call:
 
     @classmethod
     def parse(cls, data: Any) -> Self:
-        """Raises `InvalidPayload`. Only `task` is required, for messages from schedules and other languages."""
+        """Parses a message, or raises `InvalidPayload`. Only `task` is required, for schedules and other languages."""
         if not isinstance(data, dict):
             raise InvalidPayload('a Django task is a JSON object, such as {"task": "app.tasks.send", "args": [17]}')
         known = {option.name: data[option.name] for option in fields(cls) if option.name in data}

@@ -14,7 +14,7 @@ from ._options import Options, parse_options
 
 
 def check_backend(backend: BaseTaskBackend, earlier: Sequence[BaseTaskBackend]) -> list[CheckMessage]:
-    """`earlier` has the Danube backends that precede it in the settings, so that a conflict is reported once."""
+    """Checks a backend. `earlier` has the Danube backends before it in the settings, so that a conflict is reported once."""
     if not apps.is_installed("danube_tasks.django"):
         hint = "Add 'danube_tasks.django' to INSTALLED_APPS, and run `manage.py migrate`."
         return [Error(f"TASKS[{backend.alias!r}] needs an app that is not installed.", hint, id="danube.E001")]

@@ -16,21 +16,21 @@ _tasks: dict[str, Task] = {}
 
 
 def remember(task: Task) -> None:
-    """Keeps the declaration, and not the copies that `using` makes of it. A reloaded module replaces it."""
+    """Registers a declared task, but not the copies that `using` makes of it. Reloading its module replaces it."""
     known = _tasks.get(task.module_path)
     if known is None or known.func is not task.func:
         _tasks[task.module_path] = task
 
 
 def find_task(name: str) -> Task | None:
-    # A task of another backend gets here by `using(backend=...)`.
+    # The module is searched too, because `using(backend=...)` can enqueue a task that was declared for another backend.
     return _tasks.get(name) or _in_module(name)
 
 
 def queue_violation(task: Task, backend: str, queue_name: str) -> str | None:
     """Returns why the option `strict_queues` keeps a task from a queue."""
     name = task.module_path
-    # Of another backend's task, only copies are remembered.
+    # The module is searched first, because for another backend's task, `_tasks` has only a copy that `using` has made.
     declared = _in_module(name) or _tasks.get(name, task)
     if declared.backend == backend and declared.queue_name == queue_name:
         return None

@@ -1,4 +1,4 @@
-"""The errors of attempts that the task's function did not end."""
+"""The errors of attempts that have failed for a reason outside the task's function."""
 
 from .._errors import DanubeError
 from .._retry import Retry

@@ -25,9 +25,9 @@ _name: ContextVar[_Name | None] = ContextVar("danube_enqueue_name", default=None
 
 @contextmanager
 def enqueue_options(*, key: str | None = _INHERITED, task_name: str | None = None, restart: bool = False) -> Iterator[None]:
-    """Gives a fairness key to the tasks that the block enqueues, and a name to its only one. Other backends ignore it.
+    """Gives a fairness key to the tasks that the block enqueues, or a name to its single task.
 
-    What it does not set, an outer block does.
+    Options that are left out come from an enclosing block. Other backends ignore them all.
     """
     key = _key.get() if key is _INHERITED else key
     if not isinstance(key, str | None):
@@ -44,7 +44,7 @@ def enqueue_options(*, key: str | None = _INHERITED, task_name: str | None = Non
 
 @contextmanager
 def block_options() -> Iterator[SubmitOptions]:
-    """Surrounds an insert, and yields what `enqueue_options` has set for it."""
+    """Yields the options that `enqueue_options` has set for the outbox insert in this block, and marks their name as used."""
     options: SubmitOptions = {}
     if (key := _key.get()) is not None:
         options["key"] = key

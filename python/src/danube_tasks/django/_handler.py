@@ -32,12 +32,13 @@ from ._errors import UnknownTask, class_path
 from ._results import Progress, fetch_task, progress_of_attempts, task_result
 
 SPARE_ATTEMPTS = 10
-# The delay of an unknown task doubles from 2 s up to this, so that the spare attempts last for about 27 minutes.
+# The retry delay of an unknown task doubles from 2 s up to this, so that the `SPARE_ATTEMPTS` last for about 27 minutes.
 _UNKNOWN_DELAY_S = 600
 
 
 class _Json(Enum):
-    # A handler's None is not stored, and without a result the broker does not record an attempt's worker and times.
+    # Stands in for a result of None, which would not be stored. Without a result, the broker does not record an attempt's worker
+    # and times.
     NULL = None
 
 
@@ -54,7 +55,7 @@ def _review(retries: int, attempt: int, failure: Failure, error: BaseException |
 
 
 class _Handler:
-    """Runs on a thread or in a child process. An `async def` task gets its own event loop there."""
+    """The handler of a Django queue. It runs on a thread or in a child process, where an `async def` task gets its own loop."""
 
     def __init__(self, backend: Backend, queue_name: str) -> None:
         self.__name__ = f"{backend.alias}/{queue_name}"
@@ -64,7 +65,7 @@ class _Handler:
     def __call__(self, ctx: SyncContext[Any]) -> Any:
         call = replace(Call.parse(ctx.data), backend=self._backend.alias, queue_name=self._queue_name)
         declared = self._declared(call, ctx.attempt)
-        # As around a request.
+        # The query log and stale connections are cleared around each task, as Django does around a request.
         reset_queries()
         close_old_connections()
         try:
@@ -74,7 +75,10 @@ class _Handler:
         return _Json.NULL if value is None and not _continues(ctx) else value
 
     def _declared(self, call: Call, attempt: int) -> Task:
-        """Raises `UnknownTask` also for a task of another queue, because a newer worker may declare it for this one."""
+        """Returns the task that a message names, or raises `UnknownTask`.
+
+        With `strict_queues`, a task of another queue counts as unknown too, because a newer worker may declare it for this one.
+        """
         declared = find_task(call.task)
         if declared is None:
             reason = f"this worker has no task {call.task!r:.300}; deploy it, or add its module to the option `imports`"
@@ -102,7 +106,7 @@ class _Attempt:
         try:
             value = _storable(self._task.call(*context, *result.args, **result.kwargs))
         except BaseException as error:
-            # Receivers log `sys.exc_info()`.
+            # `task_finished` is sent within the `except` block, because its receivers log `sys.exc_info()`.
             self._failed(error)
             raise
         self._progress.return_value = value
@@ -117,7 +121,7 @@ class _Attempt:
         failure = _review(self._backend._options.retries, self._ctx.attempt, outcome, error)
         if failure.is_permanent or self._ctx.is_last_attempt:
             self._progress.errors.append(TaskError(exception_class_path=failure.type, traceback=failure.traceback))
-            # The error may have broken the connection that a receiver is about to use.
+            # The error may have broken the database connection that a receiver of `task_finished` is about to use.
             close_old_connections()
             self._finish(TaskResultStatus.FAILED)
 
@@ -129,7 +133,7 @@ class _Attempt:
             self._send(signals.task_finished)
 
     def _send(self, signal: Signal) -> TaskResult:
-        """The error of a receiver is logged, and does not change the task's outcome."""
+        """Sends a Django signal with the current result. A receiver's error is logged, and does not change the task's outcome."""
         result_id = self._ctx.attributes.get("outbox-id", self._ctx.id)
         result = task_result(result_id, self._task, self._call, self._progress)
         signal.send_robust(type(self._backend), task_result=result)
@@ -150,7 +154,7 @@ def _earlier_attempts(ctx: SyncContext[Any]) -> Progress:
 
 
 def _own_worker_id(ctx: SyncContext[Any]) -> str:
-    """Returns what `worker_id` makes of the consumer's name. A child's consumer is in its parent."""
+    """Returns this worker's id in the form of `worker_id`. A child process uses its parent's, which has the consumer."""
     host = unique_name().rsplit("-", 2)[0]
     return f"{host}-{os.getppid() if isinstance(ctx._lease, RemoteLease) else os.getpid()}"
 

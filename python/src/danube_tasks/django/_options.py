@@ -44,7 +44,7 @@ class Options:
         return topic_name(self.prefix + queue_name)
 
     def database_alias(self) -> str:
-        """Results are read from this database too, because a replica may lack a new row."""
+        """Returns the database that outbox rows are written to. Results are read there too, as a replica may lack a new row."""
         # Imported late, because a task may be declared before the apps are loaded.
         from .models import OutboxRow
 

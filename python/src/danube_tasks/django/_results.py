@@ -14,7 +14,8 @@ from ._call import Call, django_time
 from ._errors import WorkerLost, class_path
 
 _TASK_FAILED = "danube_tasks.TaskFailed"
-# The classes of the errors that the broker and the worker report. The error of a function has the path of its class instead.
+# The exception classes for the error types that the broker and the worker report. An error of the task's function already has its
+# class path as its type.
 _CLASSES = {
     "": class_path(WorkerLost),
     "WorkerCrashed": class_path(WorkerLost),
@@ -25,7 +26,7 @@ _CLASSES = {
 
 @dataclass
 class Progress:
-    """The part of a result that changes."""
+    """The fields of a `TaskResult` that change while the task runs."""
 
     status: TaskResultStatus = TaskResultStatus.READY
     started_at: datetime | None = None
@@ -41,7 +42,7 @@ class Progress:
         self.last_attempted_at = started or self.last_attempted_at
 
     def count_attempts(self, attempts: int) -> None:
-        """Django counts the workers, and the broker keeps only the latest attempts."""
+        """Pads `worker_ids`, whose length is Django's attempt count, because the broker keeps only the latest attempts."""
         self.worker_ids[:0] = [""] * (attempts - len(self.worker_ids))
 
 
@@ -72,7 +73,7 @@ async def fetch_task(client: Client, task_id: str) -> Any:
 
 
 def progress_of(task: Any) -> Progress:
-    """Takes what `fetch_task` returns."""
+    """Converts the broker's `Task` message, as `fetch_task` returns it, into the fields of a result."""
     info = info_of(task)
     progress = progress_of_attempts(info.history)
     if info.state == "running":

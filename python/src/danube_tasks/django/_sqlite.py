@@ -47,7 +47,10 @@ def _marks(values: Sequence[object]) -> str:
 
 
 class SqliteStore:
-    """`connect` returns a Django connection in autocommit mode. Statements bypass it, since with `DEBUG` it logs each poll."""
+    """The outbox store on SQLite. `connect` returns a Django connection in autocommit mode.
+
+    Statements go straight to the driver, since with `DEBUG` Django would log each poll.
+    """
 
     allows_quick_polls = False
 
@@ -171,18 +174,18 @@ class SqliteStore:
     def close(self) -> None:
         wrapper, self._wrapper = self._wrapper, None
         if wrapper:
-            # Django keeps a database in memory open.
+            # The driver's connection is closed directly, because Django's `close` keeps an in-memory database open.
             wrapper.connection.close()
 
     def _age_s(self, created_at: str | None) -> float | None:
-        """Takes a time as Django stores it: in the connection's time zone, or else in local time."""
+        """Returns the age of a timestamp that Django has stored in the connection's time zone, or else in local time."""
         if created_at is None:
             return None
         created = datetime.fromisoformat(created_at).replace(tzinfo=self._wrapper.timezone if settings.USE_TZ else None)
         return max(0.0, (timezone.now() - created).total_seconds())
 
     def _update_batches(self, stamps: Sequence[Stamp], change: str, *values: object) -> list[Stamp]:
-        """Returns the batches in which rows have changed. `change` ends with `WHERE` or `AND`."""
+        """Updates the rows of batches, and returns the batches that have changed. `change` ends with `WHERE` or `AND`."""
         if not stamps:
             return []
         with self._writing() as database:
@@ -205,7 +208,7 @@ class SqliteStore:
 
     @contextmanager
     def _connected(self) -> Iterator[sqlite3.Connection]:
-        """After an error it closes the connection, which rolls back."""
+        """Yields the connection, opening it if necessary. After an error it closes the connection, which rolls back."""
         self._wrapper = self._wrapper or self._connect()
         try:
             yield self._wrapper.connection
@@ -218,7 +221,7 @@ class SqliteStore:
 
 
 def _ticket(stored: object) -> str:
-    """Returns a ticket as PostgreSQL prints it. SQLite does not enforce the column's type."""
+    """Returns a row's UUID in the form that PostgreSQL prints. SQLite does not enforce the column's type."""
     try:
         return str(UUID(str(stored)))
     except ValueError:

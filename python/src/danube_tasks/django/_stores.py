@@ -30,7 +30,7 @@ def _wrapper_of(database: str) -> Any:
     wrapper = connections.create_connection(database)
     options = dict(wrapper.settings_dict["OPTIONS"])
     if wrapper.vendor == "postgresql":
-        # The relay would keep a connection of the pool for ever.
+        # The relay bypasses Django's connection pool, because it would keep one of the pool's connections for ever.
         options.pop("pool", None)
         options.setdefault("connect_timeout", _CONNECT_TIMEOUT_S)
         if "prepare_threshold" in options:
@@ -41,7 +41,7 @@ def _wrapper_of(database: str) -> Any:
 
 
 class _PostgresConnection:
-    """Uses the driver's cursor, because with `DEBUG` Django would log and keep every poll."""
+    """The relay's connection. It uses the driver's cursor, because with `DEBUG` Django would log and keep every poll."""
 
     def __init__(self, wrapper: Any) -> None:
         self._wrapper = wrapper

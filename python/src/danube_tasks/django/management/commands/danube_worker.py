@@ -33,7 +33,7 @@ from ..._stores import store_of
 
 class Command(BaseCommand):
     help = f"Runs the tasks of a Danube backend, and relays its outbox. {SHUTDOWN}"
-    # The checks import the application, which the process that watches for --reload must not depend on.
+    # The system checks run later, because they import the application, which the file watcher of --reload must not depend on.
     requires_system_checks: list[str] = []
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -45,7 +45,7 @@ class Command(BaseCommand):
     @as_command_error()
     def handle(self, *args: Any, **options: Any) -> None:
         if is_first_process():
-            # A SIGTERM would be lost while the tasks are imported.
+            # PID 1 ignores a signal without a handler, so a SIGTERM during the imports would otherwise be lost.
             exit_on(signal.SIGTERM)
         backend = backend_of(options["backend"])
         application = Application(
@@ -57,7 +57,7 @@ class Command(BaseCommand):
         # With `DEBUG`, Django's own handler prints its records, and the command's handler would repeat them.
         if settings.DEBUG and not settings.LOGGING and not logging.getLogger().handlers:
             logging.getLogger("django").propagate = False
-        # Django logs a failed task's traceback too.
+        # Django logs a failed task's traceback too, so the control characters in its records are escaped as well.
         for name in ("django.tasks", "django_tasks"):
             logging.getLogger(name).addFilter(escape_record)
         if code := run_workers(application, argparse.Namespace(**options)):
