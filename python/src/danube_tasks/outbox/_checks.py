@@ -20,7 +20,7 @@ _VALUE_LEN_MAX = 1 << 20
 _KEY_LEN_MAX = 512
 _TOPIC_LEN_MAX = 1_024
 _PART_LEN_MAX = 255
-# The end of the year 2199, and 100 years.
+# The latest delivery time, which is the end of the year 2199, and the longest duration, which is 100 years.
 _TIME_MS_MAX = 7_258_118_399_999
 _DURATION_MS_MAX = 36_525 * 86_400_000
 
@@ -29,7 +29,7 @@ _ATTRIBUTE_OVERHEAD = 12
 # Bytes for what the relay adds: `outbox-id`, the publish time and the schema.
 _RELAY_OVERHEAD = 256
 
-# The broker decides which other characters are letters.
+# One segment of a topic name. All non-ASCII characters pass, because the broker decides which of them are letters.
 _PART = re.compile(r"[-.\w\x80-\U0010ffff]+")
 NAME_RULE = "/namespace/topic, with letters, digits, `_`, `-` and `.`"
 
@@ -73,7 +73,7 @@ def stored_len(what: str, text: str) -> int:
 
 @lru_cache(maxsize=1_024)
 def check_topic(topic: str) -> None:
-    """Checks a full name."""
+    """Raises `Refused` unless `topic` is a valid full name, such as `/default/jobs`."""
     if stored_len("the topic's name", topic) > _TOPIC_LEN_MAX:
         raise Refused(f"the topic's name has more than {_TOPIC_LEN_MAX} bytes")
     parts = topic.split("/")[1:]
@@ -84,7 +84,7 @@ def check_topic(topic: str) -> None:
 
 
 def check_task(topic: str, payload: bytes, attributes: dict[str, str]) -> None:
-    """Checks the size and the attributes."""
+    """Raises `Refused` if a task is too large, or has an invalid attribute."""
     if len(attributes) >= _ATTRIBUTES_MAX:
         raise Refused(
             f"a task for {topic} has {len(attributes)} attributes; at most {_ATTRIBUTES_MAX - 1} are allowed",
@@ -93,7 +93,7 @@ def check_task(topic: str, payload: bytes, attributes: dict[str, str]) -> None:
     size = len(payload) + _RELAY_OVERHEAD
     for name, value in attributes.items():
         size += _checked_len(name, value) + _ATTRIBUTE_OVERHEAD
-    # The fairness key is also the routing key.
+    # The fairness key counts twice, because it is also sent as the routing key.
     size += len(attributes.get(PREFIX + "fairness-key", "").encode())
     if size > _MESSAGE_LEN_MAX:
         raise Refused(

@@ -20,7 +20,7 @@ _CALL_S = 6 * 3600.0
 
 
 def call_store(new_store: Callable[[], Store], function: Callable[[Store], T]) -> T:
-    """Raises `DanubeError` for every failure of the call."""
+    """Calls `function` with a new store, and raises `DanubeError` for any failure."""
     store = new_store()
     try:
         return block(on_io(_call_with_probes(store, function, new_store())))
@@ -50,7 +50,8 @@ def _probe(store: Store) -> None:
     try:
         store.waiting_topics("", 1)
     except Exception as error:
-        # A refusal, as at the limit of connections, is an answer too. The drivers share no class for libpq's timeout.
+        # Any error but a timeout, such as too many connections, shows that the server responds. The text is matched, because the
+        # drivers share no class for libpq's timeout.
         if "timeout expired" in str(error):
             raise
 

@@ -1,4 +1,4 @@
-"""What the `outbox` commands do, and the arguments of those that Django has too."""
+"""Implements the `outbox` commands, and defines the arguments that they share with Django's management command."""
 
 import argparse
 import dataclasses
@@ -22,7 +22,7 @@ def _ticket(text: str) -> str:
     try:
         return str(uuid.UUID(text))
     except ValueError:
-        # The text may be the database's URL, with its password.
+        # The error does not repeat the argument, which may be the database's URL with its password.
         raise argparse.ArgumentTypeError("it is not a ticket, which is a UUID") from None
 
 
@@ -38,16 +38,16 @@ def add_inspection_commands(commands: Any) -> list[argparse.ArgumentParser]:
 
 
 def run_relay(relay: Relay) -> None:
-    """Returns after Ctrl-C or SIGTERM. A second signal ends the wait for the broker."""
+    """Runs the relay until Ctrl-C or SIGTERM. A second signal ends the wait for the broker."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), relay:
         while True:
-            # A signal that another thread receives does not end the sleep.
+            # The sleep is short, because a signal that another thread receives does not interrupt it.
             sleep(0.2)
 
 
 def show_status(new_store: Callable[[], Store], max_age_s: float | None, as_json: bool) -> int:
-    """Returns the exit code."""
+    """Prints the outbox's status. Returns the exit code, which is 1 if a row has waited for longer than `max_age_s`."""
     status = call_store(new_store, lambda store: store.status())
     print(json.dumps(dataclasses.asdict(status)) if as_json else _text_of(status))
     if max_age_s is not None and status.oldest_s is not None and status.oldest_s > max_age_s:

@@ -14,7 +14,7 @@ from . import _wake
 from ._row import NewRow, insertion, lookup
 
 Found = Sequence[Any] | None
-"""The task and the error of a row, if there is one."""
+"""The columns `task` and `error` of an outbox row, or None if there is no such row."""
 
 
 class Adapter(Protocol):
@@ -30,7 +30,7 @@ class AsyncAdapter(Protocol):
 
 
 def _wake_relays(is_in_transaction: Callable[[], object]) -> None:
-    """Reports an insert on a connection that has no hook for its commit."""
+    """Notifies this process's relays of an insert on a connection that has no commit hook."""
     if not _wake.listeners:
         return
     if is_in_transaction():
@@ -123,7 +123,7 @@ class _SqlAlchemy:
             self._report()
 
     def _report(self) -> None:
-        # A connection's `commit` event comes before the commit.
+        # Only the insert is reported, because SQLAlchemy fires a connection's `commit` event before the commit.
         _wake.inserted()
 
     def find(self, ticket: str) -> Found:
@@ -156,7 +156,7 @@ class _AsyncSqlAlchemy:
 
 
 class _Django:
-    """On SQLite, the values have the forms in which Django's fields store them."""
+    """The adapter for a Django connection. On SQLite, it writes values in the forms in which Django's fields store them."""
 
     def __init__(self, connection: Any) -> None:
         vendor = connection.vendor
@@ -167,7 +167,8 @@ class _Django:
 
     def insert(self, row: NewRow) -> None:
         with self._connection.cursor() as cursor:
-            # Each use of `django.db.connection` would look this up again.
+            # The connection is taken from the cursor once, since each use of the proxy `django.db.connection` would look it up
+            # again.
             database = cursor.db
             if self._is_sqlite:
                 now = database.ops.adapt_datetimefield_value(import_module("django.utils.timezone").now())
@@ -213,7 +214,7 @@ _ASYNC: dict[str, Callable[[Any], AsyncAdapter]] = {
     "sqlalchemy.AsyncSession": _AsyncSqlAlchemy,
     "sqlalchemy.async_scoped_session": lambda scoped: _AsyncSqlAlchemy(scoped()),
 }
-# What hands out connections, and how to get one.
+# The pools and engines that may be passed in place of a connection, each with the call that the error message suggests.
 _SOURCES = {
     "psycopg_pool.BasePool": "pool.connection()",
     "psycopg2.AbstractConnectionPool": "pool.getconn()",
@@ -252,7 +253,7 @@ def async_adapter_of(connection: Any) -> AsyncAdapter:
 
 
 def _unusable(connection: object, name: str) -> TypeError:
-    # Its text could contain a password.
+    # The error names only the object's type, because its `repr` could contain a password.
     given = type(connection).__name__
     if name in _SOURCES:
         return TypeError(f"this {given} is not part of your transaction; pass what `{_SOURCES[name]}` has given you")

@@ -1,6 +1,6 @@
-"""The relay's loop, on the I/O thread. Each turn makes at most one transaction of each kind, for all topics together.
+"""The relay's loop, on the I/O thread. Each iteration makes at most one transaction of each kind, for all topics together.
 
-Invariant: a relay holds one batch of a topic, and claims the next only when that one has left the table.
+Invariant: a relay has claimed at most one batch of rows for a topic, and claims the next only when that one is finished.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from ._sender import Choice, Sender
 from ._store import Batch, Ending, Row, Store
 from ._store_thread import StoreThread
 
-# The batches that a relay holds. One that waits for its next try has no payloads in memory.
+# The most batches that a relay has claimed at a time. A batch that waits for its next try has no payloads in memory.
 HELD_MAX = 4_096
-# The batches that are being published, and their bytes.
+# The most batches, and the most bytes, that are being published at a time.
 SENDING_MAX = 512
 SENDING_LEN_MAX = 32 << 20
 _LISTED_TOPICS = 256
-# The topics whose deferred rows can be paused. Those of further topics are claimed at each poll.
+# The most topics that can be in a backoff after the broker has refused their rows for now. Further topics are tried at each poll.
 _PAUSED_TOPICS = 65_536
 _PURGE_S = 10.0
 # The least time for the last writes of a stopping relay, in seconds.
@@ -35,7 +35,7 @@ _RELEASE_S = 2.0
 _WARNING_S = 30.0
 # How long a batch may fail before that is a warning, in seconds.
 _PATIENCE_S = 5.0
-# How long the failures of a topic without a batch are remembered, in seconds.
+# How long a topic's count of failures is remembered after its backoff has ended, in seconds.
 _FORGET_S = 10.0
 
 
@@ -50,11 +50,11 @@ class Settings:
 
 @dataclass(slots=True)
 class _Held:
-    """A batch waits for `ready_at`, is `sending`, or has an `ending` to write."""
+    """A batch that this relay has claimed. It waits for `ready_at`, is being sent, or has an outcome (`ending`) to write."""
 
     batch: Batch
     progress: Progress
-    # Whether to poll as soon as it has ended.
+    # Whether the topic probably has more rows, so that the relay polls as soon as this batch is finished.
     has_successor: bool
     ready_at: float = 0.0
     failures: int = 0
@@ -74,7 +74,7 @@ class _Held:
 
 @dataclass(frozen=True, slots=True)
 class _Pause:
-    """Keeps a topic whose rows the broker has deferred from being claimed at once."""
+    """The backoff of a topic whose rows the broker has refused for now. They are not claimed again before `until`."""
 
     until: float
     failures: int
@@ -89,7 +89,7 @@ class RelayLoop:
         self._polls = Polls(settings.poll_s)
         self._held: dict[str, _Held] = {}
         self._paused: dict[str, _Pause] = {}
-        # Topics with an expired batch, which goes before their waiting rows.
+        # The topics that have a batch with an expired claim, which must be published before their waiting rows.
         self._orphaned: set[str] = set()
         # Where the listing of topics continues. It is empty between polls.
         self._next_topic = ""
@@ -97,13 +97,13 @@ class RelayLoop:
         self._warned_at: dict[str, float] = {}
         self._has_work = asyncio.Event()
         self._is_stopping = False
-        # In an idle relay, only the purge shows that the database is read-only.
+        # Whether the last purge of old rows has succeeded. It is an idle relay's only write, and so reveals a read-only database.
         self._has_purged = False
         self._reports: deque[bool] = deque(maxlen=CLAIM_ROWS)
         self._is_report_posted = False
 
     def report(self, is_committed: bool) -> None:
-        """Receives a submit's wake-up, on any thread."""
+        """Wakes the relay after this process has inserted or committed a row. It may be called on any thread."""
         self._reports.append(is_committed)
         if not self._is_report_posted:
             self._is_report_posted = True
@@ -148,7 +148,8 @@ class RelayLoop:
                     return
                 failures += 1
                 self._warn("database", "cannot relay the outbox: %s; trying again", _describe(error))
-                # The failed call may have been a poll, or a claim that has committed.
+                # The relay polls and looks for abandoned batches again, because the failed call may have been a poll, or a claim
+                # that has committed.
                 self._polls.hurry(time.monotonic())
                 self._take_over_at, is_announced = 0.0, False
                 resume_at = time.monotonic() + backoff_s(failures)
@@ -235,7 +236,8 @@ class RelayLoop:
         try:
             batches = await self._thread.call(self._store.claim, producer, principal, list(wants.values()), BATCH_LEN, claim_s)
         except Exception:
-            # The transaction may have committed.
+            # The claim may have committed, so the relay changes its producer name, and later takes over any batch under the old
+            # one.
             self._numbering.rename()
             raise
         for batch in batches:
@@ -263,7 +265,8 @@ class RelayLoop:
 
     async def _take_over(self) -> None:
         former = list(self._numbering.former)
-        # Each part is listed by itself. Waiting rows would overtake a batch that the list leaves out.
+        # The limit allows for every part of each divided batch, since each is listed by itself. Waiting rows would overtake a
+        # batch that the list leaves out.
         expired = await self._thread.call(self._store.expired, former, HELD_MAX * PARTS_MAX)
         self._take_over_at = time.monotonic() + self._settings.claim_s / 10
         principal = await self._sender.principal() if expired else ""
@@ -296,7 +299,7 @@ class RelayLoop:
         if stamps := [held.batch.stamp for held in self._held.values()]:
             remaining = set(await self._thread.call(self._store.renew, stamps, self._settings.claim_s))
             for stamp in stamps:
-                # Another relay has finished it.
+                # A batch that has no rows left was finished by another relay.
                 if stamp not in remaining and self._held[stamp.topic].is_waiting:
                     del self._held[stamp.topic]
         # A slow renewal must leave time for the other work.
@@ -321,7 +324,8 @@ class RelayLoop:
                 elif ending := held.progress.ending():
                     held.ending, held.progress.obstacle = ending, "the token now has another principal"
                 else:
-                    # The batch expires, and waits for a relay with its principal.
+                    # The token now has another principal. The batch's claim expires, and it waits for a relay with the original
+                    # principal.
                     del self._held[held.batch.stamp.topic]
                     self._numbering.rename()
 

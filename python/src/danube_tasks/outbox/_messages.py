@@ -29,7 +29,7 @@ class Outgoing(NamedTuple):
 
 
 def stamp_error(row: Row) -> str | None:
-    """Returns why no request can carry the values in the relay's columns, which an application has then written."""
+    """Returns an error if a column that only the relay should write is out of range, because an application has written it."""
     version = row.schema_version or 0
     if row.sequence < 1:
         column = "sequence"
@@ -45,9 +45,9 @@ def stamp_error(row: Row) -> str | None:
 
 
 def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:
-    """Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
+    """Builds a row's message. Raises `ValueError` or `DanubeError` with the reason why the row cannot be published."""
     if not topic.startswith("/"):
-        # Two spellings of a topic would share its sequence numbers.
+        # A short name is refused, because two spellings of one topic would collide in its sequence numbers.
         raise ValueError(f"the topic {topic[:300]!r} is not a full name; write {_full_name_for(topic)}")
     if row.size > MESSAGE_LEN_MAX:
         problem = f"the row has {row.size} bytes, more than {MESSAGE_LEN_MAX}; send a reference to the data instead"

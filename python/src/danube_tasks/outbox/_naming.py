@@ -6,12 +6,12 @@ A relay that knows no names therefore refuses the row and keeps it. It would ign
 from .._task_name import Naming, check_task_name
 
 NAMED_TASK = "x-danube-named-task"
-# The bytes that a named row adds to the size of a claim, so that a batch has fewer than 48. Each takes a call of its own.
+# The extra bytes that a row with a task name counts in a batch's size, so that a batch has fewer than 48. Each needs its own RPC.
 NAMED_ROW_COST = 16 << 10
 
 
 def parse_naming(member: object) -> Naming:
-    """Raises `ValueError` or `Refused` for what plain SQL has got wrong."""
+    """Parses a row's task name. Raises `ValueError` or `Refused` if the row was written incorrectly with plain SQL."""
     if isinstance(member, dict) and member.keys() <= {"name", "restart"}:
         name = member.get("name")
         restart = member.get("restart", False)

@@ -1,4 +1,4 @@
-"""Decides what a relay claims, under which numbers, and when it polls. It does no I/O, and takes the time as an argument."""
+"""Decides which rows a relay claims, their sequence numbers, and when it polls. It does no I/O and reads no clock."""
 
 import math
 import secrets
@@ -7,25 +7,25 @@ from collections.abc import Sequence
 
 from ._store import PART_ROWS, Batch, Want, part_producer
 
-# The rows of one claim.
+# The most rows, and the most topics, that one transaction claims.
 CLAIM_ROWS = 1_000
 CLAIM_TOPICS = 100
-# The bytes of a batch of several rows. With its framing, it stays below nginx's default limit of 1 MiB.
+# The most bytes in a batch of several rows. With its framing, it stays below nginx's default limit of 1 MiB.
 BATCH_LEN = 768 << 10
-# The topics that one producer name numbers.
+# After keeping sequence numbers for this many topics, the relay starts afresh with a new producer name.
 _NUMBERED_TOPICS = 10_000
 _FORMER_NAMES = 8
 PARTS_MAX = math.ceil(CLAIM_ROWS / PART_ROWS)
 _FIRST_BACKOFF_S = 0.05
 _LAST_BACKOFF_S = 5.0
-# How many topics that store nothing are tried again in a second, all together.
+# The total retries per second for the topics of which the broker currently accepts no row.
 _STALLED_PER_S = 100
 # The shortest time between an insert or a poll and the next poll.
 _EAGER_S = 0.002
-# For this long after it has relayed a row, a relay polls this many times as often.
+# With quick polls, a relay polls `_BUSY_SPEEDUP` times as often for `_BUSY_S` seconds after it has relayed a row.
 _BUSY_S = 2.0
 _BUSY_SPEEDUP = 25
-# The most of its time that it then spends in listing topics, so that slow polls do not occupy the database.
+# The largest share of its time that a busy relay spends listing topics, so that slow polls do not occupy the database.
 _BUSY_SHARE = 1 / 3
 
 
@@ -34,7 +34,10 @@ def backoff_s(failures: int) -> float:
 
 
 def pause_s(failures: int, paused: int, *, has_stored: bool) -> float:
-    """Returns how long a topic's deferred rows wait, while `paused` others do. Their tries must leave time for other topics."""
+    """Returns the backoff of a topic whose rows the broker has refused for now, while `paused` other topics back off too.
+
+    Their retries must leave time for the healthy topics.
+    """
     return max(backoff_s(failures), 0 if has_stored else paused / _STALLED_PER_S)
 
 
@@ -48,17 +51,21 @@ class Numbering:
 
     def __init__(self) -> None:
         self.producer = _random_name()
-        # The relay takes over batches with these names without waiting for their claims to expire.
+        # This relay's former producer names. It takes over their batches without waiting for the claims to expire.
         self.former: deque[str] = deque(maxlen=_FORMER_NAMES * PARTS_MAX)
         self._next: dict[str, int] = {}
 
     def rename(self) -> None:
-        """Must be called when a batch may exist that the relay does not hold. A later one must not overtake it."""
+        """Switches to a new producer name.
+
+        Call it when the table may have a batch under the current name that the relay does not track. A later batch of the same
+        producer must not overtake it.
+        """
         self.former.extend(part_producer(self.producer, part) for part in range(PARTS_MAX))
         self.producer, self._next = _random_name(), {}
 
     def wants(self, topics: Sequence[str]) -> list[Want]:
-        """Shares one claim among topics."""
+        """Divides the row limit of one claim equally among the topics, and gives each its next sequence number."""
         if len(self._next) >= _NUMBERED_TOPICS:
             self.rename()
         return [Want(topic, self._next.get(topic, 1), CLAIM_ROWS // len(topics)) for topic in topics]
@@ -78,7 +85,7 @@ class Polls:
         self.due = -math.inf
         self._interval_s = interval_s
         self._inserted_at = -math.inf
-        # The reported inserts that no claim has found yet.
+        # The number of rows that this process has reported as inserted, and that the relay has not claimed yet.
         self._awaited = 0
         self._busy_until = -math.inf
         # How long the latest poll has taken to list the topics.

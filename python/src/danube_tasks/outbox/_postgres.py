@@ -24,16 +24,17 @@ _SETTINGS = """
 SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off;
 SET LOCAL lock_timeout = '5s'; SET LOCAL idle_in_transaction_session_timeout = '10s'"""
 _BEGIN = f"BEGIN ISOLATION LEVEL READ COMMITTED; {_SETTINGS}"
-# A stamp that a crash undoes would store its rows twice.
+# Begins a transaction with a synchronous commit. If a crash undid the assignment of sequence numbers, the broker would store the
+# rows twice.
 _BEGIN_DURABLE = f"""{_BEGIN};
 SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"""
 _SIZE = "(octet_length(payload)::bigint + octet_length(attributes::text) + coalesce(octet_length(key), 0))"
 _UNTIL = "clock_timestamp() + make_interval(secs => %s::float8)"
 _BY_ID = "id = ANY (%s::bigint[])"
 _UNDEFINED_TABLE = "42P01"
-# The topics whose refused rows `status` describes.
+# The most topics whose refused rows `status` describes.
 _REFUSALS_SHOWN = 20
-# No broker accepts a longer topic, and it may not fit the index of claimed rows.
+# The longest topic name that is claimed, in bytes. No broker accepts a longer one, and it may not fit the index of claimed rows.
 _STAMPED_TOPIC_LEN = 2_000
 
 _WAITING_TOPICS = f"""
@@ -44,7 +45,8 @@ WITH RECURSIVE found (topic) AS (
     FROM found WHERE found.topic IS NOT NULL
 ) SELECT topic FROM found WHERE topic IS NOT NULL LIMIT %s"""
 
-# With `topic = want.topic`, the primary key would have the right order too, and the planner might scan it.
+# The topic is compared as a range. With `topic = want.topic`, the primary key would have the right order too, and the planner
+# might scan it.
 _LOCK_WAITING = f"""
 SELECT want.n, found.* FROM jsonb_to_recordset(%s::jsonb) AS want (n int, topic text, rows int), LATERAL (
     SELECT id, {_SIZE} + {NAMED_ROW_COST} * (attributes ? '{NAMED_TASK}')::int
@@ -76,7 +78,8 @@ LATERAL (
     ORDER BY sequence {lock}
 ) AS found"""
 
-# Django's `get_result` returns a task's arguments, so its rows keep their payloads.
+# Releases claimed rows and writes their outcomes. Django's rows keep their payloads, since `get_result` returns a task's
+# arguments.
 _UNSTAMP = f"""
 UPDATE danube_outbox SET
     producer = NULL, sequence = NULL, principal = NULL, claimed_until = NULL, taken_over = NULL,
@@ -224,7 +227,7 @@ class PostgresStore:
         return Status(waiting, claimed, refused, None if oldest_s is None else max(0.0, float(oldest_s)), refusals)
 
     def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
-        """Lets refused rows wait again, and returns their number. An empty filter selects all."""
+        """Queues refused rows again, and returns their number. An empty filter selects all."""
         with self._transaction():
             [(count,)] = self._execute(_RETRY, _json(list(topics)), json.dumps(list(tickets)))
         return int(count)
@@ -247,7 +250,7 @@ class PostgresStore:
                 self._socket = None
 
     def _rows_of(self, stamps: Sequence[Stamp], columns: str) -> dict[int, list[Any]]:
-        """Locks rows, and returns them by the index of their stamp."""
+        """Locks the rows of batches, and returns them by their batch's index in `stamps`."""
         return _grouped(self._execute(_OF_STAMPS.format(columns=columns, lock="FOR UPDATE"), _stamps_json(stamps)))
 
     def _select(self, sql: str, *values: str | int) -> list[Any]:
@@ -297,7 +300,10 @@ def _grouped(rows: Iterable[Any]) -> dict[int, list[Any]]:
 
 
 def _stamps_json(stamps: Sequence[Stamp]) -> str:
-    """Returns the parameter of `_OF_STAMPS`. All relays lock in its order, so they cannot deadlock."""
+    """Returns the batches as the JSON parameter of `_OF_STAMPS`.
+
+    They are sorted, so that all relays lock rows in one order and cannot deadlock.
+    """
     parts = [
         {"n": n, "producer": part.producer, "topic": part.topic, "first": part.first, "last": part.last}
         for n, stamp in enumerate(stamps)
@@ -307,19 +313,19 @@ def _stamps_json(stamps: Sequence[Stamp]) -> str:
 
 
 def _literal(value: str | int) -> str:
-    """Writes text in hexadecimal, so that no character needs quoting."""
+    """Returns an SQL literal. Text is written in hexadecimal, so that no character needs quoting."""
     if isinstance(value, int):
         return f"{value:d}"
     return f"convert_from(decode('{value.encode().hex()}', 'hex'), 'UTF8')"
 
 
 def _json(value: object) -> str:
-    """Escapes no letters, because a database with the encoding SQL_ASCII refuses that."""
+    """Returns JSON without Unicode escapes for non-ASCII characters, which a database with the encoding SQL_ASCII refuses."""
     return json.dumps(value, ensure_ascii=False)
 
 
 def _ascii(error: str | None) -> str | None:
-    """An error may quote a payload, with characters that the database's encoding lacks."""
+    """Escapes an error to ASCII, because it may quote a payload with characters that the database's encoding lacks."""
     return error and error.encode("ascii", "backslashreplace").decode()
 
 

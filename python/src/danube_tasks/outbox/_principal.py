@@ -1,4 +1,4 @@
-"""Reads the principal from a token, without a broker. The broker verifies the token; this only names its producers."""
+"""Reads the principal from a token without verifying it, which the broker does. It only says whose producers the relay uses."""
 
 import base64
 import json
@@ -9,7 +9,7 @@ _COMPACT_NAME = slice(11, -16)
 
 
 def principal_of(token: str | None) -> str:
-    """Returns an empty string without a token, and for one that no broker accepts."""
+    """Returns a token's principal as `type:name`, or an empty string if the token is missing or malformed."""
     try:
         token = (token or "").strip()
         body = base64.urlsafe_b64decode(token.split(".")[1] + "==")

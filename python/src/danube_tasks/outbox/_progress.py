@@ -1,6 +1,7 @@
-"""What the broker's answers mean for the rows of a batch. It does no I/O.
+"""Tracks what the broker's responses mean for the rows of a batch. It does no I/O.
 
-Invariant: a row that a try may have stored keeps its number until the broker returns its id or says that it cannot tell.
+Invariant: a row that a publish may have stored keeps its sequence number until the broker returns its id, or says that it cannot
+tell whether it has the row.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -19,7 +20,7 @@ _ERROR_LEN = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A try without an id. `code` is a gRPC status, or 0 if there was no answer."""
+    """A publish of a row that has returned no task id. `code` is a gRPC status, or 0 if there was no response."""
 
     code: int
     error: str
@@ -29,7 +30,10 @@ Answer = Stored | Failure
 
 
 def requests_of(sequences: Iterable[int], alone: Container[int] = (), firsts: Container[int] = ()) -> list[list[int]]:
-    """Splits ascending numbers at their gaps, around `alone` and before `firsts`. A request's messages are consecutive."""
+    """Groups ascending sequence numbers into publish requests, whose numbers must be consecutive.
+
+    A number in `alone` gets a request of its own, and one in `firsts` begins a new request.
+    """
     requests: list[list[int]] = []
     for sequence in sequences:
         is_first = sequence in firsts or sequence in alone or sequence - 1 in alone
@@ -47,11 +51,11 @@ class Progress:
         self.stamp = stamp
         self.stored: dict[int, Stored] = {}
         self.refused: dict[int, str] = {}
-        # Why rows have no outcome yet.
+        # The last error that has left rows neither stored nor refused.
         self.obstacle = ""
         self._is_taken_over = is_taken_over
         self._open = set(range(stamp.first, stamp.last + 1))
-        # The rows that a try of this relay may have stored.
+        # The rows whose publish by this relay has an unknown outcome, so that the broker may have stored them.
         self._doubted: set[int] = set()
 
     def lose_first_claim(self) -> None:
@@ -90,7 +94,8 @@ class Progress:
             return self.refuse(sequence, failure.error)
         self.obstacle = failure.error
         if failure.code == _PRECONDITION:
-            # No repeat will tell whether it is stored. A new number may store it twice, but cannot lose it.
+            # No retry can tell whether the row is stored. Publishing it under a new sequence number may store it twice, but
+            # cannot lose it.
             self._open.remove(sequence)
         elif failure.code not in _DEFERRING:
             self._doubted.add(sequence)

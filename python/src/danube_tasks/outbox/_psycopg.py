@@ -23,7 +23,7 @@ _SECRET_SETTINGS = {"password", "sslpassword", "oauth_client_secret", "scram_cli
 
 
 def _has_run_together(settings: Mapping[str, object]) -> bool:
-    """Returns whether a value that errors repeat has swallowed other settings, as in `host=db;password=secret`."""
+    """Returns whether a setting that error messages quote contains other settings, as in `host=db;password=secret`."""
     hosts = f"{settings.get('host', '')},{settings.get('hostaddr', '')}".split(",")
     # The path of a socket may have any character.
     if any(re.search("[;=@]", host) for host in hosts if not host.startswith(("/", "@"))):
@@ -37,19 +37,20 @@ def store_at(url: str) -> PostgresStore:
         import psycopg
     except ImportError as error:
         raise DanubeError(f"the outbox relay needs psycopg 3; install `danube-tasks[postgres]` ({error})") from None
-    # SQLAlchemy's URLs name a driver.
+    # SQLAlchemy's URLs name a driver, as in `postgresql+psycopg://`, which libpq does not accept.
     url = re.sub(r"^(postgres(?:ql)?)\+\w+://", r"\1://", url.strip())
     if re.match(r"(?!postgres(ql)?://)[\w+:]+://", url):
         raise ValueError(_OTHER_DATABASE)
     try:
         given = psycopg.conninfo.conninfo_to_dict(url)
     except (psycopg.Error, UnicodeError) as error:
-        # Even the parameter's name may be a part of the password.
+        # The error does not name the URL parameter that libpq has refused, because even that name may be a part of the password.
         is_parameter = "URI query parameter" in str(error) and "@" not in url.partition("?")[2]
         raise ValueError(_PARAMETER if is_parameter else _MALFORMED) from None
     if _has_run_together(given):
         raise ValueError(_MALFORMED if "://" in url else _SEPARATOR)
-    # An unescaped `@` or `/` moves a part of the password to the host, the port or the name, which errors do repeat.
+    # An unescaped `@` or `/` moves a part of the password into the host, the port or the database name, which error messages
+    # quote.
     is_misread = re.match(r"\w+://[^/@]*[/@][^?]*@", url) or not re.fullmatch(r"[0-9,]*", str(given.get("port", "")))
     if not url or is_misread:
         raise ValueError(_MALFORMED)

@@ -1,4 +1,4 @@
-"""The relay as an application runs it."""
+"""The public `Relay` class, with which an application runs the outbox relay in its own process."""
 
 import os
 from typing import Any, Protocol, Self
@@ -63,7 +63,7 @@ class Relay:
         self._process = 0
 
     def start(self) -> None:
-        """Returns at once. A forked child does not inherit the running relay, and must create its own."""
+        """Starts the relay in the background. A forked child does not inherit the running relay, and must create its own."""
         if self._process:
             raise RuntimeError("this relay has been started before; create another")
         self._process = os.getpid()

@@ -22,7 +22,7 @@ class NewRow(NamedTuple):
     ticket: str
     topic: str
     attributes: str
-    """A JSON object."""
+    """The task's attributes, as the text of a JSON object."""
     payload: bytes
     schema_subject: str | None
     track: bool
@@ -57,7 +57,7 @@ def _new_ticket() -> str:
 
 
 def _to_json(attributes: dict[str, Any]) -> str:
-    # A database with the encoding SQL_ASCII refuses the escapes of other characters.
+    # Non-ASCII characters are not escaped, because a database with the encoding SQL_ASCII refuses their escapes.
     return _PLAIN_JSON if attributes == _PLAIN else json.dumps(attributes, ensure_ascii=False)
 
 
@@ -69,7 +69,10 @@ def _text(given: str | bytes) -> str:
 
 
 def checked_ticket(ticket: object) -> str:
-    """Refuses what is no UUID, for which PostgreSQL would abort the transaction."""
+    """Returns a row's ticket as a canonical UUID.
+
+    Raises `Refused` for other text, on which PostgreSQL would abort the transaction.
+    """
     try:
         return str(uuid.UUID(str(ticket)))
     except ValueError:

@@ -5,12 +5,12 @@ import re
 from .._transport.reasons import reason_of
 
 _CODE = re.compile(r" \[reason: ([a-z0-9_]+)\]\Z")
-# Leaves space for the code within the stored length.
+# An error's message is cut to this length, so that the reason code still fits within the stored length.
 _MESSAGE_LEN_MAX = 900
 
 
 def with_reason(message: str, code: str | None) -> str:
-    """Returns the text to store. It has the code `other` only if the message would suggest another."""
+    """Appends a reason code to an error message. The code `other` is added only if the message would suggest a different one."""
     if not code or (code == "other" and stored_reason(message) is None):
         return message
     return f"{message[:_MESSAGE_LEN_MAX]} [reason: {code}]"

@@ -52,7 +52,7 @@ class Sender:
         return principal_of(await self._backend.cluster.token.get())
 
     async def send(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> None:
-        """`choices` holds the batch's schemas by subject, which its first try fills in and its repeats reuse."""
+        """Makes one try to publish a batch. `choices` has its schemas by subject, which the first try fills in for later ones."""
         try:
             messages = await self._prepare(progress, rows, choices)
         except Refused as error:
@@ -75,7 +75,7 @@ class Sender:
             await self._recheck_schemas(progress, choices)
 
     async def _prepare(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
-        """Chooses and pins the schemas, and returns what `_messages` does."""
+        """Chooses the rows' schema versions, stores them in the table, and returns the messages by sequence number."""
         topic = progress.stamp.topic
         subjects = {row.schema_subject for row in rows if row.schema_id is None} - choices.keys()
         found = {subject: await self._choose(topic, subject) for subject in subjects}
@@ -83,14 +83,14 @@ class Sender:
             store = self._thread.store
             for subject, schema in pins.items():
                 await self._thread.call(store.pin_schema, progress.stamp, subject, schema.id, schema.version)
-            # Another relay may have pinned its version first.
+            # The rows are read again, because another relay may have stored its schema version in them first.
             [rows] = await self._thread.call(store.read, [progress.stamp], MESSAGE_LEN_MAX)
         choices.update(found)
         progress.keep_only(row.sequence for row in rows)
         return await self._messages(progress, rows, choices)
 
     async def _messages(self, progress: Progress, rows: list[Row], choices: dict[str | None, Choice]) -> dict[int, Outgoing]:
-        """Returns the messages by sequence number, and refuses the rows that have none."""
+        """Returns the rows' messages by sequence number, and refuses the rows that cannot be turned into one."""
         topic = progress.stamp.topic
         errors = {row.sequence: error for row in rows if (error := stamp_error(row))}
         rows = [row for row in rows if row.sequence not in errors]
@@ -111,7 +111,7 @@ class Sender:
                     errors[row.sequence] = _text_of(error)
 
         if pinned:
-            # Validation can take long enough to delay the leases of a worker in this process.
+            # Schema validation runs off the I/O thread, where it could delay the leases of a worker in this process.
             await in_thread(encode)
         else:
             encode()
@@ -136,11 +136,14 @@ class Sender:
         except DanubeError as error:
             answers = [Failure(error._code, _text_of(error))] * len(request)
         finally:
-            # A cancelled request may be stored too.
+            # The outcome is recorded even after a cancellation, because the broker may have stored the request.
             progress.record(request, answers)
 
     async def _start(self, progress: Progress, sequence: int, message: Any, naming: Naming) -> None:
-        """The name and the ticket make a repeat harmless, so the row's number is not sent."""
+        """Starts the task of a row with a task name.
+
+        That name and the row's UUID deduplicate it, so no sequence number is sent.
+        """
         fields = {"topic": progress.stamp.topic, "task_name": naming.name, "restart": naming.restart, "message": message}
         fields["request_id"] = message.attributes[TICKET_ATTRIBUTE]
         answer: Answer = Failure(0, "the broker has not answered")
@@ -188,7 +191,7 @@ class Sender:
         try:
             probed = await self._backend.cluster.call_once(TASKS + "ProbeTask", _CALL_S, {"topic": topic})
         except Refused:
-            # The publish gives the reason.
+            # The publish will be refused too, and gives the reason.
             return False
         self._enforces_expires = probed.enforces_expires
         return not self._enforces_expires

@@ -1,17 +1,19 @@
-"""What the relay needs from a database.
+"""The interface that the relay needs from a database.
 
-A row is waiting, stamped (`producer` is set), relayed (`task`) or refused (`error`). Only a stamped row has `producer`,
-`sequence`, `principal`, `claimed_until`, `taken_over`, `schema_id` and `schema_version`.
+A relay claims a batch of rows by *stamping* them: it writes a producer name and sequence numbers, by which the broker
+deduplicates. A row is waiting, stamped (`producer` is set), relayed (`task`) or refused (`error`). Only a stamped row has
+`producer`, `sequence`, `principal`, `claimed_until`, `taken_over`, `schema_id` and `schema_version`. A row's *ticket* is the UUID
+that `submit` returns.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-# How long a tracked row stays after its task is due, in seconds.
+# How long a row that was submitted with `track` stays after its task is due, in seconds.
 KEPT_S = 24 * 3600
-# The rows of a batch that share a producer name. The broker remembers 64 runs of a producer's stored messages, so it
-# recognizes all of a repeat even if every other row is refused.
+# The most rows of a batch that share a producer name. The broker remembers 64 contiguous ranges of a producer's stored messages,
+# so it recognizes all duplicates in a retry even if every other row is refused.
 PART_ROWS = 128
 
 
@@ -34,7 +36,7 @@ class Stamp:
         return part_producer(self.producer, (sequence - self.first) // PART_ROWS) if self.is_divided else self.producer
 
     def parts(self) -> list["Stamp"]:
-        """Returns the stamps that the table has, in order."""
+        """Returns one `Stamp` for each producer name that the batch's rows have in the table, in order."""
         if not self.is_divided:
             return [self]
         firsts = range(self.first, self.last + 1, PART_ROWS)
@@ -45,7 +47,7 @@ class Stamp:
 class Batch:
     stamp: Stamp
     principal: str
-    # The bytes of its payloads, attributes and keys. A claim adds `NAMED_ROW_COST` for each named row.
+    # The bytes of the batch's payloads, attributes and keys. `Store.claim` adds `NAMED_ROW_COST` for each row with a task name.
     size: int
 
 
@@ -66,10 +68,10 @@ class Row:
     sequence: int
     ticket: str
     key: str | None
-    # JSON text.
+    # The task's attributes, as JSON text.
     attributes: str
     payload: bytes
-    # As in `Batch`. Above the limit of `Store.read`, the three fields before are empty.
+    # The bytes of `key`, `attributes` and `payload`. If they exceed the limit of `Store.read`, those three fields are empty.
     size: int
     schema_subject: str | None
     schema_id: int | None
@@ -85,13 +87,17 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """What becomes of a batch's rows, by sequence number. All lose their stamp, so a row in neither map waits again."""
+    """The outcomes of a batch's rows, by sequence number.
+
+    The claim on every row is cleared, so a row that is neither in `stored` nor in `refused` waits to be claimed again.
+    """
 
     stamp: Stamp
-    # An untracked row is deleted. A tracked one gets `task`, an empty payload, and `kept_until`: `KEPT_S` after now or `due_s`.
+    # The rows that the broker has stored. One without `track` is deleted. One with it gets `task`, an empty payload unless it is
+    # Django's, and `kept_until`: `KEPT_S` after now or `due_s`.
     stored: dict[int, Stored] = field(default_factory=dict)
     refused: dict[int, str] = field(default_factory=dict)
-    # If true, a batch that has been taken over stays as it is.
+    # If true, the outcomes are not written if another relay has taken the batch over meanwhile.
     needs_first_claim: bool = False
 
 
@@ -115,9 +121,10 @@ class Status:
 
 
 class Store(Protocol):
-    """Each method is one short transaction, and may raise anything. The next call then connects again.
+    """The relay's access to the outbox table.
 
-    One thread makes all calls but `interrupt`. Times come from the database's clock.
+    Each method is one short transaction, and may raise anything. The next call then connects again. One thread makes all calls
+    but `interrupt`. Times come from the database's clock.
     """
 
     # Whether a busy relay may poll, and so also write, every few milliseconds.
@@ -127,7 +134,7 @@ class Store(Protocol):
         """Returns the topics that have waiting rows, in ascending order from `start` on, inclusive."""
 
     def claim(self, producer: str, principal: str, wants: Sequence[Want], size: int, claim_s: float) -> list[Batch]:
-        """Stamps a batch for each topic that has waiting rows, in the order of `id`. Only a single row exceeds `size`."""
+        """Claims and numbers a batch of each topic's waiting rows, by `id`. Only a batch of one row may exceed `size` bytes."""
 
     def expired(self, producers: Sequence[str], limit: int) -> list[Batch]:
         """Returns the batches whose claim has expired or whose producer is listed, oldest first."""
@@ -145,7 +152,7 @@ class Store(Protocol):
         """Sets the schema of the batch's rows that have this `schema_subject` and no `schema_id`."""
 
     def finish(self, endings: Sequence[Ending]) -> list[Stamp]:
-        """Ends batches. Returns those that it has left because of `needs_first_claim`."""
+        """Writes the outcomes of batches. Returns those that it has left unchanged because of `needs_first_claim`."""
 
     def purge(self, limit: int) -> int:
         """Deletes rows whose `kept_until` has passed, and returns their number."""
@@ -153,7 +160,7 @@ class Store(Protocol):
     def status(self) -> Status: ...
 
     def retry(self, topics: Sequence[str] = (), tickets: Sequence[str] = ()) -> int:
-        """Lets refused rows wait again, as if they were new, and returns their number. An empty filter selects all."""
+        """Queues refused rows again, as if they were new, and returns their number. An empty filter selects all."""
 
     def interrupt(self) -> None:
         """Makes a call that hangs on another thread fail, if it can."""

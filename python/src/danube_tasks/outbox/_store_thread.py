@@ -37,7 +37,7 @@ class StoreThread:
                 nonlocal has_hung, timer
                 has_hung = True
                 self.store.interrupt()
-                # A call that is still connecting has no connection to cut, and may hang afterwards.
+                # The timer repeats, because a call that is still connecting has no connection to cut, and may hang afterwards.
                 timer = asyncio.get_running_loop().call_later(hang_s, interrupt)
 
             timer = asyncio.get_running_loop().call_later(hang_s, interrupt)
@@ -45,7 +45,8 @@ class StoreThread:
                 result: T = await promise.wait()
             except Exception as error:
                 if has_hung:
-                    # The driver would report that the server has closed the connection.
+                    # After the relay has cut the connection, the driver's own error would wrongly blame the server for closing
+                    # it.
                     raise DanubeError(f"the database has not answered for {hang_s:g} s, or the table is locked") from error
                 raise
             finally:

@@ -31,17 +31,18 @@ def submit(
 @overload
 def submit(connection: object, topic: Target[None, object], *, track: bool = False, **options: Unpack[SubmitOptions]) -> str: ...
 def submit(connection: object, topic: Any, data: Any = None, *, track: bool = False, **options: Unpack[SubmitOptions]) -> str:
-    """Inserts a task in the connection's transaction, and returns its ticket. A relay publishes it after the commit.
+    """Inserts a task in the connection's transaction, and returns its ticket, a UUID. A relay publishes it after the commit.
 
-    It takes what `Client.submit` takes, and never commits. A bad task raises before the insert, so the transaction stays
-    usable. With `track`, `task_id` finds the task by its ticket. With `task_name`, that name does once it is relayed.
+    It takes what `Client.submit` takes, and never commits. A bad task raises before the insert, so the transaction stays usable.
+    With `track`, `task_id` finds the task by its ticket. With `task_name`, the name addresses the task once it is relayed.
     """
     adapter = adapter_of(connection)
 
     async def insert(row: NewRow) -> None:
         adapter.insert(row)
 
-    # Nothing suspends, so this needs no event loop. `block` would mark the whole thread, which greenlets share.
+    # The coroutine never suspends, so it needs no event loop. `block` is avoided, since it sets a thread-local flag that
+    # greenlets would share.
     try:
         cast(Coroutine[Any, Any, str], _submit(insert, topic, data, options, track)).send(None)
     except StopIteration as end:
@@ -127,7 +128,7 @@ def _warn_once(ticket: str) -> None:
 
 
 def _raise_explained(error: Exception) -> NoReturn:
-    """Passes on a driver's errors, by which an application decides to repeat its transaction."""
+    """Explains a missing table. Other driver errors are raised unchanged, since applications retry transactions by them."""
     if is_missing_table(error):
         raise DanubeError(
             "the table danube_outbox does not exist in this database or its search path; create it with the output of "
