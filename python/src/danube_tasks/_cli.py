@@ -25,7 +25,7 @@ from .outbox._psycopg import store_at
 
 _DATABASE_VARIABLE = "DANUBE_OUTBOX_DATABASE"
 _MODULES = "app.tasks or app/tasks.py; app.tasks:send selects one worker"
-# The rest of a message, from where a connection string may have its password.
+# Matches the rest of an error message, from the point at which a connection string may have its password.
 _CREDENTIALS = re.compile(r"(://(?=.*@)|(?:password|pwd)\s*=).*", re.IGNORECASE | re.DOTALL)
 
 
@@ -55,7 +55,10 @@ def _add_outbox_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def _outbox_url(text: str) -> str:
-    """Refuses a module that follows `--outbox`. The error does not repeat the text, which may have a password."""
+    """Checks that the value of `--outbox` is a database URL, and not a misplaced module name.
+
+    The error does not repeat the value, which may have a password.
+    """
     if text and "://" not in text and "=" not in text:
         raise argparse.ArgumentTypeError(
             "its value is not a database URL; name the modules first, as in `worker app.py --outbox`"
@@ -84,7 +87,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _module_name(target: str) -> str:
-    """Returns the name of a target's module, and puts a file's directory on the Python path."""
+    """Returns the module name for a MODULE argument. For a file, it also puts the directory on the Python path."""
     name = target.partition(":")[0]
     if name.endswith(".py") or os.sep in name:
         file = Path(os.path.abspath(name))
@@ -97,7 +100,7 @@ def _module_name(target: str) -> str:
 
 
 def _load(target: str) -> dict[str, Worker]:
-    """Returns a target's workers by `module:name`."""
+    """Imports the module of a MODULE argument, and returns its workers by `module:name`."""
     name, selected = _module_name(target), target.partition(":")[2]
     try:
         module = importlib.import_module(name)
@@ -164,7 +167,7 @@ def _worker(options: argparse.Namespace) -> int:
 
 def main() -> int:
     if is_first_process():
-        # A SIGTERM would be lost while the modules are imported.
+        # PID 1 ignores a signal without a handler, so a SIGTERM during the imports would otherwise be lost.
         exit_on(signal.SIGTERM)
     try:
         options = _parser().parse_args()

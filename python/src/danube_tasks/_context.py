@@ -70,7 +70,7 @@ P = ParamSpec("P")
 
 CHECKPOINT_LEN_MAX = 64 << 10
 ANCESTORS_LEN_MAX = 1024
-# A handler may pass on all its attributes, but these describe only its own task.
+# The attributes that describe only the running task. They are dropped if a handler copies them to a child.
 _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64")),
     *(PREFIX + name for name in ("replayed-from-dlq", "replayed-subscription")),
@@ -78,22 +78,28 @@ _OWN_ATTRIBUTES = (
     "x-delivery-steps",
     *(PREFIX + name for name in ("deferred-by", "parent-end", "allow-large-result")),
 )
-# Together they make a task a request. One alone is the application's own.
+# A task with both of these attributes is a request. If it has only one, that attribute belongs to the application.
 _REPLY_ADDRESS = (PREFIX + "reply-to", PREFIX + "correlation-id")
 
 
 class _OutsideStep(RuntimeError, AttributeError):
-    """Tools that read every attribute of a context, such as `unittest.mock`, expect an `AttributeError`."""
+    """Raised when `step_key` is read outside a step.
+
+    It is an `AttributeError` too, because tools that read every attribute of a context, such as `unittest.mock`, expect that.
+    """
 
 
 def _renew_retries(context: "weakref.ref[Context[Any]]") -> None:
-    """Retries count from the last attempt that has recorded a step. If the first attempt is the last, there are none."""
+    """Clears `is_last_attempt` after a step was recorded, because the retry count restarts at such an attempt.
+
+    If the first attempt is already the last, the queue allows no retries, so the flag stays.
+    """
     if (ctx := context()) and ctx.attempt > 1 and not ctx._is_request:
         ctx.is_last_attempt = False
 
 
 class _GuardedClient:
-    """The attribute `Context.client`. A held handler that reads it gets its park again, and so cannot act through it."""
+    """The descriptor of `Context.client`. Once a task is held, reading it raises `Held`, so the handler can send nothing."""
 
     def __get__(self, context: "Context[Any] | None", owner: type) -> "Client":
         if context is None or "client" not in vars(context):
@@ -118,7 +124,7 @@ class Context(Generic[T]):
     _has_timed_out = False
     _is_request = False
     _is_shutting_down = False
-    # Set only in the process that holds the lease.
+    # The scheduler's record of this delivery. It is set only in the process that holds the lease.
     _ticket: "Ticket | None" = None
     _trace_context: Any = None
     _steps: Steps | None = None
@@ -149,8 +155,11 @@ class Context(Generic[T]):
 
     @cached_property
     def idempotency_key(self) -> str:
-        """A key for its side effects: the same in every attempt and after a retry or a replay, and another for any other task."""
-        # The rule is in docs/formats/idempotency-key.md.
+        """A key for deduplicating the task's side effects.
+
+        It is the same in every attempt and after a retry or a replay, and different for every other task.
+        """
+        # docs/formats/idempotency-key.md specifies how the key is derived.
         lease, message = self._lease, self._lease.message
         if not lease.key_seed:
             raise Refused(f"the broker gives task {self.id} no idempotency key; upgrade it")
@@ -198,7 +207,7 @@ class Context(Generic[T]):
 
     @cached_property
     def task_name(self) -> str | None:
-        """The name under which it was started, if any."""
+        """The name under which the task was started, if any."""
         return self.attributes.get(NAME_ATTRIBUTE)
 
     @property
@@ -214,12 +223,12 @@ class Context(Generic[T]):
 
     async def progress(self, status: str | None = None, *, checkpoint: Any = None) -> None:
         """Says how far it has come, and leaves up to 64 KiB for the next attempt. Returns once that is as durable as the task."""
-        # A handler may set the key 17 in a checkpoint that it has read back with "17".
+        # JSON turns the dict key 17 into "17", so a checkpoint that was read back and updated may have both. They are merged.
         saved = None if checkpoint is None else _bounded(checkpoint, merges_keys=True)
         with self._acting():
             await self._report(None if status is None else encodable(str(status))[:1024], saved)
         if saved is not None:
-            # This attempt reads it from the stored bytes too, so that it gets what the next one would.
+            # The checkpoint is decoded from the stored bytes, so that this attempt sees the same value as the next one would.
             self.checkpoint, self.checkpoint_bytes = decode(saved), saved
 
     async def park(
@@ -231,10 +240,11 @@ class Context(Generic[T]):
         default: Any = None,
         yes_or_no: bool = False,
     ) -> NoReturn:
-        """Ends the function. The task waits without a worker until a client resumes it, or for `timeout`; then the function is
-        called anew, and `answer` is what was said, or `default`.
+        """Ends the handler, and lets the task wait without a worker until a client resumes it, or for `timeout`.
 
-        With `yes_or_no`, the broker refuses any other answer, `answer` is a `bool`, and `default` is False unless given."""
+        The handler is then called anew, and `answer` is the client's answer, or `default`. With `yes_or_no`, the broker refuses
+        any other answer, `answer` is a `bool`, and `default` is False unless given.
+        """
         if self._steps:
             self._steps.check_outside_step("park")
         if yes_or_no:
@@ -301,7 +311,7 @@ class Context(Generic[T]):
 
     @property
     def step_key(self) -> str:
-        """A key for the side effects of the running step: the same whenever that step runs, and another for any other."""
+        """An idempotency key for the running step: the same whenever that step runs, and different for every other step."""
         name = self._steps.current if self._steps else None
         if name is None:
             raise _OutsideStep("`step_key` exists only inside a step; elsewhere use `idempotency_key`")
@@ -309,7 +319,10 @@ class Context(Generic[T]):
         return hashlib.sha256(f"{self.idempotency_key}:{name}".encode()).hexdigest()[:32]
 
     async def patched(self, id: str) -> bool:
-        """Returns False if the task has passed this place before the call was added, and else True. The answer is recorded."""
+        """Returns False if the task passed this point in the code before this `patched` call was added, and else True.
+
+        The answer is recorded in the step log.
+        """
         return await self._durable().patched(id)
 
     @overload
@@ -383,7 +396,7 @@ class Context(Generic[T]):
     @overload
     async def spawn(self, name: str, topic: Target[None, R], **options: Unpack[Options]) -> Child[R]: ...
     async def spawn(self, name: str, topic: Any, data: Any = None, **options: Unpack[Options]) -> Child[Any]:
-        """Starts a task below this one exactly once, however often the handler runs. `join` waits for it."""
+        """Starts a child task exactly once, however often the handler runs. `join` waits for it."""
         children: list[Child[Any]] = await self.spawn_many(name, topic, [data], **options)
         return children[0]
 
@@ -428,18 +441,21 @@ class Context(Generic[T]):
     @overload
     async def submit_with_ack(self, topic: Target[None, object], **options: Unpack[Options]) -> None: ...
     async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
-        """Submits a task below this one, atomically with this task's success. If the handler fails, nothing is submitted."""
+        """Submits a child task atomically with this task's success. If the handler fails, nothing is submitted."""
         await self._durable().submit_with_ack(topic_name(name_of(topic)), data, partial(self._child_messages, topic, options))
 
     async def should_continue(self) -> bool:
         """Returns whether the step log has become long enough for `continue_with`. A replay gets the same answer."""
         return await self._durable().should_continue()
 
-    # It returns None. Unlike None, `Any` and `NoReturn`, this annotation lets a handler of any type return it under strict mypy.
+    # `continue_with` returns None. Unlike None, `Any` and `NoReturn`, the annotation `R` lets a handler of any return type return
+    # that value under strict mypy.
     async def continue_with(self, data: T) -> R:
-        """Has a successor with this data and an empty log take over, with the ack. Write `return await ctx.continue_with(data)`.
+        """Starts a successor task with this data and an empty step log, atomically with this task's ack.
 
-        The successor gets the name, the key, the priority, the deferred tasks and the signals that were not taken."""
+        Write `return await ctx.continue_with(data)`. The successor gets this task's name, key, priority and deferred tasks, and
+        the signals that it has not taken.
+        """
         if self._is_request:
             raise StepRefused(CONTINUE, "Invalid", "a request cannot continue; use `submit` and `result`")
         check_arrival(data, self._data_type, {})
@@ -468,7 +484,7 @@ class Context(Generic[T]):
     def _own_steps(self) -> Steps:
         if self._steps:
             return self._steps
-        # Without a cycle, a finished task's payload and log are freed at once.
+        # The weak reference avoids a reference cycle, so that a finished task's payload and step log are freed at once.
         on_record = partial(_renew_retries, weakref.ref(self))
         is_named = self.task_name is not None
         created = Steps(self.id, self.attempt, self._step_store(), self._main_branch, on_record, self._policy, is_named)
@@ -479,12 +495,12 @@ class Context(Generic[T]):
         return steps
 
     def _follow(self, policy: StepPolicy | None) -> None:
-        """Applies the rules of a workflow, or of a plain worker, unless the task's calls have begun under others."""
+        """Sets a workflow's step policy, or None for a plain worker, unless the task's durable calls are set up already."""
         if not self._steps:
             self._policy = policy
 
     def _note_unfit_data(self) -> None:
-        """Holds a workflow's successor, whose data is the state of its session."""
+        """Has a workflow's successor task held if its data, the state of its session, no longer fits the declared type."""
         if self._policy and FIRST_TASK_ATTRIBUTE in self.attributes:
             self._own_steps().path.has_unfit_state = True
 
@@ -501,7 +517,7 @@ class Context(Generic[T]):
         return self._steps.acting() if self._steps else nullcontext()
 
     def _is_final(self, failure: Failure) -> bool:
-        """Returns whether a failure leaves the task for an operator's retry."""
+        """Returns whether a failure ends the task, so that only an operator can retry it."""
         return (failure.is_permanent or self.is_last_attempt) and not self._is_request and not self.cancelled
 
     def _with_tenant(self, options: Options) -> Options:
@@ -530,7 +546,10 @@ class Context(Generic[T]):
         return messages
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:
-        """Leaves out the list of ancestors if the child is too large with it. A cancellation also finds a child by its parent."""
+        """Sends a child task. If it is too large, sends it again without the attribute that lists its ancestors.
+
+        That is safe, because a cancellation also finds a child by its parent.
+        """
         below = self._below(data, options)
         with self._acting(), CurrentTask(self):
             try:
@@ -554,7 +573,7 @@ class Context(Generic[T]):
         lineage = {PREFIX + "parent-msg-id": self.id}
         above = self.attributes.get(PREFIX + "ancestors") or self.attributes.get(PREFIX + "parent-msg-id", "")
         if above or self.root != self.id:
-            # The space at the end lets a list within the limit keep its last id.
+            # The list is cut at a space. The trailing space keeps the last id from being cut off a list that is within the limit.
             ancestors = " ".join([self.id, *above.split(), ""])
             lineage[PREFIX + "ancestors"] = ancestors[: ANCESTORS_LEN_MAX + 1].rpartition(" ")[0]
         given = dict(options.get("attributes") or {})

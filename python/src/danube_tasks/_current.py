@@ -1,4 +1,4 @@
-"""The task on whose behalf code runs."""
+"""Tracks which task's handler the running code belongs to, in a context variable."""
 
 from contextvars import Context as Variables
 from contextvars import ContextVar

@@ -17,7 +17,7 @@ Method = Literal["submit", "request", "publish", "schedule"]
 
 @dataclass(frozen=True)
 class Submission:
-    """What a client is about to send. A middleware may change the items of `options` and `attributes`."""
+    """A message that a client is about to send. A middleware may change the items of `options` and `attributes`."""
 
     method: Method
     topic: str
@@ -84,7 +84,7 @@ class Chain(ExitStack):
         except StopIteration:
             return False
         except BaseException as raised:
-            # A generator wraps a StopIteration that passes through it.
+            # A generator wraps a `StopIteration` that passes through it in a `RuntimeError`, which is no new error.
             if raised is error or (isinstance(error, StopIteration) and raised.__cause__ is error):
                 return False
             raise

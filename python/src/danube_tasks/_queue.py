@@ -20,11 +20,14 @@ Result_co = TypeVar("Result_co", covariant=True)
 DEFAULT_SUBSCRIPTION = "workers"
 
 Data: TypeAlias = T | Callable[[T], NoReturn]
-"""A `T`. The callable makes mypy take `T` from the queue first, so that a literal fits a `TypedDict` or a `list[float]`."""
+"""A task's data of type `T`.
+
+The callable makes mypy infer `T` from the queue first, so that a literal fits a `TypedDict` or a `list[float]`.
+"""
 
 
 class Target(Protocol[T_contra, Result_co]):
-    """A `Worker` or a `Queue` that takes this data and gives this result."""
+    """A `Worker` or a `Queue` whose tasks have the given data type and result type."""
 
     def _accept(self, data: T_contra) -> None: ...
 
@@ -32,7 +35,7 @@ class Target(Protocol[T_contra, Result_co]):
 
 
 class NamedTarget(Target[T_contra, Result_co], Protocol):
-    """A `TaskName` in such a queue."""
+    """A `TaskName` in a queue whose tasks have the given data type and result type."""
 
     @property
     def text(self) -> str: ...
@@ -79,7 +82,7 @@ class Queue(Declaration[T_co, R_co]):
 
     @cached_property
     def _types(self) -> dict[str, Any]:
-        # Python sets this attribute after `__init__`.
+        # Python sets `__orig_class__` only after `__init__`, so the types are read on first use.
         arguments = get_args(getattr(self, "__orig_class__", None))
         if len(arguments) != 2:
             raise TypeError(f'a queue needs its types at run time: write Queue[Data, Result]("{self.topic}"), with Any for any')
@@ -96,7 +99,7 @@ class Queue(Declaration[T_co, R_co]):
         return self._types["result"]
 
     def _expected(self) -> Expected:
-        # By default the broker finds the subscription that runs the task, whichever program that is.
+        # The default subscription is not named, so that the broker finds the one that runs the task, whichever program that is.
         return Expected("" if self.subscription == DEFAULT_SUBSCRIPTION else self.subscription, self._result_type)
 
 
@@ -127,7 +130,10 @@ def expected_from(target: object) -> Expected:
 
 
 def resolve(target: object, data: Any, options: Options) -> tuple[str, Expected]:
-    """Returns the topic of a call, and what is known about its result. Raises `InvalidPayload` unless the data would arrive."""
+    """Returns a target's topic, and the subscription and type of its result.
+
+    Raises `InvalidPayload` unless the handler would receive `data` unchanged.
+    """
     topic = name_of(target)
     if not isinstance(target, Declaration):
         return topic, UNTYPED
@@ -154,6 +160,6 @@ def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str
         with non_finite("refuse"):
             payload = encode_labelled(data, labelled)
         arrived = decode(payload, content_type_of(labelled), kind)
-        # Bytes that the application has labelled stand for the value that they encode.
+        # Bytes are not compared, because with a content type from the application they stand for the value that they encode.
         if not is_binary:
             check_intact(data, arrived, kind, path)

@@ -9,7 +9,7 @@ from ._errors import DanubeError
 from ._message import unix_ms
 from ._values.duration import Duration, millis
 
-# A server may ask for any delay, and the broker refuses one that is too long.
+# The cap on a delay. A `Retry-After` header may ask for any delay, and the broker refuses one that is too long.
 _LONGEST_MS = 365 * 86_400_000
 
 
@@ -21,7 +21,7 @@ class Retry(DanubeError):
     """
 
     delay: float | None = None
-    """In seconds."""
+    """The time until the next attempt in seconds, or None for the queue's backoff."""
 
     def __init__(self, message: str = "", *, delay: Duration | datetime | None = None) -> None:
         if not isinstance(message, str):

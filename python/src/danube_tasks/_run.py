@@ -67,9 +67,9 @@ class Program:
 
     def run(self) -> None:
         try:
-            # The handlers are set first, so that asyncio sets none of its own, which a forked child would inherit.
+            # The signal handlers are set first, so that asyncio sets none of its own, which a forked child would inherit.
             with on_signals(self._signals, self._signalled) as wakeup, suppress(KeyboardInterrupt, asyncio.CancelledError):
-                # With a pool, this process runs no handler.
+                # With a pool of child processes, this process runs no task handler, and so needs no watchdog.
                 if wakeup and not self._pool:
                     self._watchdog.start(wakeup, self._signals)
                 asyncio.run(self._main())

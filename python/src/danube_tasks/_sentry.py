@@ -19,14 +19,14 @@ _SDK = "Sentry"
 
 
 class Sentry:
-    """The use of Sentry's SDK."""
+    """Reports failures and propagates traces through Sentry's SDK."""
 
     def __init__(self) -> None:
         import sentry_sdk
 
         self._sdk = sentry_sdk
         self._scopes: WeakKeyDictionary[Context[Any], Any] = WeakKeyDictionary()
-        # A handler can fail at the moment at which it times out.
+        # The attempts that have been reported. A handler that fails just as it times out must be reported only once.
         self._reported: WeakSet[Context[Any]] = WeakSet()
 
     def scope(self, ctx: "Context[Any]") -> Tolerated:
@@ -36,7 +36,7 @@ class Sentry:
     @contextmanager
     def _scope(self, ctx: "Context[Any]") -> Iterator[None]:
         if (scope := self._scopes.get(ctx)) is None:
-            # The module has this function only from version 2.12.
+            # `sentry_sdk` has `get_isolation_scope` at its top level only from version 2.12, so it is called through `Scope`.
             scope = self._scopes[ctx] = self._sdk.Scope.get_isolation_scope().fork()
             scope.clear_breadcrumbs()
             scope.set_new_propagation_context()
@@ -51,7 +51,7 @@ class Sentry:
     def trace_attributes(self) -> dict[str, str]:
         """Returns the attributes with which a task continues the caller's trace."""
         with tolerating(_SDK):
-            # Other code has one trace for the life of its thread.
+            # Outside a task or a span, Sentry keeps one trace for the life of the thread, which is not passed on.
             if current_task() or self._sdk.get_current_span():
                 headers = {SENTRY_TRACE: self._sdk.get_traceparent(), "baggage": self._sdk.get_baggage()}
                 return {name: value for name, value in headers.items() if value}
@@ -88,7 +88,10 @@ class Sentry:
 
 
 def _trace_headers(attributes: Mapping[str, str]) -> dict[str, str]:
-    """Falls back to the W3C context, without its sampling decision, which was made for another backend."""
+    """Returns Sentry's trace headers from a task's attributes.
+
+    It falls back to the W3C context, without its sampling decision, which was made for another backend.
+    """
     if SENTRY_TRACE in attributes:
         return {name: attributes[name] for name in (SENTRY_TRACE, "baggage") if name in attributes}
     w3c = re.match(r"00-([0-9a-f]{32}-[0-9a-f]{16})-", attributes.get("traceparent", ""))

@@ -1,4 +1,4 @@
-"""What an application sees of step logs and output."""
+"""The public types that describe a task's step log and its output."""
 
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -21,7 +21,7 @@ Returned: TypeAlias = "Awaitable[Returned[R]] | R"
 
 
 class Signal(NamedTuple):
-    """What ends a `wait_any`."""
+    """The signal that `wait_any` has received: its name and its value."""
 
     name: str
     value: Any
@@ -46,9 +46,9 @@ class Child(Generic[R_co]):
     """A spawned task, for `ctx.join`."""
 
     name: str
-    """The name of the entry that has spawned it."""
+    """The name of the step log entry that has spawned the child."""
     number: int
-    """Its place in that entry, from 0."""
+    """The child's index among those that its step log entry has spawned, from 0."""
     _expected: Expected = field(default=UNTYPED, repr=False, compare=False)
 
 
@@ -58,9 +58,9 @@ class StepEntry:
 
     position: int
     kind: str
-    """`step`, `spawn`, `signal`, `spawned` or `outcome`."""
+    """The kind of entry: `step`, `spawn`, `signal`, `spawned` or `outcome`."""
     tag: str
-    """What it records, such as `step`, `try`, `sleep`, `wait`, `spawn`, `defer` or `patch`."""
+    """What the entry records, such as `step`, `try`, `sleep`, `wait`, `spawn`, `defer` or `patch`."""
     name: str
     at: datetime
     payload: bytes
@@ -92,12 +92,12 @@ class OutputEvent:
     """An event of a task's output."""
 
     id: str
-    """Pass it as `after` to continue behind this event."""
+    """The event's id. Pass it to `output` as `after` to continue reading after this event."""
     kind: str
     """`begin`: discard what you have of `part`. `chunks`: more of it. `gap`: earlier output is lost. `end`: the last event."""
     part: str
     data: list[Any]
-    """The chunks."""
+    """The emitted values that a `chunks` event carries."""
     state: str
     error_type: str
 

@@ -21,10 +21,10 @@ class TaskError:
     message: str
     traceback: str
 
-    # Not a field, so that programs can rely on the number of fields.
+    # `step` is a property and not a dataclass field, so that programs can rely on the number of fields.
     @cached_property
     def step(self) -> str:
-        """The name of the step that has raised it, if any."""
+        """The name of the step that has raised the error, if any."""
         return ""
 
 
@@ -44,14 +44,14 @@ class TaskEvent:
     """Something that has happened to a task and is not an attempt."""
 
     kind: str
-    """`parked`, `answered`, `timed_out`, `cancelled`, `unblocked` or `retried`."""
+    """The kind of event: `parked`, `answered`, `timed_out`, `cancelled`, `unblocked` or `retried`."""
     at: datetime
     principal: str
-    """Who did it. Empty for a timeout, and if it was not recorded."""
+    """The principal that caused the event. It is empty for a timeout, and if it was not recorded."""
     detail: str
-    """The question, the answer, the reason, or the id of the retry."""
+    """Depending on `kind`: the question of a park, its answer, the reason for a cancellation, or the id of the retry."""
     worker: str
-    """The worker whose run a park has ended. That run began at `started`."""
+    """For a park, the worker that was running the task. Its run began at `started`."""
     started: datetime | None
 
 
@@ -69,8 +69,8 @@ class TaskInfo:
     root: str
     parent: str
 
-    # These are not fields, so that `dataclasses.asdict` returns only JSON values, and so that programs can
-    # rely on the number of fields.
+    # The following are properties and not dataclass fields, so that `dataclasses.asdict` returns only JSON values, and so that
+    # programs can rely on the number of fields.
     @cached_property
     def error(self) -> TaskError | None:
         return None
@@ -104,37 +104,37 @@ class TaskInfo:
 
     @cached_property
     def held_since(self) -> datetime | None:
-        """Since when it is held, because its replay has left the recorded path. `detail` has the reason."""
+        """Since when the task is held, because its replay has diverged from its step log. `detail` has the reason."""
         return None
 
     @cached_property
     def yes_or_no(self) -> bool:
-        """Whether it is parked with a yes-or-no question."""
+        """Whether the task is parked with a yes-or-no question."""
         return False
 
     @cached_property
     def key(self) -> str:
-        """Its fairness key, or else its routing key."""
+        """The task's fairness key, or else its routing key."""
         return ""
 
     @cached_property
     def signals(self) -> tuple[str, ...]:
-        """The names of the signals that it waits for."""
+        """The names of the signals that the task waits for."""
         return ()
 
     @cached_property
     def has_unnamed_signals(self) -> bool:
-        """Whether it waits for more signals than `signals` names."""
+        """Whether the task waits for more signals than `signals` names."""
         return False
 
     @cached_property
     def task_name(self) -> str:
-        """The name under which it was started."""
+        """The name under which the task was started."""
         return ""
 
     @cached_property
     def continued_as(self) -> str:
-        """The id of its successor, after `ctx.continue_with`."""
+        """The id of the task's successor, after `ctx.continue_with`."""
         return ""
 
     @cached_property

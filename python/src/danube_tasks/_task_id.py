@@ -18,7 +18,7 @@ else:
 
     R_co = TypeVar("R_co", covariant=True)
 
-# The smallest table that is searched for unused ids.
+# The table of typed ids is swept for unreferenced ids only from this size on.
 _SWEEP_FROM = 1_024
 # An interpreter that counts no references, such as PyPy, keeps this many of the latest ids.
 _KEPT_UNCOUNTED = 100_000
@@ -61,7 +61,10 @@ class TaskId(str, Generic[R_co]):
 
 
 class TypedId(str, Generic[R_co]):
-    """`TaskId[R]` at run time. FastAPI would take a generic class with its own Pydantic schema for a request's body."""
+    """What `TaskId[R]` evaluates to at run time.
+
+    It is a separate class, because FastAPI would take a generic class with its own Pydantic schema for a request's body.
+    """
 
     def __new__(cls, task: str, queue: Returns[R_co]) -> Any:
         return TaskId(task, queue)
@@ -85,7 +88,10 @@ class _Entry:
 
 
 class _Table:
-    """Has no lock, which a fork could leave held. Each step is one operation on a dict."""
+    """The expected result of each typed task id.
+
+    It has no lock, which a fork could leave held, and uses atomic dict operations.
+    """
 
     def __init__(self) -> None:
         self.entries: dict[int, _Entry] = {}
@@ -118,7 +124,7 @@ def _copy(text: str) -> str:
 
 def expecting(task: str, expected: Expected) -> Any:
     """Returns an equal id, for which `expected_of` returns `expected`."""
-    # Python shares its shortest strings, and none of them is an id.
+    # Python interns strings of under two characters, so they cannot get an identity of their own. No task id is that short.
     if expected is UNTYPED or len(task) < 2:
         return task
     entry = _Entry(typed := _copy(task), expected)

@@ -19,7 +19,7 @@ else:
     T_co = TypeVar("T_co", covariant=True)
 
 NAME_ATTRIBUTE = "x-original-task-name"
-# Only a successor has this one.
+# The attribute that identifies the first task of a chain. Only a successor, started by `continue_with`, has it.
 FIRST_TASK_ATTRIBUTE = "x-original-first-task"
 NO_SESSIONS = "the broker is too old for task names and `continue_with`; upgrade it, and finalize the upgrade of a cluster"
 _NAME_LEN_MAX = 256
@@ -53,10 +53,10 @@ class TaskName(Generic[T_co, R_co]):
         return f"{self.topic}@{_MARKER}{self.text}"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # A handler cannot be pickled.
+        # The queue is left out of the pickle, because a worker's handler cannot be pickled.
         return TaskName, (self.topic, self.text)
 
-    # Not a field, so that a name can be part of a task's data.
+    # `_queue` is a property and not a dataclass field, so that a `TaskName` can be serialized in a task's data.
     @cached_property
     def _queue(self) -> object:
         """The `Worker` or `Queue` that knows the task's types, or else the topic."""
@@ -88,7 +88,7 @@ def spells_name(text: str) -> bool:
 
 
 def as_name(task: str | TaskName[Any, Any]) -> TaskName[Any, Any] | None:
-    """Returns None for an id. Spaces at the end belong to a name."""
+    """Parses a task's address as a `TaskName`, or returns None if it is an id. Trailing spaces are part of the name."""
     if isinstance(task, TaskName):
         return task
     if not spells_name(str(task)):
@@ -103,7 +103,7 @@ def address_of(task: str | TaskName[Any, Any]) -> str:
 
 
 def split_options(options: Options) -> tuple[Naming | None, dict[str, str]]:
-    """Returns the name that the options of a submit give, and the attributes for the others."""
+    """Splits the options of a submit into the task's name, if any, and the message attributes for the other options."""
     if "task_name" not in options and "restart" not in options:
         return None, attributes_of(options)
     others: Any = dict(options)

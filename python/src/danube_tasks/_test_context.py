@@ -36,7 +36,7 @@ R = TypeVar("R")
 
 _NOT_RESUMED: Any = object()
 _DEFAULT_ID = "/default/test@0"
-# Carries the delay of a child in virtual milliseconds, since its time of delivery is by the real clock.
+# The attribute with a child's delay in virtual milliseconds, since its `deliver-at-ms` is by the real clock.
 _DELAY = PREFIX + "test-delay-ms"
 _NOT_INHERITED = (CONTENT_TYPE, PAYLOAD_TYPE, PREFIX + "checkpoint-b64", PREFIX + "answer-b64")
 
@@ -135,7 +135,7 @@ class TestContext(Context[Any]):
 
     @property
     def output(self) -> dict[str, list[Any]]:
-        """The chunks of each part, as a reader has them."""
+        """The task's emitted chunks, by output part, as a reader would see them."""
         if self._steps:
             block(self._steps.log.drain(has_running_calls=False))
         return self._store.output
@@ -191,7 +191,7 @@ class TestContext(Context[Any]):
                 raise
 
     def run_sync(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
-        """Does the same in a test without an event loop."""
+        """Like `run`, for a test without an event loop."""
         running = self.run(worker, replay=replay)
         return block(running) if getattr(worker, "is_blocking", False) else asyncio.run(running)
 
@@ -222,9 +222,9 @@ class TestContext(Context[Any]):
         result_type: Any = Any,
         **options: Unpack[Options],
     ) -> Any:
-        # Refuses a name, which `submit` would take.
+        # This raises for the option `task_name`, which `submit` takes but a request does not.
         attributes_of(options)
-        # Refuses what a client would.
+        # This raises for an invalid timeout, as a real client would.
         millis(timeout)
         task = await self.submit(topic, data, **options)
         topic = name_of(topic)
@@ -269,7 +269,7 @@ class TestContext(Context[Any]):
             self.statuses.append(status)
 
     def _continue_task(self, task: SavedTask, data: Any, idempotency_key: str | None) -> None:
-        """Takes from a saved task what the test has not given."""
+        """Fills in the id, key, data and attributes from an exported task, where the test has not given them."""
         self.id = task.id
         self.idempotency_key = task.idempotency_key if idempotency_key is None else idempotency_key
         saved = dict(task.attributes)
@@ -278,7 +278,7 @@ class TestContext(Context[Any]):
             if task.has_schema:
                 raise ValueError(f"task {task.id} has a schema, which only a broker knows; give its data to the test context")
             self.payload = task.payload
-        # The content type belongs to the payload that is used.
+        # The content type must come from the same source as the payload: the test, or the exported task.
         for label in (CONTENT_TYPE, PAYLOAD_TYPE):
             (given if data is None else saved).pop(label, None)
         self.attributes = {**saved, **given}
@@ -306,7 +306,7 @@ class TestContext(Context[Any]):
                 self._list_tasks(spawn)
 
     def _next_delivery(self) -> "TestContext":
-        """Returns a copy, so that what an earlier run has left behind cannot act on this one."""
+        """Returns a copy of this context, so that code left running by an earlier delivery cannot act on the next one."""
         self.deliveries += 1
         delivery = copy.copy(self)
         delivery._with_ack = []
@@ -343,7 +343,7 @@ class TestContext(Context[Any]):
             return await (asyncio.to_thread(call_blocking) if worker.is_blocking else call())
 
     def _check_replay(self, earlier: set[tuple[str, str]]) -> set[tuple[str, str]]:
-        """Returns the calls of this delivery. Only a checkpoint lets it skip those of the one before."""
+        """Returns this delivery's durable calls. Fails the test if it has skipped any of `earlier` without a checkpoint."""
         used = self._steps.log.replay.used if self._steps else set()
         if (missed := earlier - used) and self.checkpoint_bytes is None:
             tag, name = min(missed)
@@ -352,10 +352,10 @@ class TestContext(Context[Any]):
         return used
 
     async def _resume(self, worker: Worker, parked: Parked) -> bool:
-        """Lets happen what a park waits for. Returns whether that ends it."""
+        """Runs the children and advances the virtual clock for a parked task. Returns whether the task can then continue."""
         if parked._wait is None:
             return False
-        # Only for a join, because a task that spawns its successor would never end.
+        # Children run only when a join waits for them. Otherwise the test of a task that spawns its own next run would never end.
         while parked._wait.outcomes and self._store.unstarted:
             await self._run_child(self._store.unstarted.pop(0), {worker.topic: worker, **self._workers})
         return self._store.resume(parked, parked._wait)

@@ -37,7 +37,10 @@ Function = Callable[[Any], Any]
 
 @dataclass(frozen=True)
 class Worker(Declaration[T_co, R_co]):
-    """What `worker` makes of a function. Calling it with a context calls the function, and a client can submit to it."""
+    """A handler with its queue and options, as `@worker` returns it.
+
+    Calling it with a context calls the handler, and a client can submit to it.
+    """
 
     function: Function
     topic: str
@@ -59,7 +62,7 @@ class Worker(Declaration[T_co, R_co]):
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
-        # `dataclasses.replace` may have given it one.
+        # A concurrency other than 1 counts as declared, since `dataclasses.replace` may have set it.
         object.__setattr__(self, "_declares_concurrency", self._declares_concurrency or self.concurrency != 1)
         object.__setattr__(self, "retries", whole(self.retries))
         _check_options(self.concurrency, self.retries, self.backoff, self.timeout)
@@ -116,11 +119,12 @@ if TYPE_CHECKING:
     Result = TypeVar("Result")
 
     class _AnyContext(Context[T], SyncContext[T], Any):  # type: ignore[misc]
-        """Fits any annotation of a handler's argument, and gives `T` if that is one of the two contexts."""
+        """A type that fits any annotation of a handler's argument, and infers `T` from `Context[T]` or `SyncContext[T]`."""
 
     _Handler: TypeAlias = Callable[[Context[Data]], Returned[Result]] | Callable[[SyncContext[Data]], Returned[Result]]
 
-    # With overloads for `def` and `async def`, an `Any` anywhere in a handler's signature would erase both types.
+    # This has one signature. With overloads for `def` and `async def`, an `Any` anywhere in a handler's signature would erase the
+    # types of its data and its result.
     class _Decorator(Protocol):
         def __call__(self, function: Callable[[_AnyContext[T]], Returned[R]], /) -> Worker[T, R]: ...
 
@@ -218,7 +222,7 @@ def _decorator(
 
 
 class _Default(int):
-    """An argument that was left out. With `--processes`, only a declared concurrency limits a worker."""
+    """Marks a `concurrency` that was left at its default. With `--processes`, only an explicit one limits a worker."""
 
 
 worker.__kwdefaults__ = {**(worker.__kwdefaults__ or {}), "concurrency": _Default(1)}

@@ -63,7 +63,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
         durable_unit_noun="step",
         durable_container_noun="task",
         codec=JSON_CODEC,
-        # A replay then connects to an MCP server only if it has a call left to make.
+        # With these lifecycles, a replay connects to an MCP server only if it has a call left to make.
         toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         control_flow_error_types=(Parked,),
@@ -106,13 +106,14 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def _companion_capabilities(self) -> list[AbstractCapability[AgentDepsT]]:
         companions = super()._companion_capabilities()
-        # A wrapper cannot contain both an innermost and an outermost capability.
+        # The recorder is added only if this capability is not wrapped, because a wrapper cannot contain both an innermost and an
+        # outermost capability.
         if self._agent and any(isinstance(branch, DanubeDurability) for branch in self._agent.root_capability.capabilities):
             return [_ArgumentRecorder(), *companions]
         return companions
 
     async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
-        # The public `get_default_run_id` does not get the prompt, which tells runs apart.
+        # This private hook is overridden because the public `get_default_run_id` does not get the prompt, which tells runs apart.
         steps = AgentSteps.here()
         return await steps.begin_run(self.name, get_inputs()) if steps else None
 
@@ -260,7 +261,7 @@ async def _emitting_text(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterat
 
 
 async def _emit(chunk: Any) -> None:
-    """Drops what exceeds the limits of the output, since the step's value has it too."""
+    """Emits a chunk of the task's output. A chunk over the output limits is dropped, since the step's value has it too."""
     if task := current_task():
         try:
             await task.emit(chunk)
