@@ -1,12 +1,13 @@
 /** Makes VitePress render pages that are written for GitHub. */
 
 import { slug } from "github-slugger";
-import type { Token } from "markdown-it";
 import type { MarkdownEnv, MarkdownOptions, MarkdownRenderer } from "vitepress";
 import { type Manual, pathOf, routeOf } from "./manual.ts";
 import { endOfLink, skipComment } from "./page.ts";
 
+// VitePress has its own copy of markdown-it, with its own types.
 type StateCore = InstanceType<MarkdownRenderer["core"]["State"]>;
+type Token = StateCore["tokens"][number];
 
 const TABS_START = `<div class="example-tabs">
 <div class="choices" role="group" aria-label="Language of the examples">

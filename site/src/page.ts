@@ -37,7 +37,7 @@ function plainText(tokens: Token[]): string {
 }
 
 /** Returns the index of the token that closes the link which starts at `start`. */
-export function endOfLink(tokens: Token[], start: number): number {
+export function endOfLink(tokens: { type: string }[], start: number): number {
   return tokens.findIndex((token, index) => index > start && token.type === "link_close");
 }
 
