@@ -13,5 +13,8 @@ for argument; do
     esac
 done
 
-[ -z "$is_debug" ] || exec clippy-driver "$@"
+# A toolchain without Clippy can still build. There, the step `purity` of `verify` fails.
+if [ -n "$is_debug" ] && clippy-driver --version >/dev/null 2>&1; then
+    exec clippy-driver "$@"
+fi
 exec "$@"

@@ -16,8 +16,6 @@ defaults:
 
 env:
   TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
-  # The checkout's wrapper needs clippy, which these toolchains lack.
-  RUSTC_WORKSPACE_WRAPPER: ""
 
 jobs:
   linux:
