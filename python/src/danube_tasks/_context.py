@@ -90,7 +90,7 @@ class _OutsideStep(RuntimeError, AttributeError):
 
 
 def _renew_retries(context: "weakref.ref[Context[Any]]") -> None:
-    """Clears `is_last_attempt` after a step was recorded, because the retry count restarts at such an attempt.
+    """Clears `is_last_attempt` after a step was recorded, because recording a step restarts the task's retry count.
 
     If the first attempt is already the last, the queue allows no retries, so the flag stays.
     """
@@ -99,7 +99,7 @@ def _renew_retries(context: "weakref.ref[Context[Any]]") -> None:
 
 
 class _GuardedClient:
-    """The descriptor of `Context.client`. Once a task is held, reading it raises `Held`, so the handler can send nothing."""
+    """The descriptor of `Context.client`. It raises `Held` once the replay has diverged, so the handler can send nothing."""
 
     def __get__(self, context: "Context[Any] | None", owner: type) -> "Client":
         if context is None or "client" not in vars(context):
@@ -212,7 +212,7 @@ class Context(Generic[T]):
 
     @property
     def parent_end(self) -> ParentEnd | None:
-        """For a deferred task, which task has deferred it and how that has ended."""
+        """For a task that `ctx.defer` has scheduled, the id and the final state of the task that called `defer`."""
         parent = self.attributes.get(PREFIX + "deferred-by")
         return ParentEnd(parent, self.attributes.get(PREFIX + "parent-end", "")) if parent else None
 
@@ -500,7 +500,7 @@ class Context(Generic[T]):
             self._policy = policy
 
     def _note_unfit_data(self) -> None:
-        """Has a workflow's successor task held if its data, the state of its session, no longer fits the declared type."""
+        """Puts a workflow task on hold if the data that it got from `continue_with` no longer fits the declared type."""
         if self._policy and FIRST_TASK_ATTRIBUTE in self.attributes:
             self._own_steps().path.has_unfit_state = True
 
@@ -521,7 +521,7 @@ class Context(Generic[T]):
         return (failure.is_permanent or self.is_last_attempt) and not self._is_request and not self.cancelled
 
     def _with_tenant(self, options: Options) -> Options:
-        """Passes on this task's priority and key, unless the options name others."""
+        """Adds this task's priority and fairness key to the options of a child task, unless they set their own."""
         attributes = dict(options.get("attributes") or {})
         if priority := self.attributes.get(PREFIX + "priority"):
             attributes.setdefault(PREFIX + "priority", priority)

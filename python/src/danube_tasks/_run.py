@@ -58,7 +58,7 @@ class Program:
         return self._stop.is_set()
 
     def has_grace(self) -> bool:
-        """Returns whether the grace period lasts. Work that handlers have left in the background may use it too."""
+        """Returns whether the shutdown's grace period is running. The background work of handlers may use it too."""
         return self._grace_ends is not None and time.monotonic() < self._grace_ends
 
     def dismiss_watchdog(self) -> None:

@@ -49,7 +49,7 @@ class TaskEvent:
     principal: str
     """The principal that caused the event. It is empty for a timeout, and if it was not recorded."""
     detail: str
-    """Depending on `kind`: the question of a park, its answer, the reason for a cancellation, or the id of the retry."""
+    """Depending on `kind`: the question passed to `ctx.park`, its answer, the reason for a cancellation, or the retry's id."""
     worker: str
     """For a park, the worker that was running the task. Its run began at `started`."""
     started: datetime | None
@@ -104,7 +104,7 @@ class TaskInfo:
 
     @cached_property
     def held_since(self) -> datetime | None:
-        """Since when the task is held, because its replay has diverged from its step log. `detail` has the reason."""
+        """When the task was put on hold because its replay diverged from its step log. `detail` has the reason."""
         return None
 
     @cached_property

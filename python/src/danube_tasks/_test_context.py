@@ -343,7 +343,10 @@ class TestContext(Context[Any]):
             return await (asyncio.to_thread(call_blocking) if worker.is_blocking else call())
 
     def _check_replay(self, earlier: set[tuple[str, str]]) -> set[tuple[str, str]]:
-        """Returns this delivery's durable calls. Fails the test if it has skipped any of `earlier` without a checkpoint."""
+        """Returns this delivery's durable calls.
+
+        Fails the test if the replay has skipped any of the `earlier` calls, unless the task has a checkpoint.
+        """
         used = self._steps.log.replay.used if self._steps else set()
         if (missed := earlier - used) and self.checkpoint_bytes is None:
             tag, name = min(missed)

@@ -186,7 +186,7 @@ class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
     async def _approval(
         self, steps: AgentSteps, ctx: RunContext[AgentDepsT], requests: DeferredToolRequests, call: ToolCallPart
     ) -> bool | ToolDenied:
-        # Each call has a signal of its own, so that a repeated answer cannot approve the next call.
+        # Each tool call waits for a signal with its own name, so that a duplicate approval cannot approve the next call.
         signal = steps.take(steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id))
         arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
         question = {"signal": signal, "tool": call.tool_name, "args": arguments}

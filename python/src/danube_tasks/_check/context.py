@@ -18,7 +18,10 @@ from .unfinished import Unfinished
 
 
 class NeedsBroker(BaseException):
-    """Ends a replay at a call whose result only the broker knows. A made-up result or error could lead down another branch."""
+    """Ends a dry run at a call whose result only the broker knows.
+
+    A made-up result or error could lead the handler down a code path that it would not really take.
+    """
 
 
 class DryClient(Client):
@@ -69,7 +72,7 @@ class DryContext(Context[Any]):
         return False
 
     async def join(self, children: Any, *, return_errors: bool = False, result_type: Any = Any) -> Any:
-        """Joins children, but first type-checks the results that have arrived. A real join decodes only when it has all."""
+        """Joins child tasks, but first type-checks the results so far. A real join decodes none until all have arrived."""
         if isinstance(children, Iterable):
             children = list(children)
             self._decode_results(children, result_type)

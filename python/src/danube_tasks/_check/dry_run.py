@@ -39,12 +39,12 @@ class _Observer:
         self._is_parked = is_parked
 
     def diverged(self, reason: str) -> None:
-        # If the handler has needed a broker, the check itself has ended it early, so the divergence is not real.
+        # The check aborts a handler that needs a broker. That looks like a divergence from the step log, but is not one.
         if not self._client.has_needed_broker:
             self.divergences.append(reason)
 
     def misfit(self, tag: str, name: str, message: str) -> None:
-        # If the task is still parked, the deployed code has skipped this ill-typed signal too, so it is only a warning.
+        # An ill-typed signal is only a warning if the task is still parked, which shows that the deployed code skips it too.
         kind = Kind.WARNING if tag == "signal" and self._is_parked else Kind.MISFIT
         self.misfits.append(Finding(kind, f"{_SUBJECTS[tag]} `{_unnumbered(name)}` does not fit its type", message))
 
@@ -116,16 +116,16 @@ class _DryRun:
         awaits_answer = isinstance(outcome, Parked) and outcome._wait is None
         if reason := _hold_after_wait(log, awaits_answer) or log.path.later_hold():
             return [Finding(Kind.HELD_LATER if is_workflow else Kind.REPEATS, reason)]
-        # A recorded call that the replay has not reached was removed, or now comes later. The replay cannot tell whether it was
-        # also renamed.
+        # If the replay has not reached a call in the step log, the new code has removed that call or makes it later. The replay
+        # cannot tell whether it was also renamed.
         warnings = []
         for call_kind, name in unreached:
             reason = f"does not reach its recorded `{_unnumbered(log.path.describe(name))}`"
             warnings.append(
                 Finding(Kind.WARNING, reason, _HOLDS_LATER if is_workflow and call_kind in KINDS_WITH_EFFECTS else "")
             )
-        # Changed arguments may be harmless, as with an edited LLM prompt. But if a loop has changed its order, the task is held
-        # once the loop reaches the recorded item.
+        # Changed step arguments may be harmless, as with an edited LLM prompt. But if they come from a reordered loop, the task
+        # is put on hold once the loop reaches an item that it has already processed.
         for name in log.path.changed_arguments:
             reason = f"calls `{_unnumbered(log.path.describe(name))}` with other arguments than it has recorded"
             warnings.append(Finding(Kind.WARNING, reason))
@@ -137,10 +137,10 @@ class _DryRun:
 
 
 def _hold_after_wait(log: Replay, awaits_answer: bool) -> str | None:
-    """Returns why the task may be held once its current wait ends, or None.
+    """Returns why a code change may put the parked task on hold once it resumes, or None.
 
-    A join, a sleep and `ctx.park` write no log entry when they end. A call that was recorded after they began, and that the
-    replay has not reached, therefore holds the task at its next new call.
+    A join, a sleep and `ctx.park` write no step log entry when they end. If the replay has not reached a call that was recorded
+    after they began, the task's next new call therefore counts as a divergence.
     """
     marks = [log.path.mark] if awaits_answer else []
     for need in log.needs:

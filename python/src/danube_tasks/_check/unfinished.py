@@ -1,4 +1,4 @@
-"""Reads the unfinished tasks of a worker from the broker. At most one page and one long log are in memory."""
+"""Reads a worker's unfinished tasks from the broker. At most one page of tasks and one long step log are in memory."""
 
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
@@ -9,7 +9,7 @@ from .._transport.io import on_io
 from .._values.schema import Schema
 from .._worker import Worker
 
-# The gRPC status of a call that the broker does not have.
+# The gRPC status of an RPC that the broker does not implement.
 _UNIMPLEMENTED = 12
 
 

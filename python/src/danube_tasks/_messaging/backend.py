@@ -47,7 +47,7 @@ class Backend:
         await self.cluster.close()
 
     async def require_expires(self, topic: str) -> None:
-        """Refuses a broker that would store `expires` and ignore it. Concurrent submits wait for the first answer."""
+        """Raises `Refused` if the broker would ignore `expires`. Concurrent submits wait for the first one's probe."""
         async with self._probing:
             if not (self._enforces_expires or (await self.cluster.call(TASKS + "ProbeTask", topic=topic)).enforces_expires):
                 raise Refused("the broker does not enforce `expires`; upgrade it, and in a cluster finalize the upgrade")

@@ -37,7 +37,7 @@ class Listing:
             try:
                 return await self._extend([info_of(task) for task in found.tasks], limit)
             except (Refused, TimeoutError) as error:
-                # Unlike the first request, a page fails if one broker is down or not upgraded.
+                # Unlike the unpaged listing, a request for a page fails if any broker is down or not upgraded.
                 log.warning("cannot list more than %d tasks: %s", len(found.tasks), error)
         if self._filters.key and found.gaps and not found.tasks:
             raise Refused(f"the search for key {self._filters.key!r} is incomplete: {'; '.join(found.gaps)}")

@@ -13,7 +13,7 @@ from .registry import Registry, TopicSchema
 
 START_TASK = "/danube.task.v1.Tasks/StartTask"
 _RESOLVE_TASK = "/danube.task.v1.Tasks/ResolveTask"
-# The gRPC status of a call that the broker does not have.
+# The gRPC status of an RPC that the broker does not implement.
 UNIMPLEMENTED = 12
 
 
@@ -63,7 +63,7 @@ class Names:
         return await self._call(_RESOLVE_TASK, task=name)
 
     async def are_unknown(self, name: str) -> bool:
-        """Returns whether the broker is too old for names."""
+        """Returns whether the broker is too old to support task names."""
         try:
             await self._cluster.call_once(_RESOLVE_TASK, LOOKUP_S, {"task": name})
         except DanubeError as error:

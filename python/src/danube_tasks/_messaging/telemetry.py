@@ -22,7 +22,10 @@ def tolerating(sdk: str) -> Iterator[None]:
 
 
 class Tolerated:
-    """Runs a block within a context manager of an SDK, or without it if that fails. The manager sees no error of the block."""
+    """Runs a block within a context manager of a telemetry SDK, or without the manager if entering it fails.
+
+    The block's exceptions are not passed to the manager.
+    """
 
     def __init__(self, sdk: str, manager: AbstractContextManager[Any]) -> None:
         self._sdk = sdk

@@ -135,7 +135,7 @@ def tracing() -> Tracing | None:
 
 
 def inherited() -> dict[str, str]:
-    """Returns the W3C trace context of the current task. A process without an SDK passes it on unchanged."""
+    """Returns the current task's W3C trace context. A process without OpenTelemetry's SDK passes it on unchanged."""
     ctx = current_task()
     if ctx is None or "traceparent" not in ctx.attributes:
         return {}

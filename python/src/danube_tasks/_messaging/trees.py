@@ -77,7 +77,7 @@ class Trees:
             log.warning("%r may go on elsewhere: %s", root, gap)
         topics = [PARTITION.sub("", partition) for partition in found.topics]
         if found.gaps and _FULL_ID.fullmatch(root):
-            # The broker that did not respond may be the owner of the task itself.
+            # The root task's queue is added, because it may be on a broker that has not responded to the search.
             topics.append(_queue_of(root))
         return topics
 

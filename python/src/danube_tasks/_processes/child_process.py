@@ -44,10 +44,10 @@ class ChildLimits:
 
 class JobOwner(Protocol):
     def returned(self, job: Job, outcome: Outcome | None) -> None:
-        """Receives a job's outcome. That is None if the handler was interrupted, in which case its process is gone."""
+        """Receives a task's outcome, or None if its handler was interrupted, in which case the child process is gone."""
 
     def put_back(self, job: Job) -> None:
-        """Takes back a job whose child process died before reading it."""
+        """Takes back a task whose child process died before reading it."""
 
 
 @dataclass(slots=True)
@@ -58,9 +58,9 @@ class _Assignment:
 
 
 class Child:
-    """One child process, which runs one job at a time.
+    """One child process, which runs one task at a time.
 
-    `on_change` is called when the child starts or stops counting as a slot of the pool, before the job's owner is notified.
+    `on_change` is called when the child starts or stops counting as a slot of the pool, before the task's `JobOwner` is notified.
     """
 
     def __init__(self, workers: list[str], limits: ChildLimits, on_change: Callable[[], None]) -> None:
@@ -88,7 +88,7 @@ class Child:
         return self.is_idle or self._assignment is not None
 
     async def run(self, launcher: Launcher, reaper: Reaper, start_limit_s: float) -> str | None:
-        """Starts the process, and waits until it and its group are gone. Returns what went wrong outside of a job."""
+        """Starts the child, and waits until its process group is gone. Returns what went wrong while it had no task."""
         sockets: list[socket.socket] = []
         channels: list[Channel] = []
         try:
@@ -139,7 +139,10 @@ class Child:
             self._control.send(ShuttingDown())
 
     def interrupt(self, job: Job) -> None:
-        """Stops the job if this child has it. Even a handler that ends may leave threads or processes, so the child exits too."""
+        """Interrupts the task if this child is running it.
+
+        The child exits too, because even a handler that stops may leave threads or processes behind.
+        """
         if self._assignment and self._assignment.job is job and not self._is_stopping:
             self._control.send(Interrupt(self.tasks_taken, job.ctx._has_timed_out))
             self._stop_within(CLEANUP_S, self._end_slow_cleanup)
@@ -285,7 +288,7 @@ class Child:
         if self._assignment and call.number == self.tasks_taken:
             spawn(self._answer(self._assignment.job, call))
         else:
-            # As on any lease that has ended, the call does nothing.
+            # The child has called a lease method after its task ended. As on any ended lease, that does nothing.
             self._control.send(Answer(call.id))
 
     async def _answer(self, job: Job, call: Call) -> None:

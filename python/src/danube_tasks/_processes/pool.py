@@ -43,7 +43,7 @@ class Pool:
         await self._is_ready.wait()
 
     def run(self, worker: Worker, job: Job, owner: JobOwner) -> None:
-        """Starts a job in a free slot."""
+        """Starts a task in an idle child process."""
         next(child for child in self._children if child.is_idle).start(self._names[id(worker)], job, owner)
 
     def interrupt(self, job: Job) -> None:
@@ -55,7 +55,7 @@ class Pool:
             child.announce_shutdown()
 
     def stop(self) -> None:
-        """Has the children exit. Their jobs must have been interrupted."""
+        """Asks the child processes to exit. Their running tasks must already have been interrupted."""
         self._is_stopped.set()
         for child in self._children:
             child.retire()

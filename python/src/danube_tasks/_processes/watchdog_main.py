@@ -63,7 +63,7 @@ def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace
             has_grace = unread < 2 and GRACE_OVER not in (messages or b"")
             grace_ends = min(grace_ends, time.monotonic() + (grace_s if has_grace else 0))
         else:
-            # If there was a signal, the application has handled it in its own way.
+            # The worker is not shutting down, so the timers are reset. The application has handled any earlier signal itself.
             grace_ends, silent_ticks, overtime_ticks = math.inf, 0, 0
     return True
 

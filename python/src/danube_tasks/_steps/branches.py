@@ -32,7 +32,8 @@ QUIET_S = 0.1
 _QUIET_STEPS = 10
 # The interval at which a waiting branch reads the log while a step of another branch runs, in seconds.
 _POLL_S = 1.0
-# The interval at which a finished call checks whether a call that ended earlier has yet to return, in seconds.
+# Durable calls return in the order of the step log. A finished one checks at this interval, in seconds, whether the earlier ones
+# have returned.
 _CATCH_UP_S = 0.001
 # How long a parked branch waits for the handler to await it, in multiples of `QUIET_S`.
 _UNOBSERVED_PERIODS = 10
@@ -74,7 +75,7 @@ class Branches:
         self._store = store
         self.late = late
         self.is_restarting = False
-        """Whether a call waits for a test to run the handler again."""
+        """Whether a durable call is blocked so that a replay test can restart the handler from the top."""
         self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
         self.has_others = self._has_ended = False
         self._park: Parked | None = None
@@ -174,7 +175,10 @@ class Branches:
             raise copy.copy(self._park)
 
     async def unwind(self, parked: Parked) -> None:
-        """Keeps the branches that await this one from taking its park for a completion. Call it before a call raises `Parked`."""
+        """Propagates `Parked` to the asyncio tasks that await this one, which could mistake it for a normal completion.
+
+        Call it before a durable call raises `Parked`.
+        """
         self._unwinding.add(current_branch())
         task = running_task()
         # A test that calls a handler directly has no main branch.
@@ -235,7 +239,10 @@ class Branches:
             await self.until(lambda: Need(name))
 
     async def take_turn(self, end: Moment) -> None:
-        """Blocks a call that has ended until those that have ended before it have returned. Threads are not ordered."""
+        """Blocks a finished durable call until those before it in the step log's order have returned.
+
+        Blocking calls on threads are not ordered.
+        """
         if is_blocking():
             return
         if not self.has_others and self._log.replay.has_read(end.entries):
@@ -244,8 +251,8 @@ class Branches:
             with self._lock:
                 unused = self._log.replay.path.next_unused(START)
             if unused and unused.first < end.entries:
-                # An earlier entry has not been replayed yet, so its asyncio task gets time to make that call, however deeply it
-                # is nested.
+                # An earlier step log entry has not been replayed yet. The other asyncio tasks, however deeply nested, get time to
+                # make the call that replays it.
                 await let_branches_run()
         self._look_for_others(_entries_due(end))
         if self.has_others:
@@ -286,9 +293,9 @@ class Branches:
                 self.late.give_up(entries)
 
     async def end_of_sleep(self, name: str) -> Moment:
-        """Returns where a sleep has ended in the log's order.
+        """Returns where the end of a durable sleep falls among the entries of the step log.
 
-        It first waits for the entries that are being written, since their times may be before the end of the sleep.
+        It first waits for the entries that are being written, since their timestamps may be before the end of the sleep.
         """
         replay = self._log.replay
         if self.has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
@@ -343,8 +350,8 @@ class Branches:
                     is_behind = True
                 else:
                     self._all_waited_at = (replay.seen, replay.now)
-            # A waiting sleep or join may have ended before an entry that this run has written, which only reading the log shows.
-            # That does not apply to a wait for a signal, which writes an entry when it ends.
+            # A pending sleep or join may have finished before an entry that this run has written, and only rereading the step log
+            # shows that. A wait for a signal needs no such read, because it writes its own entry when it ends.
             needs = (waiter.need() for waiter in self._waiters)
             must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
             is_late = not (is_behind or must_read or self._park) and self.late.should_wait(_entries_due(end))

@@ -67,7 +67,7 @@ class Steps:
         self.path.renames.attempt = attempt
         self.nodes = GraphNodes(task, self.log.replay, self.is_workflow, is_quiet=bool(store.dry_run))
         self.returns_signals = self.is_workflow
-        """Whether a cancelled wait leaves its signal to the next one."""
+        """Whether a cancelled `ctx.wait` leaves its signal for the next `ctx.wait` to receive."""
         self._task = task
         self._policy = policy
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
@@ -101,7 +101,7 @@ class Steps:
             return self._gate.mark()
 
     async def begin(self) -> None:
-        """Loads the step log before a workflow's handler starts, so that the task is held even if it makes no recorded call."""
+        """Loads the step log before a workflow's handler starts, to detect changed code even if it makes no durable call."""
         if not self.log.is_loaded:
             await self.log.load()
         if not is_blocking():
@@ -138,7 +138,10 @@ class Steps:
             self._branches.raise_if_parked()
 
     def ordered(self, value: Any) -> Any:
-        """Sorts the sets in a value, unless a plain worker has begun the task and has iterated them in their own order."""
+        """Sorts the sets in a value, so that each replay iterates them in the same order.
+
+        A task that began on a plain worker is exempt, because it has already iterated them unsorted.
+        """
         began = self._replay.began_as_workflow
         return with_sorted_sets(value) if (self.is_workflow if began is None else began) else value
 
@@ -158,8 +161,8 @@ class Steps:
     ) -> Any:
         """Runs a step, or returns its recorded value.
 
-        Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step never
-        holds the task.
+        Without a `policy`, an error that is not permanent is raised without being recorded. With `may_insert`, the step runs even
+        if it diverges from the step log.
         """
         cause = None
         async with self._open("step", name):
@@ -200,7 +203,7 @@ class Steps:
             return self._replay.fingerprints()
 
     def release(self, name: str) -> None:
-        """Gives the name of a step that has failed without a record to the next step that asks for it."""
+        """Frees the name of a step whose failure was not recorded, so that the next step can reuse it."""
         self._branches.release("step", name)
         with self._lock:
             self._replay.release("step", name)
@@ -226,8 +229,8 @@ class Steps:
             found = self._replay.find("wait", call.name)
             ended = json.loads(found.value) if found else {}
             racing = self._races.current
-            # In a race, a wait is ordered by when its signal or timeout came. One that ended before a deploy moved it into
-            # `ctx.race` keeps the position of its log entry.
+            # In `ctx.race`, a wait for a signal is ordered by when the signal or the timeout came. If it finished before a deploy
+            # moved it into the race, it keeps the position of its step log entry.
             if racing and (not found or ended.get("in_race")):
                 racing.ended_at = lambda: self._replay.end_of_wait(call.name, signals, ended)
             try:
@@ -271,7 +274,8 @@ class Steps:
             call = Call("patch", name, self._gate.mark())
             with self._gate.patching():
                 answer = not await self._gate.has_passed(call.mark)
-            # On a replay `patched` returns at once, so no other branch may get ahead while its answer is being recorded.
+            # Concurrent durable calls are blocked while the result of `patched` is recorded. That gives the same order as a
+            # replay, in which `patched` returns at once.
             with self._branches.holding_turns():
                 with self._lock:
                     is_first = name not in self._patches
@@ -377,15 +381,15 @@ class Steps:
             with self._lock:
                 answer, step = self.continuing.ask()
             if step is not None:
-                # On a replay `should_continue` returns at once, so no other branch may get ahead while its answer is being
-                # recorded.
+                # Concurrent durable calls are blocked while the result of `should_continue` is recorded. That gives the same
+                # order as a replay, in which it returns at once.
                 with self._branches.holding_turns():
                     await self.log.record(step)
             return answer
 
     async def continue_with(self, topic: str, build: Callable[[], Awaitable[Any]]) -> None:
         async with self._open(CONTINUE, CONTINUE):
-            # Another branch must not get a signal that the successor's data can no longer reflect.
+            # The successor task's data is already fixed, so concurrent branches of the handler must not receive any more signals.
             with self._branches.holding_turns():
                 await self._load()
                 # An old broker would publish the successor as an ordinary child, and drop the waiting signals.
@@ -568,7 +572,7 @@ class Steps:
     ) -> Exception | None:
         if self._replay.tries(call.name):
             call.is_new = False
-            # A deploy check skips the backoff, to find out now whether the next try would be held.
+            # A deploy check skips the backoff, to find out now whether the step's next try would diverge from the step log.
             if not self._store.dry_run:
                 await self._branches.until(lambda: self._replay.need_of_backoff(call.name))
         await self._gate.admit(call, may_insert)
@@ -618,9 +622,9 @@ class Steps:
         return self._raised_by(tag, name, InvalidPayload(message), is_recorded=False)
 
     async def _admit_children(self, call: Call, topic: str, items: Sequence[Any], build: Build) -> Iterator[Any]:
-        """Builds the log entries that spawn the children, and returns them unless the task must be held.
+        """Returns the step log entries that spawn the child tasks, or raises `Held` if the spawn diverges from the log.
 
-        `StepRefused` is raised before the check for a hold, so that a handler that has caught it gets it again on a replay.
+        `StepRefused` takes precedence over `Held`, so that a handler that has caught it gets it again on a replay.
         """
         with self._gate.preparing(call):
             messages = await build(items)

@@ -35,7 +35,7 @@ class RacingCall:
     """The contestants to which the call belongs, from the innermost race outwards."""
     call: Call | None = None
     ended_at: Callable[[], Moment | None] = lambda: None
-    """Returns when the event that ends the call happened. A wait records its entry only after that event."""
+    """Returns when the event that the call awaits has happened. A signal arrives before its wait writes a step log entry."""
     turn: Moment | None = None
 
     def labels(self, kind: str, name: str) -> Iterator[tuple[Contestant, str]]:
@@ -81,7 +81,7 @@ class Contest:
             self._notify()
 
     def is_surplus(self, contestant: Contestant, label: str) -> bool:
-        """Returns whether a loser has got further than in the run that decided the race."""
+        """Returns whether a race's loser makes a call in the replay that it had not reached when the race was decided."""
         return self.result is not None and contestant is not self.winner and label not in self.result.lost
 
     def was_cancelled(self, contestant: Contestant, label: str) -> bool:

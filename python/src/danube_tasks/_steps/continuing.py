@@ -115,7 +115,7 @@ class Continuing:
         return None
 
     def _taken(self) -> set[SignalKey]:
-        # A wait that this run has skipped, after a checkpoint or a deploy, has returned in an earlier one.
+        # If this run has skipped a recorded wait, after a checkpoint or a deploy, an earlier run has consumed its signal.
         waits = self._replay.recorded_waits.items()
         return {key for name, key in waits if name in self._returned_waits or ("wait", name) not in self._replay.used}
 

@@ -1,4 +1,4 @@
-"""Finds the warnings that a workflow logs before a side effect: signs of changed code that are too weak to hold the task."""
+"""Finds signs that a workflow's code has changed which are too weak to stop its task, to warn of them before a side effect."""
 
 from .late import LateBranches
 from .path import KINDS_WITH_EFFECTS, Call, unnumbered
@@ -59,7 +59,7 @@ class Doubts:
         if self._has_run_step or call.kind != "step":
             return None
         self._has_run_step = True
-        # An interruption counts only with a real broker, because a test restarts the handler after each step.
+        # An interrupted delivery causes a warning only with a real broker, because a test restarts the handler after each step.
         if (self._is_durable and call.follows_interruption) or (call.is_new and self._replay.may_have_lost_step(self._attempt)):
             return "after an attempt that ended without a record; if it began there under another name, its key has changed"
         return None

@@ -1,7 +1,7 @@
-"""Tells whether a run has got further than the deliveries before it could. It does no I/O.
+"""Tells whether a handler has got beyond the point that its task's earlier deliveries could reach. It does no I/O.
 
-A delivery does not park before a step that can run. If recorded entries alone lead to a new step, an earlier delivery
-has therefore been interrupted there, even if that has used no attempt.
+A delivery never parks while a step is ready to run. If replaying the step log alone leads to an unrecorded step, an earlier
+delivery was therefore interrupted there, even if that has cost no attempt.
 """
 
 
@@ -13,11 +13,14 @@ class Frontier:
 
     @property
     def was_reached_before(self) -> bool:
-        """Whether this run has so far got only results that an earlier delivery had too, which thus reached the same point."""
+        """Whether an earlier delivery has reached this point in the handler, because it had all the results returned so far."""
         return self.loaded > 0 and not self._is_passed
 
     def returned(self, end: tuple[int, float, int]) -> None:
-        """Notes that a call has returned, which ended at the `Moment` `end`. A sleep or a join can end after the last entry."""
+        """Notes that a durable call has returned, and where it ended in the order of the step log.
+
+        A sleep or a join can end after the last entry.
+        """
         if end > (self.loaded, 0, 0):
             self._is_passed = True
 

@@ -36,7 +36,7 @@ class Gate:
         self._late = branches.late
         self._doubts = Doubts(attempt, step_log.replay, branches.late, store.is_durable)
         self.is_holding = False
-        """Whether the task is to be held as soon as its running calls have ended."""
+        """Whether the replay has diverged, so that the task is put on hold as soon as its running calls have ended."""
         self._holds = holds
         self._store = store
         self._dry_run = store.dry_run
@@ -44,7 +44,7 @@ class Gate:
         # replayed meanwhile say nothing about its position.
         self._side_marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self._main_mark = START
-        # The calls that wait for the decision whether the task is held. They are decided one at a time, in order.
+        # The durable calls that wait to be checked for divergence from the step log. They are checked one at a time, in order.
         self._queue: deque[Promise] = deque()
         # The number of replayed calls (`Path.replayed`) at which the other branches last stopped making progress.
         self._rested_at: int | None = None
@@ -94,7 +94,7 @@ class Gate:
                 self._open_patches -= 1
 
     async def admit(self, call: Call, may_insert: bool = False) -> None:
-        """Returns if the call may have its effect. Raises `Held` otherwise."""
+        """Lets a durable call proceed to its side effect, or raises `Held` if the workflow has diverged from its step log."""
         if not self._holds:
             return self._observe(call, may_insert)
         if not (self._branches.has_others or self._branches.is_parked) and self.is_clear(call):
@@ -107,16 +107,16 @@ class Gate:
                 call.is_inserted = call.is_inserted or not self.is_clear(call)
             elif self._queue or not self.is_clear(call):
                 await self._await_decision(call)
-                # The winner of a race may have replayed its entry only during that wait, and must get the chance to cancel this
-                # call.
+                # If this call is part of a race, the winner may have replayed during `_await_decision`, and must get the chance
+                # to cancel it.
                 await self._branches.take_turn(self._replay.end_of_read())
         self._branches.raise_if_parked()
         self._warn_of_doubts(call)
 
     async def admit_end(self, kind: str) -> None:
-        """Checks whether the handler may end here without diverging from its log. `kind` is `return` or `fail with TYPE`.
+        """Checks whether the handler may end here without diverging from its step log.
 
-        If the task must be held, `Branches` raises that later.
+        `kind` is `return` or `fail with TYPE`. On a divergence, `Branches` raises `Held` later.
         """
         call = Call(kind, "", self._path.mark)
         if not self._holds:
@@ -140,9 +140,10 @@ class Gate:
                 self._warn_if_diverged(call)
 
     async def has_passed(self, mark: int) -> bool:
-        """Returns whether an earlier run has recorded a call after the log index `mark` that no other branch replays.
+        """Returns whether an earlier run of the handler went past this point in the code.
 
-        It answers before the call of any later entry returns, so that races keep their winners.
+        It did if the step log has a call after the index `mark` that no concurrent branch replays. This method returns before the
+        call of any later entry does, so that races keep their winners.
         """
         self._late.is_enabled = True
         previous = None
@@ -221,9 +222,9 @@ class Gate:
         return self._late.quiet_s if not self._branches.is_main() or has_other_tasks() else 0
 
     async def _hold_if_diverged(self, call: Call) -> None:
-        """Holds the task if the call diverges from the log.
+        """Puts the task on hold if the durable call diverges from the step log.
 
-        It waits for running steps first, because a task group would cancel them, and they would run again.
+        It waits for running steps first, because an asyncio task group would cancel them, and they would run again.
         """
         while True:
             with self._lock:
@@ -249,7 +250,7 @@ class Gate:
         with self._lock:
             if not (may_insert or self._has_warned or self._path.is_clear(call)):
                 self._undecided[call] = None
-                # The call is judged now, because once its own entry is recorded, the signs of reordered arguments may be gone.
+                # The call is checked for divergence now, because recording it in the step log may hide that calls were reordered.
                 if not self._branches.has_others and self._path.later_hold():
                     self._warn_if_diverged(call)
 

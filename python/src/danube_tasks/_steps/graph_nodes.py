@@ -69,8 +69,8 @@ class GraphNodes:
         self._runs: dict[int, _NodeRun] = {}
         self._calls: dict[_Place, _FirstCall] = {}
         self._hidden_runs = itertools.count()
-        # Among nodes that may be reruns of each other (`_family_of`), the first to make each call, by the call and its
-        # fingerprint. None stands for any fingerprint.
+        # The first node to make each durable call, among nodes that may be reruns of each other (`_family_of`). The key is the
+        # call and the fingerprint of its arguments, or None for any arguments.
         self._callers: dict[tuple[_Place, str | None], str] = {}
 
     def name(self, kind: str, name: str, fingerprint: str, number: Callable[[str, str], str]) -> Named:
@@ -115,7 +115,10 @@ class GraphNodes:
             raise StepRefused("race", "Invalid", f"its LangGraph node runs again, and could get another winner; {_ADVICE}")
 
     def forget(self, kind: str, numbered: str, is_replaced: bool = False) -> None:
-        """Lets a later run of the node make this call anew. If it `is_replaced`, this run's next call takes its place."""
+        """Forgets a durable call, so that a rerun of its LangGraph node makes it again instead of replaying it.
+
+        With `is_replaced`, the current run's next call of that name takes its place.
+        """
         if not (run := self._current_run()):
             return
         for place, first in reversed(self._calls.items()):
@@ -140,7 +143,7 @@ class GraphNodes:
         if not config or not (_scratchpad_in(config) or "langgraph_node" in config.get("metadata", {})):
             return None
         if (scratchpad := _scratchpad_in(config)) is None:
-            # A runnable with its own `configurable` hides the run of its node, so each call counts as another run.
+            # A runnable with its own `configurable` hides which run of the node it is in, so each call counts as a separate run.
             return _NodeRun(str(next(self._hidden_runs)), _family_of(config), None)
         if id(scratchpad) not in self._runs:
             self._runs[id(scratchpad)] = _NodeRun(_node_of(config), _family_of(config), scratchpad)

@@ -61,7 +61,8 @@ class LateBranches:
         missing = self.missing(entries)
         if not self.busy and (missing is None or self.confirmation(missing).is_set()):
             self.give_up(entries)
-            # A call that is blocked in `Gate` asks in between with fewer entries, which must not restart the timeout.
+            # A durable call that is blocked in `Gate` also polls this method, with a smaller `entries`. That must not restart the
+            # timeout for lagging branches.
             if entries >= self._awaited_entries:
                 self._polls = 0
             return False

@@ -28,7 +28,7 @@ from .store import StepStore
 
 ENTRY_LEN_MAX = 1 << 20
 _FINGERPRINT_COST = 128
-# The number of entries after which a request takes no more.
+# The number of step log entries at which an append request is full.
 _BATCH_LEN = 256
 # Output is due at multiples of this time, in seconds, so that the records of many tasks share a timer, a frame and a sync.
 _TICK_S = 0.005
@@ -80,7 +80,8 @@ class StepLog:
         self._output = OutputBuffer()
         self._output_index = 0
         self._has_emitted = False
-        # Whether the I/O thread will look at the output without being woken. It does so for as long as chunks keep coming.
+        # Whether the I/O thread is polling the output buffer, and so needs no wake-up. It polls for as long as chunks keep
+        # coming.
         self._is_output_watched = False
         self._output_due = -math.inf
         self._has_output_timer = False
@@ -244,7 +245,8 @@ class StepLog:
         except Exception as error:
             self._error = error
             self._is_output_in_doubt |= bool(records)
-        # The flag is cleared before the handler is woken, so that `drain` has nothing to wait for when the handler ends.
+        # `_is_sending` is cleared before the handler is woken, so that `drain` need not wait for this request when the handler
+        # ends.
         self._is_sending = False
         for pending in batch:
             if self._error:

@@ -8,7 +8,7 @@ class Origin(NamedTuple):
     name: str
     is_recorded: bool
     calls: int
-    """The number of calls that had begun when the handler got the error."""
+    """The number of durable calls that the handler had begun when it got the error."""
 
 
 class Origins:

@@ -57,7 +57,8 @@ class OutputBuffer:
         self._records: list[OutputRecord] = []
         # The record that takes the next chunk of each part.
         self._open: dict[str, OutputRecord] = {}
-        # The output parts that this delivery has begun, each with the one step that has emitted to it, or else None.
+        # The named output parts that this delivery has begun. Each maps to a step if only that step has emitted to it, else to
+        # None.
         self._begun: dict[str, Emitter] = {}
         # For each output part whose last chunk ended in the first half of a surrogate pair: that half, kept for the next chunk.
         self._halves: dict[str, str] = {}

@@ -27,14 +27,14 @@ from .renames import Rename, Renames
 START = -1
 """The replay's log index (the mark) before any call has returned."""
 
-# The kind of call that records each tag. Entries with other tags never hold a task.
+# For each tag of a step log entry, the kind of call that writes it. Entries with other tags never count as a divergence.
 _KINDS = {
     **dict.fromkeys(("step", "try"), "step"),
     **dict.fromkeys(("wait", "begin", "timer"), "wait"),
     **{tag: tag for tag in ("sleep", "spawn", "defer")},
 }
 KINDS_WITH_EFFECTS = ("step", "spawn", "defer")
-# How many entries of a name are compared with a call whose arguments have changed.
+# When a step's arguments have changed, they are compared with at most this many recorded steps of the same name.
 _COMPARED_MAX = 200
 _USE_NUMBER = re.compile(r"#\d+$")
 _UNFIT_STATE = "would fail with InvalidPayload, because the data from its previous task no longer fits its type"
@@ -125,11 +125,11 @@ class Path:
         self.replayed = 0
         """The number of recorded calls that this run has replayed."""
         self.describe: Callable[[str], str] = str
-        """Returns the name under which a call appears in the reason for a hold."""
+        """Returns a call's name for the message that says why its task is on hold."""
         self.changed_arguments: list[str] = []
         """The names of the replayed calls whose arguments differ from the recorded ones."""
         self.objections: Callable[[], Iterable[tuple[str, str]]] = tuple
-        """Returns the recorded steps for which the agent adapter wants the task held, each with its reason."""
+        """Returns the recorded steps at which the Pydantic AI adapter has found a divergence, each with the reason."""
         self.taken_signals: dict[str, str] = {}
         """The name of the signal that each recorded wait has taken."""
         self.has_unfit_state = False
@@ -147,11 +147,12 @@ class Path:
         self._confused: dict[_Arguments, None] = {}
         # The fan-outs whose items are now in another order, so that an item would get the result of another.
         self._reordered: list[Recorded] = []
-        # For each hold reason that an operator has accepted: the number of the handler's log entries before its latest
-        # acceptance.
+        # For each divergence that an operator has accepted, by its reason: how many step log entries the handler had written when
+        # it was last accepted.
         self._accepted: dict[str, int] = {}
-        # The recorded calls that count as replaced by an accepted new call, by each fingerprint or hash in which that call
-        # differed from them. A later new call with such a fingerprint may be the real replacement.
+        # The recorded calls that a new call has presumably replaced, in a code change that an operator has accepted. The keys are
+        # their fingerprints or hashes that the new call did not match, since a later call that matches may be the real
+        # replacement.
         self._doubtful: dict[str, list[Recorded]] = {}
         # The fan-outs that now have fewer items than the log has children for them.
         self._shortened: list[Recorded] = []
@@ -194,7 +195,7 @@ class Path:
             self._unmatched_entries.setdefault(_arguments_of(recorded, fingerprint), set()).add(recorded)
 
     def accept(self, reason: str, entries: int) -> None:
-        """Notes that an operator has accepted a hold reason, at a time when the handler had written `entries` log entries."""
+        """Notes that an operator has accepted the divergence `reason` after the handler wrote `entries` step log entries."""
         self._accepted[reason] = entries
 
     def ask(self, kind: str, name: str, stored_fingerprint: str, mark: int) -> Call:
@@ -248,13 +249,13 @@ class Path:
             self._abandoned[call] = entries
 
     def is_clear(self, call: Call) -> bool:
-        """Returns whether the call may go on, however far the other branches have replayed."""
+        """Returns whether a durable call is consistent with the step log, however far concurrent branches have replayed."""
         if self.has_unfit_state:
             return False
         return self._skipped_by(call) is None and self.later_hold() is None and self._rename_of(call) is None
 
     def reason_for(self, call: Call) -> str | None:
-        """Returns why the call must not go on, if the other branches replay no further."""
+        """Returns how a durable call diverges from the step log if concurrent branches replay no further, or None."""
         skipped = self._skipped_by(call)
         if skipped and not self._is_accepted(call, skipped):
             return self._reason(call, skipped)
@@ -265,9 +266,9 @@ class Path:
         return self.later_hold() or self._rename_of(call)
 
     def judge(self, call: Call) -> str | None:
-        """Returns why the call must not go on, once the other branches have replayed as far as they can.
+        """Returns how a durable call diverges from the step log, once concurrent branches have replayed as far as they can.
 
-        If an operator has accepted the call, it is marked as inserted.
+        If an operator has accepted the code change, the call is marked as inserted into the recorded history.
         """
         reason = self.reason_for(call)
         if reason is None and self._skipped_by(call):
@@ -275,7 +276,7 @@ class Path:
         return reason
 
     def later_hold(self) -> str | None:
-        """Returns the reason that would hold any further call, or None."""
+        """Returns a divergence from the step log that would put the task on hold at any further call, or None."""
         for call, entries in self._abandoned.items():
             skipped = self._skipped_by(call)
             if skipped and skipped.first < entries and not self._is_accepted(call, skipped):
@@ -297,7 +298,7 @@ class Path:
         return None
 
     def rename_to(self, name: str, follows_interruption: bool = False) -> str | None:
-        """Returns the reason to hold the task at a new step, if an interrupted attempt may have run it under another name."""
+        """Returns the reason to put the task on hold if a step was renamed, and an interrupted attempt may have run it."""
         rename = self._first_unaccepted(self.renames.to(name, self._has_step, follows_interruption))
         return rename.reason if rename else None
 
@@ -340,9 +341,9 @@ class Path:
         return next((recorded for recorded in self._unused.values() if recorded.kind == call.kind), None)
 
     def lasting_obstacle(self) -> Recorded | None:
-        """Returns a recorded call that has not been replayed, and will hold the task at any new call of its kind.
+        """Returns a recorded call that has not been replayed, and makes any new call of its kind count as a divergence.
 
-        Such a call follows a failure, or has no fingerprint.
+        Such a call was recorded after a failure, or has no fingerprint of its arguments.
         """
         effects = (old for old in self._unused.values() if old.kind in KINDS_WITH_EFFECTS and not old.ends_with_marker)
         return next((old for old in effects if not old.all_stored or self._follows_failure(old)), None)
@@ -360,7 +361,7 @@ class Path:
         return len(self._asked)
 
     def has_recorded_after(self, calls: int) -> bool:
-        """Returns whether any call but the first `calls` of this run has an entry."""
+        """Returns whether the step log has an entry for any durable call that this run made after its first `calls` calls."""
         return any(key in self._recorded for key in list(self._asked)[calls:])
 
     def _recorded_hash(self, kind: str, name: str, fingerprint: str) -> str:
@@ -376,7 +377,8 @@ class Path:
 
     def _skipped_by(self, call: Call) -> Recorded | None:
         if not call.is_new:
-            # This call has entries already. Its next one would move the replay's log index past whatever was recorded since.
+            # This call is already partly recorded. Continuing it would move the replay past any calls recorded since its last
+            # entry.
             begun = self._recorded[call.kind, call.name]
             return None if begun.has_marker else self.next_unused(begun.last)
         if not (self._unused or self._doubtful):
@@ -389,9 +391,9 @@ class Path:
         return accepted
 
     def _signal_confusion(self, call: Call) -> str | None:
-        """Returns the reason to hold the task at a new wait that an operator has accepted, if it could lose a signal.
+        """Returns the reason to keep the task on hold if a new `ctx.wait`, which an operator has accepted, could lose a signal.
 
-        The wait would take a new signal, and the calls after it would return what they recorded for an old one.
+        The wait would consume a new signal, but the calls after it would replay the results that they recorded for an old one.
         """
         for name, signal in self.taken_signals.items():
             old = self._recorded["wait", name]
@@ -409,8 +411,8 @@ class Path:
         return None
 
     def _obstacles_to(self, call: Call) -> Iterator[Recorded]:
-        """Yields each recorded call that holds the task at this new call, until an operator accepts the change."""
-        # A call that an operator accepted earlier may have been an addition, and this call may be the recorded one, renamed.
+        """Yields each recorded call that conflicts with this new one, and stops the task until an operator accepts the change."""
+        # A recorded call that was presumed replaced in an accepted code change may instead have been renamed to this call.
         same_arguments = [old for old in self._doubtful.get(call.fingerprint, ()) if old.last > call.mark]
         for old in (*self._doubtful.get(call.stored_fingerprint, ()), *same_arguments):
             if (old.kind, old.name) not in self._asked:
@@ -424,15 +426,15 @@ class Path:
             )
 
     def _follows_failure(self, old: Recorded) -> bool:
-        """Returns whether the call may be an effect with which the handler has reacted to a failure."""
+        """Returns whether a recorded call may be a side effect with which the handler has reacted to an earlier failure."""
         is_exempt = old.ends_with_marker or old.stored_fingerprint in self._known_runs
         return old.last > self._first_failure and old.kind in KINDS_WITH_EFFECTS and not is_exempt
 
     def _may_be_same(self, call: Call, signature: Signature, old: Recorded) -> bool:
         if old.stored_fingerprint in self._known_runs:
             return False
-        # After an operator's retry, unchanged code may reach an `again` entry much later, or never, so only an equal fingerprint
-        # counts.
+        # A call that is marked to run again matches only by an equal fingerprint, because after an operator's retry even
+        # unchanged code may reach it much later, or never.
         if old.ends_with_marker:
             return call.stored_fingerprint in old.all_stored
         return not all(map(signature.differs_from, old.signatures))
@@ -445,9 +447,9 @@ class Path:
         return (recorded for recorded in self._unused.values() if recorded.last > mark)
 
     def _insert(self, call: Call) -> None:
-        """Marks an accepted call as inserted, and stops expecting the recorded calls that it may replace.
+        """Marks a new call that an operator has accepted as inserted, and stops expecting the recorded calls it may replace.
 
-        Those would otherwise hold the task at every later call.
+        Otherwise every later call would count as a divergence for skipping them.
         """
         call.is_inserted = True
         if not self._accepted:

@@ -242,8 +242,8 @@ class Races:
             return Moment(0)
         if self._has_unused(contest.mark):
             await self._branches.take_turn(self._replay.end_of_replay())
-            # If recorded calls were skipped, the code has changed. Its result is not recorded, since it must not outlast a
-            # rollback.
+            # If the replay has skipped recorded calls, the code has changed. The race's result is then not recorded, since it
+            # must not outlast a rollback of that deploy.
             if self._has_unused(contest.mark):
                 return Moment(0)
         self._branches.check_open()
@@ -278,7 +278,7 @@ class Races:
                 self._branches.check_open()
 
     async def _follow_rivals(self, racing: RacingCall, end: Moment) -> None:
-        """Lets a wait whose signal came earlier return first, although its entry comes later."""
+        """Lets a competing `ctx.wait` return first if its signal arrived earlier, even if its step log entry comes later."""
         with self._log.lock:
             moment = racing.ended_at() or end
         racing.ended_at = lambda: moment
@@ -303,8 +303,8 @@ class Races:
                 if self._branches.is_restarting:
                     await self._branches.until(lambda: Need("race"))
                 await pause(POLL_S)
-                # On a busy event loop no other call is released during the pause. Without queueing behind them, this call would
-                # starve them.
+                # This call queues behind the other finished calls, so that its polling does not starve them. On a busy event
+                # loop, none of them gets to return during the sleep above.
                 await self._branches.take_turn(self._replay.end_of_read())
                 self._branches.check_open()
             previous = rival

@@ -31,7 +31,7 @@ class RaceResults:
     def __init__(self) -> None:
         self.unclaimed = 0
         self.is_complete = False
-        """Whether all races of earlier runs have been added, so that further entries are this run's own."""
+        """Whether the race results of all earlier runs are loaded, so that any further one comes from the current run."""
         self._by_label: dict[str, list[RaceResult]] = {}
 
     def add(self, entry: Any, find: Callable[[str, str], Any]) -> None:

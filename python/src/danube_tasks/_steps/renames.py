@@ -16,7 +16,7 @@ from .source_names import COMPUTED
 ENTRY_NAME = "step names"
 # The Python and TypeScript packages find different step names in the same workflow, so each reads only its own lists.
 _LANGUAGE = "python"
-# The most former step names that the reason for a hold lists. More would not fit.
+# The most former step names to list in the message about a possible rename. More would not fit.
 _SHOWN_MAX = 3
 
 
@@ -32,7 +32,7 @@ class Rename(NamedTuple):
     old: str
     """The names that the step may have had before, quoted for a message."""
     listed_at: int
-    """The index of the entry with the old names."""
+    """The index of the step log entry that lists the old step names."""
 
     @property
     def reason(self) -> str:
@@ -98,10 +98,11 @@ class Renames:
         if written is None:
             return
         for version in versions:
-            # This version already had the name. Any later version was held before it could run the step under another name.
+            # This version of the code already had the step name. A later version that renamed the step would have been stopped
+            # before running it.
             if max(version.names[written], version.names[name]) >= own[written]:
                 return
-            # Recorded steps that the code no longer has are left out, because the rules of `Path` hold the task for them.
+            # Recorded steps that the code no longer has are left out, because `Path` already detects them as a divergence.
             if gone := [f"`{old}`" for old in version.names - own if old in own or not is_recorded(old)]:
                 yield Rename(name if written == COMPUTED else written, " or ".join(gone[:_SHOWN_MAX]), version.listed_at)
 

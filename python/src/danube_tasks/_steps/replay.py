@@ -50,7 +50,7 @@ class Replay:
     """The log as one run of a handler knows it. Entries are `StepEntry` messages."""
 
     def __init__(self) -> None:
-        # The last position that was read, and the broker's time when that was the end of the log.
+        # The last position read from the step log, and the broker's time at which the log had no later entry.
         self.seen = 0
         self.now = 0
         self.next_index = 0
@@ -76,7 +76,7 @@ class Replay:
         self._times: list[int] = []
         self._signals: dict[str, list[Any]] = {}
         self._signal_ids: set[tuple[str, str]] = set()
-        # The waits that have taken each signal, and those that were cancelled and so take none.
+        # The names of the `ctx.wait` calls that have consumed each signal, and of those that were cancelled and consume none.
         self._takers: dict[SignalKey, set[str]] = {}
         self._cancelled_waits: set[str] = set()
         self._taken_by: dict[str, SignalKey] = {}
@@ -213,7 +213,7 @@ class Replay:
         return f"{name}\n{json.loads(entry.value)['salt']}" if entry else name
 
     def end_of(self, tag: str, name: str) -> Moment:
-        """Returns when an entry was recorded, or the beginning if there is none."""
+        """Returns an entry's place in the order of the step log, or the start of the log if there is no such entry."""
         entry = self.find(tag, name)
         return Moment(entry.index + 1 if entry else 0)
 
@@ -243,9 +243,9 @@ class Replay:
         return Moment(len(self._times), math.inf)
 
     def end_of_replay(self) -> Moment:
-        """Returns a moment after all entries read.
+        """Returns a point after all step log entries read so far.
 
-        Unlike with `end_of_read`, `take_turn` then also waits for lagging branches.
+        Unlike `end_of_read`, it makes `take_turn` also wait for lagging branches to replay those entries.
         """
         return Moment(len(self._times), sys.maxsize)
 
@@ -300,7 +300,7 @@ class Replay:
         return self._outcomes.get((self._recorded["spawn", child.name].index, child.number))
 
     def park(self, needs: Sequence[Need]) -> Parked:
-        """Returns the park that ends as soon as any of the calls can continue."""
+        """Returns the `Parked` exception that suspends the task until any of its waiting calls can continue."""
         self.needs = needs
         timeout_ms = min((need.wake_in_ms for need in needs if need.wake_in_ms), default=0)
         outcomes = min((need.children for need in needs if need.children), default=0)

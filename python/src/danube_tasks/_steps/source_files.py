@@ -38,7 +38,7 @@ class Contents:
         self.imports: list[tuple[str, str]] = []
         """Each imported name as the module knows it, or `*`, with its absolute dotted name."""
         self._package = package
-        # The import has already reported the compiler's warnings.
+        # The compiler's warnings are suppressed, because importing the module has already reported them.
         with suppress(SyntaxError, ValueError, RecursionError, MemoryError), warnings.catch_warnings(action="ignore"):
             self._visit(ast.parse(text), "", {})
 

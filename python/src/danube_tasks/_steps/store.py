@@ -31,7 +31,7 @@ class StepStore(Protocol):
     range: dict[str, int]
     # Why this task cannot store steps or output, or an empty string if it can.
     unsupported: str
-    # Whether the handler is to run from the top after each entry.
+    # Whether the handler is restarted from the top after each step log entry, to test its replay.
     restarts: bool
     # Whether the log outlasts the process, so that other code may continue it.
     is_durable: bool
@@ -69,7 +69,7 @@ class BrokerStore:
 
     async def append(self, settle: Any) -> Refusal | None:
         answer = await self._lease.append(settle.SerializeToString())
-        # A child process gets no answer for a task that has ended.
+        # In a child process, the supervisor answers with None if the task's attempt has already ended.
         if answer is None:
             raise LeaseLost(f"the attempt of task {self._task['task']} has ended")
         return answer if answer.type else None

@@ -1,6 +1,7 @@
 """Derives a step's *target*: text that identifies its function, and is the same in every process.
 
-Two functions with one target at worst hold a task, but one function with two targets can run twice. A target is therefore coarse.
+Targets are used to detect renamed steps, and are coarse on purpose. If two functions share one, a task is at worst put on hold
+needlessly. If one function gets two, its step can run twice.
 """
 
 import inspect

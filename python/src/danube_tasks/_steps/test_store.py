@@ -54,7 +54,7 @@ class MemoryStore:
         self._order = itertools.count()
         self._child_offsets = itertools.count()
         self._reserved = self._size = 0
-        # The names and ids of the latest signals that earlier tasks of the chain have taken.
+        # The names and ids of the latest signals that this task's predecessors consumed before their `continue_with`.
         self._taken_ids: list[tuple[str, str]] = []
 
     @property

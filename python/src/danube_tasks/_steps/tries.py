@@ -37,7 +37,7 @@ class Tries:
         self._calls: set[Call] = set()
         self._is_shutting_down = False
         self.unrecorded: dict[str, None] = {}
-        """The steps that have failed without a record, as an ordered set."""
+        """The names of the steps whose failure is not recorded in the step log, as an ordered set."""
 
     @property
     def current(self) -> str | None:

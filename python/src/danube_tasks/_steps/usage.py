@@ -14,9 +14,9 @@ class Usage:
 
     def __init__(self) -> None:
         self.percent = 0
-        """How full the log was at the handler's last entry.
+        """How full the step log was when the handler last wrote an entry, in percent.
 
-        The delivery that writes the next one thus sees the whole increase.
+        Signals and child outcomes that arrive later show up as an increase in the delivery that writes the next entry.
         """
         self._entries = 0
         self._len = 0

@@ -238,7 +238,7 @@ class Connection(asyncio.BufferedProtocol):
             self.end(stream, self._away(f"the call was reset{self.proxy and ' by the proxy '}{self.proxy}"))
 
     def _drain(self, last_accepted: int) -> None:
-        """Handles GOAWAY. A proxy sends it after a number of calls and at a reload, and goes on serving the others."""
+        """Handles GOAWAY. A proxy sends it after a number of calls and at a reload, but finishes the calls it has accepted."""
         if not self.proxy or not self.streams:
             return self.close(f"{self.proxy or 'the broker'} closed the connection")
         self.is_draining = True
@@ -363,7 +363,7 @@ class Channel:
         raise Foreign(f"broker at {self._url}: {answer}; if that lasts, check the address")
 
     async def greet(self, metadata: list[tuple[str, str]]) -> dict[bytes, bytes]:
-        """Opens a session and cancels it. Returns its response headers, also those of a proxy's status 413."""
+        """Probes the server by opening and cancelling a session. Returns the response headers, even of a proxy's HTTP 413."""
         try:
             async with asyncio.timeout(PROBE_S):
                 stream = await self.open(SESSION, metadata)

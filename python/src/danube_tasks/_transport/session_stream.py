@@ -21,7 +21,7 @@ HEARTBEAT_S = 15.0
 DRAIN_S = 5.0
 # How long a stream that has reached the proxy's size limit stays open for the `before_end` callbacks, in seconds.
 HANDOVER_S = 5.0
-# A session that sends less than this does not measure the proxy's limit.
+# A session probes the proxy's request size limit only if it sends more than this many bytes.
 _UNMEASURED_LEN = 16 << 10
 _LAST_FRAME_LEN = 1 << 10
 # The heartbeat closes producer 0, which never exists. Every release of the broker confirms that, and does nothing else.

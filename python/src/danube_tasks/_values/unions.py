@@ -53,7 +53,7 @@ def field_names(kind: Any) -> Set[str] | None:
 def by_fit(value: dict[str, Any], members: list[Any], sent_class: str | None) -> list[Any]:
     """Sorts a union's members: first those that would have written `value`, last those that would drop most of its fields."""
     ranks = [_rank(value, member) for member in members]
-    # A mapping fits every object, which is no reason to prefer it to a record that drops nothing.
+    # A mapping type fits every JSON object, but must not outrank a class that also keeps all of the object's fields.
     mapping_rank = min((rank for rank in ranks if rank and rank[0] == 0), default=(0, _Fit.SAME_FIELDS))
     ordered = [members[index] for index in sorted(range(len(members)), key=lambda index: ranks[index] or mapping_rank)]
     if sent_class and is_record_class(class_of(ordered[0])):

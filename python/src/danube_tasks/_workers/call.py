@@ -44,8 +44,8 @@ async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
         await ctx._own_steps().begin()
     try:
         result = await worker(ctx)
-        # The handler has returned `continue_with` without awaiting it. Taken as the result, that would end the session without a
-        # successor.
+        # The handler has returned `ctx.continue_with(...)` without awaiting it. It is awaited here, or the task would end without
+        # starting its successor.
         if inspect.iscoroutine(result) and result.__name__ == "continue_with":
             result = await result
         if ctx._steps:

@@ -37,7 +37,7 @@ class Job:
     review: Review | None = None
     task: asyncio.Task[Any] | None = None
     timer: asyncio.TimerHandle | None = None
-    # The failure to settle once the process of a handler that has timed out is gone.
+    # For a handler that has timed out, the failure to report to the broker once its process is gone.
     overdue: Failure | None = None
     process: int = field(default_factory=os.getpid)
 
@@ -128,7 +128,7 @@ def run_blocking(worker: Worker, job: Job) -> Outcome | None:
 
 
 def begin(worker: Worker, job: Job) -> bool:
-    """Prepares a job and the context variables for its handler. Returns False if the task has been cancelled meanwhile."""
+    """Prepares a delivery and the context variables for its handler. Returns False if the task has been cancelled meanwhile."""
     ctx = job.ctx
     ctx._subscription, ctx._main_branch = worker.subscription, id(job.task) if job.task else threading.get_ident()
     content_type = content_type_of(ctx.attributes) or (ctx._schema.format.content_type if ctx._schema else "")

@@ -44,7 +44,7 @@ class Parked(BaseException):
 
 
 class Held(Parked):
-    """Ends the handler of a workflow that has left its recorded path. The task tries again at growing intervals."""
+    """Ends the handler of a workflow whose replay has diverged from its step log. The task tries again at growing intervals."""
 
 
 @dataclass(slots=True)

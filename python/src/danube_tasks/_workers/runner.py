@@ -261,7 +261,7 @@ class Runner:
 
     def _free_slot(self, job: Job) -> None:
         self._running.discard(job)
-        # Breaking the reference cycle between the job and its `Ticket` frees the task's payload at once.
+        # Breaking the reference cycle between the `Job` and its `Ticket` frees the task's payload at once.
         ticket, job.ctx._ticket = job.ctx._ticket, None
         if ticket:
             job.ctx._lease.is_settling = True

@@ -55,8 +55,8 @@ class Scheduler:
     def __init__(self) -> None:
         # When `plan` must be called again.
         self.deadline = math.inf
-        # Of the tasks that must run alone: the one that now has the process, and those that wait for it. Only the first in the
-        # queue can be unstarted.
+        # Tasks that are suspected of killing workers run alone. `alone` has the process to itself now, and those in `queue` wait
+        # to run. All but the first in `queue` have already started.
         self.alone: Ticket | None = None
         self.queue: deque[Ticket] = deque()
         # These dicts are ordered sets.
@@ -308,8 +308,8 @@ class Scheduler:
             self._is_pausing = False
             self._request(Action.START, ticket, Phase.STARTING if ticket.phase is Phase.QUEUED else Phase.RESUMING)
         elif all(ticket.phase is Phase.PAUSING or (ticket.phase is Phase.RUNNING and ticket.waits) for ticket in active):
-            # Handlers are paused only once all of them wait. One that was paused earlier would have to wait for the slowest of
-            # the others.
+            # Handlers are paused only once all of them are waiting for other tasks. One that was paused sooner would be blocked
+            # by the slowest handler that is still running.
             self._is_pausing = True
             for ticket in active:
                 if ticket.phase is Phase.RUNNING:

@@ -105,7 +105,7 @@ class Place:
     def withdrawn(self) -> None:
         if self.keep_until:
             self.keep_until, self.keep_s = 0.0, min(2 * self.keep_s, LAST_KEEP_S)
-        # Moving only half of the credit keeps it from swinging between two busy consumers.
+        # The consumer gets half of its withdrawn credit back, so that the credit does not swing between two busy consumers.
         self.is_withdrawing, self.refund = False, self.credit // 2
         self.add_credit(-self.credit)
 

@@ -50,7 +50,10 @@ class Call:
         return call
 
     def applied_to(self, declared: Task) -> Task:
-        """Returns the task as it was enqueued. Unlike `using`, it does not validate it, since the settings may have changed."""
+        """Returns the task with the options that it was enqueued with.
+
+        Unlike Django's `Task.using`, this skips validation, since the settings may have changed.
+        """
         task = object.__new__(type(declared))
         values = {option.name: getattr(declared, option.name) for option in fields(declared)}
         values.update(backend=self.backend, queue_name=self.queue_name, priority=self.priority)

@@ -59,7 +59,7 @@ class SqliteStore:
         self._wrapper: Any = None
 
     def waiting_topics(self, start: str, limit: int) -> list[str]:
-        # One search of the index for each topic, however long its backlog is.
+        # This loop costs one index lookup for each topic, however long the topic's backlog is.
         topics: list[str] = []
         while len(topics) < limit:
             condition, bound = ("topic > ?", topics[-1]) if topics else ("topic >= ?", start)

@@ -265,8 +265,8 @@ class RelayLoop:
 
     async def _take_over(self) -> None:
         former = list(self._numbering.former)
-        # The limit allows for every part of each divided batch, since each is listed by itself. Waiting rows would overtake a
-        # batch that the list leaves out.
+        # A batch with several producer names is listed once for each, and the limit allows for that. If an expired batch were
+        # left out, newer rows of its topic would overtake it.
         expired = await self._thread.call(self._store.expired, former, HELD_MAX * PARTS_MAX)
         self._take_over_at = time.monotonic() + self._settings.claim_s / 10
         principal = await self._sender.principal() if expired else ""

@@ -61,7 +61,7 @@ def message_of(topic: str, row: Row, schema: Schema | None) -> Outgoing:
 
 
 def _full_name_for(topic: str) -> str:
-    """Returns the full name, or the rule for names if that would be invalid too."""
+    """Returns a hint for an error message: the topic's full name, or the naming rule if that name would be invalid too."""
     try:
         check_topic(topic_name(topic))
     except Refused:

@@ -112,7 +112,7 @@ class Polls:
         self._listing_s += duration_s
 
     def relayed(self, now: float) -> None:
-        """Shortens the intervals for a while, because more rows are likely to follow."""
+        """Shortens the poll interval for a while after rows were relayed, because more are likely to follow."""
         self._busy_until = now + _BUSY_S
         self.hurry(now + self._busy_interval_s())
 

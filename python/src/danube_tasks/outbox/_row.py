@@ -87,8 +87,8 @@ def insertion(row: NewRow, is_numbered: bool = False) -> Statement:
 
 @cache
 def _insert_text(is_numbered: bool, count: int, track: bool) -> str:
-    # Each bound value costs the driver time, so the rare ones are part of the text.
-    # Without the cast, a JSON codec of asyncpg would encode the attributes a second time.
+    # Each bound parameter costs the driver time, so rarely used values are part of the SQL text. Without the cast to `text`, a
+    # JSON codec of asyncpg would encode the attributes a second time.
     values = ["$1", "$2", "$3::text::jsonb", "$4", "$5"] if is_numbered else ["%s"] * 5
     columns = ["ticket", "topic", "attributes", "payload", "schema_subject"]
     return f"INSERT INTO danube_outbox ({', '.join(columns[:count])}, track) VALUES ({', '.join(values[:count])}, {track})"

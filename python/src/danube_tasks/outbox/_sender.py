@@ -58,7 +58,7 @@ class Sender:
         except Refused as error:
             if error._code != _UNAUTHENTICATED:
                 raise
-            # The rows wait for a valid token, as they do if the publish is refused for it.
+            # The broker has rejected the token. The rows wait for a valid one, as they do when a publish fails authentication.
             progress.obstacle = str(error)
             return
         named = {sequence for sequence, each in messages.items() if each.naming}
@@ -191,7 +191,7 @@ class Sender:
         try:
             probed = await self._backend.cluster.call_once(TASKS + "ProbeTask", _CALL_S, {"topic": topic})
         except Refused:
-            # The publish will be refused too, and gives the reason.
+            # A refused probe is ignored, because the broker will refuse the publish too, and that error gives the reason.
             return False
         self._enforces_expires = probed.enforces_expires
         return not self._enforces_expires

@@ -29,7 +29,7 @@ class Stamp:
     topic: str
     first: int
     last: int
-    # If true, every `PART_ROWS` rows have another producer name. Any other relay sees these parts as separate batches.
+    # If true, each group of `PART_ROWS` rows has its own producer name. Other relays see these groups as separate batches.
     is_divided: bool = False
 
     def producer_of(self, sequence: int) -> str:

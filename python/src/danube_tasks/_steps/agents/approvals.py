@@ -62,7 +62,7 @@ class Approvals:
         self._violated.append(request)
 
     def objections(self, includes_undecided: bool) -> Iterator[tuple[str, str]]:
-        """Yields the step name and the hold reason of each approval whose tool would now get other arguments."""
+        """Yields the step name of each approval whose tool arguments have changed, with the reason to put the task on hold."""
         for request in (*self._violated, *(self._at_risk() if includes_undecided else ())):
             yield request.question, request.reason
 

@@ -13,7 +13,8 @@ from .runs import AgentSteps, Position
 from .usage import metered
 
 _TOOL_CODE = (durable.ToolsetCallToolId, durable.ToolsetValidateToolArgumentsId)
-# The operations without side effects. A new toolset or validator inserts them into the already recorded part of an agent run.
+# The operations without side effects. A replay may run them although the step log lacks them, as it does after a deploy adds a
+# toolset or validator.
 _READ_ONLY = (durable.ToolsetGetToolsId, durable.ToolsetGetInstructionsId, durable.ToolsetValidateToolArgumentsId)
 
 

@@ -74,7 +74,7 @@ def fingerprint(run: str, prompt: str) -> str:
 
 
 class RecordedPrompts:
-    """The digest of the prompt with which each run in a log has begun."""
+    """The digest of the initial prompt of each agent run in a step log."""
 
     def __init__(self, fingerprints: Iterable[str]) -> None:
         self._by_run: dict[str, str] = {}
@@ -88,7 +88,7 @@ class RecordedPrompts:
         return self._by_run.get(_run_digest(run))
 
     def began_elsewhere(self, run: str, prompt: str) -> bool:
-        """Returns whether the first run with this prompt has another name."""
+        """Returns whether the first recorded agent run with this prompt has a name other than `run`."""
         return self._first_runs.get(prompt) not in (None, _run_digest(run))
 
 

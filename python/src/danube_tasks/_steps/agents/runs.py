@@ -51,9 +51,15 @@ class _Run:
     name: str
     prompt: str = names.ANY_PROMPT
     novelty: str = ""
-    """What is new about the agent run, its name or its prompt, if the log lacks it or has it only by an accepted change."""
+    """What is new about the agent run: its name or its prompt.
+
+    It is set if the step log lacks the run, or has it only because an operator has accepted a code change.
+    """
     mark: int | None = None
-    """The log index at which the agent run began, kept until its first call. Other runs may replay far meanwhile."""
+    """The step log index at which the agent run began.
+
+    It is saved for the run's first call, because concurrent runs may advance the replay before then.
+    """
     response: str = ""
     """The step name of the model response whose recorded tool calls the agent run is replaying."""
     unrecorded: dict[str, _Unrecorded] = field(default_factory=dict)
@@ -74,9 +80,9 @@ class _Delivery:
     approvals: Approvals = field(default_factory=Approvals)
 
     def objections(self, branches: ref[Branches], is_check: bool) -> Iterator[tuple[str, str]]:
-        """Yields the name of each agent step for which the task must be held, and the reason.
+        """Yields the name of each agent step at which the code has diverged from the step log, and the reason.
 
-        Once the handler has ended, a deploy check also gets the tool calls that would hold the task when they are approved.
+        Once the handler has ended, a deploy check also gets the tool calls that would diverge when they are approved.
         """
         if self.tools:
             yield from self.tools.objections()
@@ -84,9 +90,9 @@ class _Delivery:
         yield from self.approvals.objections(includes_undecided=bool(checked and checked._has_ended))
 
     def describe(self, name: str) -> str:
-        """Returns a step's name for a hold reason.
+        """Returns a step's name for the message that says why its task is on hold.
 
-        It leaves out numbers, digests and call ids, so that all tasks that one code change holds have the same reason.
+        It leaves out numbers, digests and call ids, so that all tasks affected by one code change get the same message.
         """
         parts = names.parse_step_name(name)
         if not parts or parts["agent"] not in self.agents:
@@ -243,17 +249,17 @@ class AgentSteps:
         return value
 
     async def admit_inline_tool(self, run_id: str | None, request: int, tool: str, call_id: str) -> None:
-        """Holds the task if a tool has become `durable=False`, and would therefore repeat its recorded call.
+        """Puts the task on hold if a deploy has made a tool `durable=False`, so that its recorded call would run again.
 
-        It does so by making a new, empty step before the tool runs.
+        It adds an empty step before the tool runs, which the replay detects as a divergence from the step log.
         """
         if self._steps.path.is_unused("step", self.name(run_id, request, f"tool {tool}", call_id)):
             await self._precede_inline_tool(run_id, request, tool, call_id)
 
     async def record_arguments(self, run_id: str | None, question: str, arguments: Any, position: Position) -> Any:
-        """Records the arguments of a tool call that needs approval, and returns those of the first delivery.
+        """Records the arguments of a tool call that needs approval. A replay returns those that were first recorded.
 
-        Returns None if a release that did not record arguments may already have asked for the approval.
+        Returns None if an older release, which did not record arguments, may already have asked for the approval.
         """
 
         async def describe() -> Any:
@@ -265,7 +271,7 @@ class AgentSteps:
         return await self.step(run_id, question, describe, position, is_read_only=True)
 
     async def admit_approved_call(self, run_id: str | None, request: int, call: ToolCallPart, is_inline: bool) -> None:
-        """Holds the task if an approved tool call has no result yet, and has other arguments than its approver was shown."""
+        """Puts the task on hold if a tool is about to run with arguments that differ from those its approver was shown."""
         name = self.name(run_id, request, f"tool {call.tool_name}", call.tool_call_id)
         with self.approvals() as approvals:
             asked = approvals.decide(run_id, call.tool_call_id)
@@ -352,7 +358,7 @@ class AgentSteps:
         return self._delivery.prompts
 
     async def _has_objection(self) -> bool:
-        """Returns whether the task would be held, after the parallel tool calls of a response have had time to replay."""
+        """Gives parallel tool calls time to replay, and then returns whether the code has diverged from the step log."""
         await let_branches_run()
         with self._steps.log.lock:
             return self._steps.path.later_hold() is not None
@@ -370,5 +376,6 @@ class AgentSteps:
         async def describe() -> Any:
             return errors.as_value(error)
 
-        # The call has already run, so holding the task would prevent nothing. Its entry may therefore be inserted.
+        # The failed call has already run, so stopping the task would prevent nothing. Its error is therefore recorded even if the
+        # replay has diverged from the step log.
         await self._steps.step(self.take(name), Any, describe, run.fingerprint, may_insert=True)

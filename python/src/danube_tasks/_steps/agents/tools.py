@@ -29,7 +29,7 @@ class RecordedTools:
         self._steps: dict[str, list[_ToolStep]] = {}
         # The names of the approval steps whose tool calls have a recorded result.
         self._carried_out: set[str] = set()
-        # The recorded steps that the replay must still reach, each with the reason for a hold if it does not.
+        # The recorded steps that the replay must still reach, each with the reason to put the task on hold if it is skipped.
         self._expected: dict[str, str] = {}
         self._read(replay)
 
@@ -51,14 +51,15 @@ class RecordedTools:
             self._expected.pop(step.name, None)
 
     def objections(self) -> Iterator[tuple[str, str]]:
-        """Yields the name of each required tool step that the replay has not reached, and the reason for the hold."""
+        """Yields the name of each required tool step that the replay has not reached, with the reason to put the task on hold."""
         self._expected = {name: reason for name, reason in self._expected.items() if self._path.is_unused("step", name)}
         yield from self._expected.items()
 
     def _read(self, replay: Replay) -> None:
         recorded = (name for kind, name in self._path.unreached() if kind == "step")
         found = (replay.find("step", name) or replay.find("try", name) or replay.find("again", name) for name in recorded)
-        # Two runs with one `run_id` have the same requests, so a call belongs to the latest response before it.
+        # Agent runs that share a `run_id` have the same request names, so a tool call is matched to the latest model response
+        # before it.
         responses: dict[str, str] = {}
         questions: dict[tuple[str, str], list[str]] = {}
         for entry in sorted(filter(None, found), key=lambda entry: entry.index):
