@@ -49,7 +49,7 @@ class TaskEvent:
     principal: str
     """The principal that caused the event. It is empty for a timeout, and if it was not recorded."""
     detail: str
-    """Depending on `kind`: the question passed to `ctx.park`, its answer, the reason for a cancellation, or the retry's id."""
+    """Depending on `kind`: the `reason` passed to `ctx.park`, its answer, the reason for a cancellation, or the retry's id."""
     worker: str
     """For a park, the worker that was running the task. Its run began at `started`."""
     started: datetime | None
