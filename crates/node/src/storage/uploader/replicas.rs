@@ -26,8 +26,8 @@ impl UploadSupervisor {
         }))
     }
 
-    /// Waits until a broker that still serves its topics reaches neither a majority of its replicas
-    /// nor the catalog leader.
+    /// Waits until this broker is isolated: it still serves its topics, but can reach neither a
+    /// majority of its replicas nor the catalog leader.
     pub(super) async fn until_isolated(&self) {
         let lacks_majority = || {
             self.shared.why_no_majority().is_some()
