@@ -1,4 +1,5 @@
-//! The reasons for which tasks are held, as `overview` and `tasks list` show them.
+//! Explains, for `overview` and `tasks list`, why tasks are on hold after a change to their
+//! workflow code.
 
 use crate::channel::call;
 use crate::session::Session;
@@ -18,7 +19,8 @@ pub(crate) struct HoldReason {
 }
 
 impl HoldReason {
-    /// Returns the reasons for which the tasks of a listing are held, the most frequent first.
+    /// Returns the reasons why the listed tasks are on hold after a code change, the most frequent
+    /// first.
     pub(crate) fn all_of(found: &ListTasksResponse) -> Vec<HoldReason> {
         let reasons = found.hold_reasons.iter();
         let mut all = Vec::from_iter(
@@ -28,8 +30,8 @@ impl HoldReason {
         all
     }
 
-    /// Fetches the reasons for which a topic's tasks are held. Returns `None` if its tasks cannot
-    /// be listed.
+    /// Fetches the reasons why a topic's tasks are on hold after a code change. Returns `None` if
+    /// its tasks cannot be listed.
     pub(crate) async fn fetch(session: &Session, topic: &str) -> Option<Vec<HoldReason>> {
         let request = ListTasksRequest {
             topic: topic.to_owned(),

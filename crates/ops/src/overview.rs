@@ -17,7 +17,8 @@ use serde::Serialize;
 
 /// Default number of topics to list.
 const LIMIT_DEFAULT: u32 = 20;
-/// The number of partitions whose held tasks are explained, and of the reasons shown for each.
+/// For tasks on hold after a code change, the overview shows at most this many partitions, and this
+/// many reasons for each.
 const EXPLAINED_HOLDS: usize = 3;
 
 /// Show broker activity, the problems that need attention, and statistics for each topic

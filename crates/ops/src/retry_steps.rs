@@ -1,4 +1,5 @@
-//! The options and the report that `tasks retry` and `topics replay-dlq` have for a task's steps.
+//! The options of `tasks retry` and `topics replay-dlq` that select which workflow steps run again,
+//! and the report on those steps.
 
 use crate::error::OpError;
 use crate::view::one_line;
@@ -25,7 +26,7 @@ impl RetryStepsArgs {
     }
 }
 
-/// Returns the error for a broker that would ignore the options that name steps.
+/// Returns the error for an older broker that would ignore `--from-step` and `--new-key`.
 pub(crate) fn needs_upgrade() -> OpError {
     OpError::refused("the broker does not support --from-step and --new-key")
         .help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")

@@ -1,5 +1,5 @@
-//! `tasks accept`: lets held tasks continue with the changed workflow code that no longer fits
-//! their step logs.
+//! `tasks accept`: resumes tasks that were put on hold because their changed workflow code no
+//! longer matches their step logs.
 
 use super::{TaskArg, log_error};
 use crate::args::topic_name;

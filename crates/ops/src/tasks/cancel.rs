@@ -125,8 +125,8 @@ impl Cancel {
         Ok((!is_tree).then_some(id))
     }
 
-    /// Returns the first task of the chain if the task to cancel is a successor of another. The
-    /// whole chain is cancelled with it.
+    /// If the task to cancel continues an earlier task, returns the first task in that chain of
+    /// continuations. The whole chain is cancelled with it.
     async fn first_of_chain(&self, session: &Session) -> Option<String> {
         let tasks = find_one(session, &self.root.parse().ok()?).await.ok()?;
         tasks.into_iter().map(|task| task.first_task).find(|first| !first.is_empty())

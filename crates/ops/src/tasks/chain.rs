@@ -1,5 +1,5 @@
-//! A task's name, its position in a chain of successors, and the signals that it has left
-//! unconsumed.
+//! A task's name, its position in a chain of tasks that continue each other, and the signals that
+//! it has left unconsumed.
 
 use super::history::text;
 use crate::view::one_line;

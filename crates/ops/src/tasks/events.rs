@@ -1,4 +1,4 @@
-//! The parks, answers, cancellation and retries of a task, as operations show them.
+//! Displays the events of a task: when it was parked, resumed with an answer, cancelled or retried.
 
 use super::history::{at, text};
 use crate::view::{Table, time};
@@ -35,7 +35,8 @@ impl From<wire::Event> for Event {
     }
 }
 
-/// Builds a table with a row for each event, and one for the run before a park.
+/// Builds a table with a row for each task event. Where a running task was parked, an extra row
+/// shows when that run started.
 pub(super) fn events_table(events: &[Event]) -> Table {
     let mut table = Table::new(&["TIME", "EVENT", "BY", "DETAIL"]);
     let cell = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());

@@ -256,7 +256,8 @@ impl From<ListTasksResponse> for TaskList {
 }
 
 impl TaskList {
-    /// Describes the number of tasks in `state`. The broker counts held tasks as parked.
+    /// Describes the number of tasks in `state`. The broker's count of parked tasks includes those
+    /// on hold after a code change.
     fn count_text(&self, state: TaskState) -> Option<String> {
         let count = *self.states.get(state.as_str())?;
         let listed = || self.tasks.iter().filter(|task| task.state() == state);
@@ -387,8 +388,8 @@ fn no_such_task(id: &TaskId) -> OpError {
     OpError { not_found: true, ..OpError::refused(message) }
 }
 
-/// Converts the failure of a call for a task's name, steps or output, which an earlier release
-/// lacks.
+/// Converts the error of an RPC for a task's name, steps or output. Suggests an upgrade if the
+/// broker does not implement the RPC.
 fn log_error(context: &str, status: &Status) -> OpError {
     let error = channel::error(context, status);
     if status.code() != Code::Unimplemented {

@@ -139,7 +139,8 @@ pub(super) async fn start(
     started.map_err(|status| log_error(&format!("no named task can start on `{topic}`"), &status))
 }
 
-/// Returns an ID by which a request that a broker forwards twice takes effect once.
+/// Returns a random deduplication ID, so that a request takes effect once even if a broker forwards
+/// it twice.
 pub(super) fn random_id() -> String {
     format!("{:016x}", RandomState::new().hash_one(flags::now().0))
 }

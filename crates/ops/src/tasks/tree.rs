@@ -38,7 +38,8 @@ impl Operation for Tree {
         let root = resolve_root(session, &root, &self.within).await?;
         let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
         let mut found = find(session, request.clone()).await?;
-        // A retry or a successor continues its task, so that task's subtasks belong to its tree.
+        // If the root task retries or continues an earlier task, show the earlier task's subtasks
+        // in the tree too.
         if let Some(retry) = found.tasks.iter().find(|task| task.id == request.root)
             && let Ok(failed) = retry.first_task.parse().or(retry.retry_of.parse::<TaskId>())
         {

@@ -1,4 +1,5 @@
-//! What a task that is parked on its step log waits for.
+//! Describes what a parked workflow task waits for: a signal, child tasks, a time or compatible
+//! code.
 
 use danube_core::delivery::task_log::{Awaited, SignalNames};
 use danube_core::task::{StateFilter, TaskState};
@@ -40,7 +41,8 @@ impl Wait {
         self.awaits.as_deref() == Some(Awaited::Code.as_str())
     }
 
-    /// Returns the task's `state` as text output shows it. In JSON, a held task is `parked`.
+    /// Returns the task's `state` for text output. A task on hold after a code change is `held`
+    /// there, but `parked` in JSON.
     pub(super) fn shown_state<'a>(&self, state: &'a str) -> &'a str {
         if self.is_hold() { StateFilter::Held.as_str() } else { state }
     }

@@ -35,7 +35,7 @@ const STEPS_PER_SECOND: u32 = 10;
 const RETRIES_MAX: u32 = 30;
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Number of steps that a report names.
+/// Maximum number of step names, and of warnings, in the report of a replay.
 const NAMED_LEN: usize = 50;
 
 /// Republish a topic's dead letters to the topic where they failed; an interrupted replay resumes
@@ -232,7 +232,8 @@ impl ReplayDlq {
     }
 }
 
-/// Checks with a dry run that the broker would not ignore the steps that `request` names.
+/// Checks with a dry run that the broker supports the step options in `request`. An older broker
+/// would ignore them.
 async fn check_retry_options(
     session: &Session,
     control: &mut ControlClient,

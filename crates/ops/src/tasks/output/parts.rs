@@ -1,4 +1,4 @@
-//! Combines the events of a task's output into the text of each part. It does no I/O.
+//! Combines a task's output events into one text for each named part of the output. It does no I/O.
 
 use super::surrogates::{self, Decoded, Halves};
 use crate::tasks::history::text;
@@ -48,7 +48,8 @@ impl TaskOutput {
         self.has_ended
     }
 
-    /// Keeps the last `len` bytes. The names of the parts count too, so their number is bounded.
+    /// Truncates the output to its last `len` bytes. The names of its parts count towards `len`,
+    /// which also bounds the number of parts.
     fn keep_last(&mut self, len: usize) {
         let mut left = len;
         let mut kept = 0;
@@ -159,8 +160,8 @@ impl Collector {
     }
 }
 
-/// Appends a chunk that follows the first half of a surrogate pair, if `held` is one. Returns the
-/// half to hold for the next chunk.
+/// Appends an output chunk to `text`. `held` is the unpaired UTF-16 high surrogate that ended the
+/// previous chunk, if any. Returns the one that ends this chunk.
 fn append(text: &mut String, held: Option<u16>, chunk: &str) -> Option<u16> {
     if let Some(Decoded { text: decoded, half }) = surrogates::decode(held, chunk) {
         text.push_str(&decoded);

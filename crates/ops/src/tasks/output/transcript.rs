@@ -4,16 +4,18 @@ use super::parts::{Part, TaskOutput};
 use danube_core::text::{escape_line, escape_lines};
 use std::collections::HashSet;
 
-/// The part that needs no heading if the output begins with it.
+/// The name of the output part that is printed without a heading if it comes first.
 const MAIN: &str = "main";
 
-/// Remembers what was printed, in order to mark where the part changes or is replaced.
+/// Remembers which named parts of a task's output were printed, in order to mark where the text
+/// switches to a different part or replaces one.
 #[derive(Debug)]
 pub struct Transcript {
-    /// Whether an earlier command may have printed any part.
+    /// Whether an earlier command may already have printed some of this task's output.
     is_continuation: bool,
     printed: HashSet<String>,
-    /// The part that the next text belongs to, unless a heading says otherwise.
+    /// The name of the output part that is being printed. Text from a different part needs a
+    /// heading first.
     current: Option<String>,
     is_within_line: bool,
 }

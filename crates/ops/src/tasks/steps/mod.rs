@@ -68,7 +68,7 @@ async fn read_log(
             break;
         }
         if !reads_all && pages == PAGES_MAX {
-            // The entries are large, so skip to about the last page.
+            // The step log is too large to read in full, so skip to about its last page.
             after = after.max(len.saturating_sub(count.min(shown)));
         }
     }

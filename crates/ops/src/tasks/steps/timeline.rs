@@ -35,9 +35,10 @@ const TAGS: [&str; 11] = [
     tag::CONTINUE,
     tag::UNWAIT,
 ];
-/// The state of a child whose outcome the log does not have.
+/// The state shown for a child task whose outcome is not in its parent's step log.
 const PENDING: &str = "pending";
-/// The state of a child whose outcome may be among the entries that were not read.
+/// The state shown for a child task whose outcome may be in the unread part of its parent's step
+/// log.
 const UNKNOWN: &str = "unknown";
 
 /// The timeline of a task's step log.
@@ -182,7 +183,8 @@ impl Timeline {
         }
     }
 
-    /// Adds a row for the task's predecessor. The entry's value is of use only to the broker.
+    /// Adds a row for the earlier task that this one continues. Omits the step log entry's value,
+    /// which only the broker uses.
     fn add_origin(&mut self, entry: StepEntry) {
         if !entry.task.is_empty() {
             let name = entry.task.clone();
@@ -234,8 +236,8 @@ impl Timeline {
     /// Keeps the last `shown` rows. `failure` says why the log was not read to its end.
     pub(super) fn finish(mut self, task: &Task, shown: usize, failure: Option<String>) -> Steps {
         if task.first_task.is_empty() {
-            // Hide the deferred tasks that a retry has inherited. It defers them again when it
-            // reaches their steps.
+            // Hide the deferred tasks that a retry has inherited from the failed task. The retry
+            // defers them again when it reaches the same steps.
             self.rows.retain(|step| !step.deferred.as_ref().is_some_and(|task| task.is_inherited));
         }
         if let Some(step) = self.rows.iter_mut().rfind(|step| step.kind == tag::CONTINUE) {
