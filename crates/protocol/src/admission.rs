@@ -191,8 +191,8 @@ impl Admission {
             {
                 true
             }
-            // A `WalShipped` publish that meets a lagging upload is acknowledged only after its own
-            // upload, so a larger lag is safe while the upload advances.
+            // Allow a larger lag while the upload advances. That is safe because, once the upload
+            // lags, a `WalShipped` publish is acknowledged only after it has been uploaded.
             UploadPhase::Uploading { lag: Some(lag), is_advancing: true, .. } => {
                 limit = limit.max(SLOW_UPLOAD_LAG_MAX);
                 lag <= limit

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum number of topics that move at once at a [fixed](Pace::Fixed) pace.
 const FIXED_MOVES_MAX: usize = 64;
-/// Maximum number of topics that move at once while each needs catalog changes of its own.
+/// Maximum number of topics that move at once if their moves cannot share catalog changes.
 const SINGLE_MOVES_MAX: usize = 1_024;
 
 /// How many topics move at the same time. Topics that must move together are never split up to keep

@@ -19,8 +19,9 @@ use std::time::Duration;
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks for which uploads must fail, or work again, before the broker acts.
 const CHECKS_BEFORE_ACTING: u32 = 10;
-/// While a broker is cut off from its replicas, each upload check counts this many times, until its
-/// topics fail over. The shortened wait still leaves time for failed followers to be declared dead.
+/// While a broker is cut off from its replicas, each upload health check counts this many times,
+/// which shortens the wait until its topics fail over. That wait still leaves time for failed
+/// followers to be declared dead.
 const STRANDED_WEIGHT: u32 = 3;
 /// The checks of a round during which the remaining topics fail over. The broker's other topics are
 /// unavailable meanwhile, so a failover that is stuck must not last.
@@ -57,7 +58,8 @@ pub fn are_followers_alive(view: &Catalog, owner: NodeId) -> bool {
 pub struct Evacuation {
     node: NodeId,
     last: Observation,
-    /// Consecutive checks with the observation `last`, where `Stranded` counts as `FailingAlone`.
+    /// The number of consecutive upload health checks that have observed `last`, where `Stranded`
+    /// counts as `FailingAlone`.
     checks: u32,
     must_fail_over: bool,
 }

@@ -20,8 +20,8 @@ use danube_catalog::{Catalog, ReplicaSet};
 use danube_core::{NodeId, WallMs};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many Raft terms a majority skips if its members may have forgotten terms, because their
-/// files may be older copies.
+/// How many Raft terms to skip before an election if the voters may have been restored from older
+/// copies of their files, and so have forgotten later terms.
 const FORGOTTEN_TERMS: u64 = 1 << 10;
 
 /// A Raft term and its candidate, in openraft's order.
@@ -72,8 +72,9 @@ impl Report {
         self.voters.iter().any(|voters| voters.contains(&replica))
     }
 
-    /// Returns whether the replica has its log up to the entry that added it to the group, and all
-    /// content that this log refers to. After a restart it applies nothing without a leader.
+    /// Returns whether the replica has the Raft log up to the entry that added it to the group, and
+    /// all content that this log refers to. The entries need not be applied, which after a restart
+    /// takes a leader.
     fn has_complete_copy(&self) -> bool {
         self.nodes.contains_key(&self.replica)
             && self.has_all_content.unwrap_or(self.applied >= self.last && self.missing_bytes == 0)
@@ -158,8 +159,8 @@ pub fn start(
     Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
 }
 
-/// Returns the members whose copies of the log no operator has given up. They must stay listed
-/// while the leader may lack blobs, because a broker deletes its replica when it leaves the group.
+/// Returns the members, except those whose replica an operator has accepted as lost. They must stay
+/// in the group while the leader may lack blobs, because a broker that leaves deletes its replica.
 fn members_with_copies(
     view: &Catalog,
     owner: NodeId,
@@ -236,8 +237,8 @@ impl<'a> Poll<'a> {
         self.own.has_quorum(|replica| self.responds(replica))
     }
 
-    /// Returns whether a member is declared dead, or cannot call the others although they can call
-    /// it.
+    /// Returns whether a member is declared dead, or answers RPCs but cannot itself reach a
+    /// majority of the group.
     fn is_impaired(&self, broker: NodeId) -> bool {
         self.view.is_declared_dead(broker)
             || self.report(broker).is_some_and(|report| report.reaches_majority == Some(false))
@@ -278,9 +279,10 @@ impl<'a> Poll<'a> {
         self.best_of(|_| true)
     }
 
-    /// Returns the member from whose replica the group is formed again: the best one, unless a
-    /// learner has a complete copy of a later log. A partial copy can have less than an older one,
-    /// because its log has deleted the WAL chunks of the segments that it has yet to fetch.
+    /// Returns the member from whose replica the Raft group is re-formed: the one that `best`
+    /// selects, unless a learner has a complete copy of a later log. An incomplete copy can have
+    /// less data than an older one, because it has deleted the WAL chunks of segments that it has
+    /// yet to fetch.
     fn next_founder(&self) -> NodeId {
         let (best_broker, best) = self.best();
         let later = self.reports().filter(|(_, report)| report.last > best.last);
@@ -301,8 +303,8 @@ impl<'a> Poll<'a> {
         (!self.reports().any(|(_, report)| deposes(report))).then_some(broker)
     }
 
-    /// Returns whether the other replica that won `ballot` is known not to lead any more, so that
-    /// an election need not wait for its lease.
+    /// Returns whether the peer that was elected with `ballot` is known not to lead any more, so
+    /// that a new election need not wait for its leader lease to expire.
     pub fn is_leader_gone(&self, ballot: Ballot) -> bool {
         let Some(broker) = self.own.nodes.get(&ballot.replica).copied() else { return false };
         let has_stepped_down = self
@@ -343,8 +345,8 @@ impl<'a> Poll<'a> {
 
     /// Returns a ballot (a Raft term and candidate) above any that an unresponsive member can have,
     /// if the others are about to elect a leader without that member. A replica that has not caught
-    /// up since its start must store it once. If that replica's files are an older copy, the
-    /// unresponsive member's log then gives way, and not the majority's.
+    /// up since its start must store it once, because its files may be an older copy. The
+    /// majority's log then wins any conflict with the unresponsive member's log.
     pub fn ballot_above_silent_members(&self) -> Option<Ballot> {
         let has_silent_member =
             self.set.members.iter().any(|member| self.report(*member).is_none());

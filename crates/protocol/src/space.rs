@@ -10,7 +10,8 @@ use std::time::Duration;
 /// A journal file takes at most this fraction of the space that the broker can use.
 const FILES_PER_DISK: u64 = 64;
 const FILE_BYTES_MIN: u64 = 256 << 10;
-/// Files are this many times smaller while space is low, so that it is freed in small steps.
+/// Journal files are this many times smaller while disk space is low, so that space can be freed in
+/// small increments.
 const LOW_FILE_DIVISOR: u64 = 16;
 /// Bounds of a step, the unit in which the free-space thresholds are defined. Within them, a step
 /// is a quarter of the largest journal file.
@@ -56,7 +57,8 @@ pub struct DiskUsage {
     /// The size of the WAL chunks in the replicas on this file system. They are written once more,
     /// as segments, before they can be deleted.
     pub owed: u64,
-    /// The size of the WAL chunks in `owed` that belong to this broker's own log.
+    /// The size of the WAL chunks of this broker's own log that must still be rewritten as
+    /// segments. It is included in `owed`.
     pub own_owed: u64,
 }
 
@@ -143,8 +145,8 @@ impl DiskState {
         if room.is_low { (room.bytes / 2).max(self.step / 4) } else { room.bytes / SHARES }
     }
 
-    /// Returns how much of the offloaded segments may be downloaded again at once. Downloads
-    /// stop well before the watermark, since the segments can be read where they are.
+    /// Returns how many bytes of offloaded segments may be downloaded at once. Downloads stop well
+    /// before the disk is low on space, since the segments can also be read remotely.
     pub fn download_bytes_max(&self) -> u64 {
         self.usage.available.saturating_sub(2 * self.resume_bytes) / 2
     }
@@ -201,7 +203,7 @@ impl Watermark {
     }
 }
 
-/// How much a log may admit until its disks are measured again.
+/// How many bytes of writes a broker's log may accept until free disk space is measured again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Allowance {
     /// Writes are admitted while the total of the admitted bytes is below this.

@@ -28,8 +28,9 @@ pub fn has_replicas(view: &Catalog, node: NodeId) -> bool {
     view.replicates() && view.replica_set(node).is_some() && !view.is_lost(node)
 }
 
-/// Returns whether the last start of `node` has recorded frames of its own that may not have been
-/// uploaded. A start records the end of its log only after it has written or uploaded something.
+/// Returns whether the catalog shows that `node`, in its last run, wrote log frames that may not
+/// have been uploaded. A run records the end of its log only after it has written or uploaded
+/// something.
 pub fn has_local_writes(view: &Catalog, node: NodeId) -> bool {
     view.log_end_of(node) > view.uploaded_end_of(node)
 }
@@ -47,8 +48,8 @@ pub struct Evidence {
     pub recorded_start: Incarnation,
     /// The end of the log that the catalog records, as a log sequence number.
     pub recorded_end: u64,
-    /// Whether the broker start that the catalog records wrote the frames before `recorded_end`
-    /// itself: see [`has_local_writes`].
+    /// Whether the broker's last recorded run itself wrote the log frames before `recorded_end`:
+    /// see [`has_local_writes`].
     pub has_local_writes: bool,
     /// Whether the catalog expects messages of this broker: see [`holds_messages`].
     pub holds_messages: bool,
@@ -73,8 +74,7 @@ impl Evidence {
         self.holds_messages && !self.accepts_loss
     }
 
-    /// Returns the earliest broker start that is acceptable as the last writer of a log that is
-    /// restored in place of the local one.
+    /// Returns the earliest run of this broker whose remote log may replace the local log.
     ///
     /// A broker that starts from a disk snapshot and cannot read its remote log reuses that log's
     /// sequence numbers for new frames. The remote log can then reach the end that the catalog
@@ -99,9 +99,9 @@ pub struct RemoteEnd {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Close the local log if it is open, and replace it with the one in remote storage, followed
-    /// by the local frames that continue it. That fails if less than `min_end` can be restored:
-    /// objects behind a fence show an end that is lost. It also fails if the last writer of the
-    /// result is before [`Evidence::min_last_start`].
+    /// by the local frames that continue it. That fails if the restored log ends before `min_end`,
+    /// as it can when its last objects were written after a fence. It also fails if the broker run
+    /// that last wrote the result is earlier than [`Evidence::min_last_start`].
     Replace {
         min_end: u64,
     },
@@ -137,8 +137,9 @@ pub enum Event {
     /// The local journal is damaged, and the remote log may have the frames. If it does not, the
     /// local log is used as it is. Sent only before any replacement.
     JournalDamaged,
-    /// The log ends at `end`. It ended at `resumed_at` when it was first opened without having been
-    /// compared with remote storage. With `may_lack_tail`, a power loss may have shortened it.
+    /// The local log is open and ends at `end`. `resumed_at` is where it ended when the broker
+    /// first used it without checking it against remote storage. `may_lack_tail` means that a power
+    /// loss may have shortened it.
     Opened {
         end: u64,
         resumed_at: u64,
@@ -169,7 +170,8 @@ pub enum Refusal {
     Behind,
     /// See [`Evidence::is_superseded`].
     Superseded,
-    /// The log was repaired, and the remote one cannot be read. An upload would overwrite it.
+    /// The local log was repaired, and the remote log cannot be read. An upload would overwrite
+    /// that possibly intact copy.
     RepairUnchecked,
     /// The replicas may have a tail that the log lacks, and cannot be read. Start again once they
     /// can.
@@ -262,11 +264,12 @@ impl Startup {
         }
     }
 
-    /// Returns what to do first if the replicas may have frames that the log was still syncing when
-    /// its last start ended. Nothing has been written to it since.
+    /// Returns the effect to run first if the replicas may have frames that the local log was still
+    /// syncing when the broker last stopped. Nothing has been written to the local log since.
     fn seek_tail(&mut self, end: u64, may_lack_tail: bool) -> Option<Effect> {
         let evidence = self.evidence;
-        // A log that ends before the catalog's record has lost frames that were synced.
+        // If the local log ends before the position that the catalog records, it has lost synced
+        // frames, and not just an unsynced tail.
         let is_outdated = end < evidence.recorded_end;
         if !evidence.is_replicated || evidence.accepts_loss || is_outdated || self.has_sought_tail {
             return None;
@@ -278,7 +281,8 @@ impl Startup {
             let must_wait = evidence.is_remote_unreadable && may_lack_tail;
             return must_wait.then_some(Effect::Refuse(Refusal::TailUnchecked));
         };
-        // After a power loss, the last chunk may still be on its way until the log is fenced.
+        // After a power loss, the last WAL chunk can still arrive at the replicas until their log
+        // is fenced.
         let may_be_ahead = may_lack_tail || remote.end > end;
         let is_same_history = Some(remote.last_start) <= evidence.local_start;
         (may_be_ahead && is_same_history).then_some(Effect::FetchTail { end })

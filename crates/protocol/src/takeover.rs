@@ -298,8 +298,9 @@ impl<'a> Takeover<'a> {
     }
 }
 
-/// Describes a restored log that ends before what its owner had uploaded. Writes that were never
-/// uploaded do not count, so a busy owner that is killed fails over by itself.
+/// Returns an error text if the restored log ends before the position that its owner had uploaded.
+/// Writes that were never uploaded are ignored, so that the crash of a busy owner needs no
+/// operator.
 fn went_back(owner: NodeId, log: &RestoredLog, view: &Catalog) -> Option<String> {
     let uploaded = view.uploaded_end_of(owner);
     let copies = if view.replicates() { "replicas" } else { "remote storage" };
@@ -312,8 +313,9 @@ fn went_back(owner: NodeId, log: &RestoredLog, view: &Catalog) -> Option<String>
     })
 }
 
-/// Describes a topic of `group` that the log's own catalog gives to a later owner. That happens if
-/// a superseded broker's checkpoint lands after the fence, and the log may then lack the topic.
+/// Returns an error text if the catalog stored with the restored log shows that a topic of `group`
+/// has since moved to a new owner. That happens if a superseded broker's checkpoint lands after the
+/// fence, and the log may then lack the topic.
 fn describe_reassigned_topic(group: &[FailoverTopic], stored: &Catalog) -> Option<String> {
     group.iter().find_map(|FailoverTopic { topic, .. }| {
         let (name, later) =

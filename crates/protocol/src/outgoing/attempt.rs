@@ -24,7 +24,8 @@ const PARTS_MAX: usize = 10_000;
 /// [moving](OutgoingMove::moving).
 #[derive(Debug, Clone)]
 pub enum Effect {
-    /// Announce the attempt to the target, which responds with the offsets that it needs next.
+    /// Announce the move attempt to the target broker, which responds with the offsets that it
+    /// needs next.
     Begin,
     /// Send about `bytes` of messages in all, of some or all of these topics, from these offsets.
     SendMessages { from: Vec<(MovingTopic, Offset)>, bytes: usize },
@@ -173,8 +174,8 @@ impl OutgoingMove {
             "this broker has not been able to confirm that its disk is as recent as its log in \
              remote storage",
         );
-        // While uploads are unhealthy, leave out each group that needs one. It would hold up the
-        // batch, which may contain the very topics whose upload it waits for.
+        // While uploads are unhealthy, leave out each placement group that must wait for an upload.
+        // It would delay the batch, which may contain the very topics whose upload it waits for.
         let is_blocked = self.shares_batch() && !uploads.is_healthy();
         self.leave_out(
             |group| is_blocked && group.needs_upload(uploads, view),

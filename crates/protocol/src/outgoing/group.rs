@@ -59,7 +59,7 @@ pub struct MovingGroup {
     pub members: Vec<MovingTopic>,
     pub to: NodeId,
     pub size: LogSize,
-    /// Why the current attempt has left the group out.
+    /// The error that has excluded this placement group from the current move attempt.
     pub failure: Option<Fault>,
     owner: NodeId,
     /// Whether the catalog's format level supported batched moves of whole placement groups when
@@ -126,9 +126,10 @@ impl MovingGroup {
         members.any(|(_, topic)| topic.persistence().needs_object_store())
     }
 
-    /// Returns whether this broker's log must be uploaded before the group's state leaves. That
-    /// state refers to records in other topics, such as dead letters, replays and children. A
-    /// failover of those that are still here would lose what is acknowledged but not uploaded.
+    /// Returns whether this broker's log must be uploaded before the placement group's state is
+    /// sent to its new owner. That state refers to records in other topics, such as dead letters,
+    /// replays and child tasks. If those topics stay here and then fail over, their records that
+    /// are not uploaded are lost.
     ///
     /// Placement groups must be able to leave a broker that cannot upload. Each group then waits
     /// only for the upload of its companion (internal) and dead-letter topics that do not move with

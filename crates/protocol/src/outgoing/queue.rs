@@ -107,7 +107,7 @@ pub struct MoveQueue {
     /// The topics of the placement groups whose adoption or move is queued or running.
     active: BTreeSet<TopicId>,
     /// Topics that joined a placement group while its move was queued or running. They are examined
-    /// again after the next job.
+    /// again after the next segment adoption or move attempt.
     late: BTreeSet<TopicId>,
     queues: BTreeMap<(NodeId, JobKind), JobQueue>,
     failed: BTreeMap<TopicId, FailedMove>,
