@@ -183,8 +183,8 @@ impl Schemas {
         options: PlanOptions,
         in_use: BTreeMap<ObjectKey, String>,
     ) -> Result<Plan, Fault> {
-        // Planning a manifest needs a cluster-wide role binding, so its schema checks count as
-        // administrative work, not against the caller's share.
+        // Only a caller with a cluster-wide role binding can plan a manifest, so these schema
+        // checks count as administrative work, and not against the caller's own limit.
         self.work(&Caller::default(), move |compiled| {
             let mut check_schema =
                 |catalog: &Catalog, subject: &SubjectName, source: &SchemaSource, mode| {
