@@ -20,7 +20,8 @@ const RESERVATION_US: u64 = 3_600_000_000;
 /// Maximum number of objects in one response to a listing.
 const PAGE_OBJECTS: usize = 10_000;
 
-/// Reduces an entry to what [`ObjectIndex::apply`] needs of it.
+/// Drops the object content from a Raft entry, unless it is small enough for [`ObjectIndex::apply`]
+/// to store it in the index.
 pub(crate) fn without_content(mut entry: Entry) -> Entry {
     if let EntryPayload::Normal(proposal) = &mut entry.payload {
         let data = std::mem::take(&mut proposal.data);
@@ -187,7 +188,8 @@ impl ObjectIndex {
         self.blobs.values()
     }
 
-    /// Returns the objects that lack a blob, or whose content was in an entry before `first_entry`.
+    /// Returns the names of the objects whose content is missing: they lack a blob, or were stored
+    /// in a Raft entry before `first_entry`.
     pub(crate) fn names_without_content(
         &self,
         first_entry: u64,

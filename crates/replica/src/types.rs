@@ -35,8 +35,8 @@ pub(crate) struct Proposal {
     pub command: ObjectCommand,
     #[serde(skip)]
     pub data: Bytes,
-    /// The size of content that was left in the log files instead of being read into `data`. Such a
-    /// proposal can be applied, but not stored or sent.
+    /// The size of the object content that was left in the Raft log files instead of being read
+    /// into `data`. A proposal without its content can be applied, but not stored or sent.
     #[serde(skip)]
     pub omitted_len: usize,
 }

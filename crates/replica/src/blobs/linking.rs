@@ -43,8 +43,8 @@ impl Blobs {
 
     fn replace_with_link(&self, source: &Path, link: &Path, parts: &[Blob]) -> io::Result<()> {
         let disk = &*self.dir.disk;
-        // The log renames a file before it checks for links and reuses it. If the file still has
-        // its name, that check will see this link.
+        // Check that the segment still has its name. The broker's log reuses a file only after
+        // renaming it and then checking for hard links, so it is then sure to see this link.
         disk.open(source)?;
         let file = disk.open(link)?;
         let segment = Arc::new(LinkedSegment::verify(&*file, parts, self.path(&parts[0]))?);

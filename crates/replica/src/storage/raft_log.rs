@@ -17,7 +17,8 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
-    /// Reads the entries of `range` that the log has, a few at a time, and drops their content.
+    /// Reads the stored Raft entries in `range`, a few at a time, without the object content that
+    /// they carry.
     fn read(
         &self,
         range: impl RangeBounds<u64>,

@@ -10,7 +10,8 @@ use danube_wire::peer::object_command::Command;
 use openraft::{EntryPayload, LogIdOptionExt};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The commands that name blobs, or replace or delete objects, by the index of their entry.
+/// The unapplied commands that refer to blobs, or replace or delete objects, keyed by their Raft
+/// log index.
 #[derive(Default)]
 pub(super) struct UnappliedChanges(BTreeMap<u64, Command>);
 
