@@ -37,7 +37,8 @@ pub(crate) fn qualified(name: &str) -> Cow<'_, str> {
     if name.is_empty() || name.starts_with('/') {
         name.into()
     } else if let Some((topic, task)) = name.split_once('@') {
-        // A task's name may contain a slash.
+        // Qualify only the topic, because a slash in the task's name would be mistaken for a
+        // namespace separator.
         format!("{}@{task}", qualified_topic(topic, "default")).into()
     } else {
         qualified_topic(name, "default").into()

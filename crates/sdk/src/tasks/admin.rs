@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 pub struct TaskRetry(proto::RetryTaskRequest);
 
 impl TaskRetry {
-    /// Runs this step and all later ones again.
+    /// Makes the retry run the step `name` and all later steps again.
     pub fn from_step(name: impl Into<String>) -> TaskRetry {
         TaskRetry(proto::RetryTaskRequest { from_step: Some(name.into()), ..Default::default() })
     }
@@ -42,7 +42,7 @@ impl TaskRetry {
     }
 }
 
-/// What a retry does with a failed task. Each list of steps has the first 50 names.
+/// Describes the retry of a failed task. Each list of step names is limited to the first 50.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retried {
@@ -54,11 +54,12 @@ pub struct Retried {
     pub repeated: Vec<String>,
     /// The number of steps that run again.
     pub repeated_count: u32,
-    /// The steps that stay failed.
+    /// The failed steps whose recorded failure the retry keeps, instead of running them again.
     pub kept_failures: Vec<String>,
-    /// The deferred tasks that have run, and can run again when the retry ends.
+    /// The deferred tasks, such as compensations, that have already run and can run again when the
+    /// retry ends.
     pub deferred_again: Vec<String>,
-    /// Whether the steps are no longer kept, so that they all run again.
+    /// Whether the failed task's step log has expired, so that the retry runs all steps again.
     pub has_expired_steps: bool,
     /// Warnings about effects of the retry that the caller may not expect. These are also logged.
     pub warnings: Vec<String>,

@@ -15,7 +15,8 @@ impl TaskFilter {
         TaskFilter(proto::ListTasksRequest { topic: qualified(topic).into(), ..Default::default() })
     }
 
-    /// Selects the tasks in a [state](TaskInfo::state), or the `failed` or the `held` ones.
+    /// Selects the tasks in a [state](TaskInfo::state). Also accepts `failed`, and `held` for tasks
+    /// on hold after a change to their workflow code.
     pub fn state(mut self, state: impl Into<String>) -> TaskFilter {
         self.0.state = state.into();
         self

@@ -21,7 +21,7 @@ pub(super) struct LogWriter {
     /// Whether this delivery has sent a step.
     pub(super) has_recorded: bool,
     pub(super) signals: SeenSignals,
-    /// The steps to store with the ack, and their size.
+    /// The steps to store atomically with the task's ack, and their size.
     with_ack: Vec<proto::Step>,
     with_ack_len: usize,
     /// The number of output records that the broker has confirmed, and the names of the output
@@ -111,7 +111,8 @@ impl LogWriter {
         self.confirm(lease).await
     }
 
-    /// Sends the unconfirmed record, if there is one. Its index makes a repeat harmless.
+    /// Sends the output record that the broker has not confirmed, if any. A resend is harmless,
+    /// because the broker recognizes the record by its index.
     async fn confirm(&mut self, lease: &TaskLease) -> Result<(), Error> {
         let Some(output) = self.unconfirmed.clone() else { return Ok(()) };
         let part = output.part.clone();

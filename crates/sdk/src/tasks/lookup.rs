@@ -41,7 +41,7 @@ pub struct TaskInfo {
     pub duplicate_of: Option<String>,
     /// The last 32 recorded attempts that have ended, oldest first.
     pub history: Vec<TaskAttempt>,
-    /// The task's parks, answers, cancellation and retries, oldest first.
+    /// When the task was parked, resumed with an answer, cancelled or retried, oldest event first.
     pub events: Vec<TaskEvent>,
     /// Whether the task is parked with a [yes-or-no question](crate::Park::yes_or_no).
     pub yes_or_no: bool,
@@ -90,8 +90,9 @@ pub struct TaskEvent {
     /// The user or service account that caused the event. Empty for a timeout, and if it was not
     /// recorded.
     pub principal: String,
-    /// The question, the answer, the reason, or the id of the retry. An answer is empty unless the
-    /// client has the permission `ReadPayload`.
+    /// Depending on the event: the question with which the task was parked, the answer to it, the
+    /// reason given, or the retry's task id. An answer is empty unless the client has the
+    /// permission `ReadPayload`.
     pub detail: String,
     /// The consumer name of the worker that was running the task when it was parked.
     pub worker: String,

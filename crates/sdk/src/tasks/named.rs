@@ -76,9 +76,9 @@ impl Client {
         self.start_task(request).await
     }
 
-    /// [Signals](Self::signal) the unfinished task with the name `task`, or else submits `start`
-    /// with the signal in its log. If the signalled task succeeds without
-    /// [taking](crate::Step::take) the signal, `start` is submitted then.
+    /// [Signals](Self::signal) the unfinished task with the name `task`. If there is none, submits
+    /// `start` as a new task with the signal in its step log. `start` is also submitted if the
+    /// signalled task later succeeds without [consuming](crate::Step::take) the signal.
     pub async fn signal_with_start(
         &self,
         task: &TaskName,

@@ -18,8 +18,8 @@ const STATE: [&str; 11] = [
     "x-replay-count",
     "x-reply-as-result",
 ];
-/// The attributes that together make a task a request with a reply. If a task has only one of them,
-/// that is an ordinary application attribute.
+/// The two attributes that mark a task as the request of a request-reply call. Either one alone is
+/// an ordinary application attribute.
 const REPLY_ADDRESS: [&str; 2] = [attribute::REPLY_TO, attribute::CORRELATION_ID];
 /// The attributes with one task's delivery and expiry times. A handler may also give a subtask the
 /// same values on purpose. A deduplication key is passed on, because it keeps a parent that is

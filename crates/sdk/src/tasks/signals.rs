@@ -95,7 +95,8 @@ impl Step {
     }
 }
 
-/// The signals that one delivery has read, and those that it has taken.
+/// The signals that one delivery of a task has read from its step log, and those that it has
+/// consumed.
 #[derive(Debug, Default)]
 pub(super) struct SeenSignals {
     seen: BTreeSet<SignalKey>,
@@ -112,7 +113,7 @@ impl SeenSignals {
         self.taken.extend(SignalKey::taken_by(&step.tag, &step.value));
     }
 
-    /// Logs the signals that the ending task has not taken.
+    /// Logs a warning if the task is ending with signals that it has read but not consumed.
     pub(super) fn warn(&self) {
         let mut untaken = self.seen.difference(&self.taken);
         if let Some(first) = untaken.next() {

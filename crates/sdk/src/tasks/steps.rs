@@ -17,8 +17,8 @@ use std::time::Duration;
 /// An upper bound of what the encoding adds to a step or a message, in bytes.
 const OVERHEAD: usize = 48;
 
-/// How a task can end. Each end is exactly one of `Done`, `Failed` and `Cancelled`. See
-/// [`Step::defer`].
+/// How a task can end. Every finished task matches exactly one of `Done`, `Failed` and `Cancelled`.
+/// See [`Step::defer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskEnd {
@@ -108,7 +108,8 @@ impl Step {
     /// Creates the step that continues a task as `next`, with an empty log. Record it
     /// [with the ack](crate::Task::record_with_ack), and set no result.
     ///
-    /// The successor gets the task's name, keys, priority, deferred tasks and untaken signals.
+    /// The new task inherits this task's name, keys, priority, deferred tasks and unconsumed
+    /// signals.
     pub fn continue_with(next: NewMessage) -> Step {
         let messages = vec![wire_message(next)];
         let spawn = Some(stream::Spawn { messages, is_successor: true, ..Default::default() });
@@ -215,7 +216,8 @@ pub struct StepEntry {
     /// The entry's name. A `spawned` or an `outcome` entry has the name of the step that spawned
     /// the children.
     pub name: String,
-    /// The index of a step or a spawn, or of the spawn that the entry belongs to.
+    /// The index of a `step` or `spawn` entry. A `spawned` or `outcome` entry has the index of its
+    /// `spawn`.
     pub index: u32,
     /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -237,7 +239,8 @@ pub struct StepEntry {
     /// For a step that [defers](Step::defer) a task, the outcomes of the recording task on which
     /// the deferred task is published.
     pub on: Vec<String>,
-    /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
+    /// For a `spawned` entry, the ids of the child tasks, in order. The id is empty for a child
+    /// that the broker has refused.
     pub children: Vec<String>,
     /// For an `outcome`, the child's position among the children that were spawned together, from
     /// 0.

@@ -86,8 +86,8 @@ impl Park {
         Park::for_steps(super::steps::signals_reason(names), seen)
     }
 
-    /// Like [`for_steps`](Self::for_steps), but this number of further outcomes of children also
-    /// ends the wait.
+    /// Like [`for_steps`](Self::for_steps), but the task also resumes once `outcomes` more of its
+    /// child tasks have finished.
     pub fn for_children(reason: impl Into<String>, seen: u32, outcomes: u32) -> Park {
         let wait = Some(proto::StepWait { seen, outcomes });
         Park(proto::Park { wait, ..Park::new(reason).0 })
@@ -141,8 +141,9 @@ impl Task {
         self.attribute(header::TASK_NAME)
     }
 
-    /// Returns whether a failure now ends the task. It does for a request, which is never retried.
-    /// For other stored tasks, a broker of an earlier release does not tell, and this is false.
+    /// Returns whether the task will not be retried if this attempt fails. That is always true in a
+    /// request-reply call. For other stored tasks, it is false if the broker is too old to report
+    /// it.
     pub fn is_last_attempt(&self) -> bool {
         self.lease.is_last_attempt || self.caller().is_some()
     }
@@ -226,9 +227,9 @@ impl Task {
         self.state.writer.lock().await.record_with_ack(&self.lease, index, step)
     }
 
-    /// Appends `chunks`, of at most 256 KiB as JSON, to a part of the task's output, and returns
-    /// once they are stored. A delivery's first call for a part replaces what it had before. Each
-    /// call is one record, so pass all chunks that are ready.
+    /// Appends `chunks`, of at most 256 KiB as JSON, to the named `part` of the task's output, and
+    /// returns once they are stored. The first call for a part in each delivery replaces that
+    /// part's earlier content. Each call writes one record, so pass all chunks that are ready.
     ///
     /// # Errors
     /// Returns [`Error::LeaseLost`], [`Error::StepRefused`] or [`Error::Payload`].

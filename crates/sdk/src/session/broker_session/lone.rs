@@ -31,7 +31,7 @@ impl LonePublishes {
         self.awaits_response = false;
     }
 
-    /// Returns whether a message that is published now is expected to be alone.
+    /// Returns whether a message that is published now is expected to be the only one in flight.
     pub(super) fn is_expected(&self) -> bool {
         self.streak >= STREAK_MIN && !self.awaits_response
     }

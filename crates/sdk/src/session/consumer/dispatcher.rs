@@ -28,7 +28,7 @@ struct Dispatcher {
     last_id: u64,
     runtimes: HashMap<WorkerId, Handle>,
     places: HashMap<PlaceId, (WorkerId, FlowSender)>,
-    /// The tasks that have been neither started nor released.
+    /// The channels that start the delivered tasks which are still waiting to run.
     admissions: HashMap<TicketId, oneshot::Sender<()>>,
     standbys: HashMap<TicketId, watch::Sender<bool>>,
 }

@@ -219,8 +219,8 @@ impl TaskLease {
         self.lost().await;
     }
 
-    /// Returns a task that has not started to the broker, without counting the attempt. If the
-    /// request is lost, the next join tells the broker that the worker does not hold the task.
+    /// Gives an unstarted task back to the broker, without counting the attempt. If the request is
+    /// lost, the broker learns of the release when the worker next joins the topic.
     pub(crate) fn release(&self) {
         if self.message.is_leased && !self.is_lost() {
             self.end();
@@ -274,8 +274,8 @@ impl TaskLease {
                     Err(error) if error.reason_code() == Reason::JournalBehind => {}
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
-                    // Retry if the broker was busy, or refused another command: a refused step or
-                    // output makes it skip the task's other commands in the same request.
+                    // Retry if the broker was busy, or has skipped this command only because it
+                    // refused a step or output of the same task in the same request.
                     Err(Error::StepRefused { source, .. })
                         if source.kind() == "Busy" || !command.uses_logs() => {}
                     result => return result,

@@ -50,8 +50,8 @@ struct Ticket {
 struct Member {
     slots: Slots,
     running: u32,
-    /// The delivered tasks that have not started, except for those that must run alone. The
-    /// worker's credit bounds their number.
+    /// The delivered tasks that have not started, except for those suspected of crashing workers.
+    /// The worker's credit bounds their number.
     held: VecDeque<TicketId>,
     is_closing: bool,
     wakes_at: Option<Instant>,
@@ -69,8 +69,8 @@ pub(super) struct Scheduler {
     /// The tasks that have been given the process to themselves because they may crash it, in that
     /// order. A crash costs only the last one an attempt.
     suspects: Vec<TicketId>,
-    /// Whether a task's need to run alone may still be in effect: leases may be on standby, or
-    /// workers may have stopped taking tasks.
+    /// Whether the isolation of a task that may crash the process is still in effect: leases may be
+    /// on standby, or workers may have stopped taking tasks.
     is_isolating: bool,
     out: Vec<Effect>,
 }
@@ -108,8 +108,8 @@ impl Scheduler {
         place: PlaceId,
         runs_alone: bool,
     ) {
-        // Hold at most one unstarted task that must run alone. Only the first few crashes during
-        // its wait cost such a task no attempt.
+        // Queue at most one task that is suspected of crashing workers. While such a task waits to
+        // start, only the first few crashes of the process cost it no attempt.
         let is_surplus = runs_alone && (self.queued.is_some() || self.has_active_suspect());
         let Some(member) = self.members.get_mut(&worker) else {
             return self.out.push(Effect::Release(id));
@@ -166,7 +166,8 @@ impl Scheduler {
     }
 
     /// Records the result of a `SetStandby` request. If the broker did not answer, a running task
-    /// goes on, and an unstarted task that must run alone is returned to the broker.
+    /// goes on, and an unstarted task that is suspected of crashing workers is given back to the
+    /// broker.
     pub(super) fn confirmed(&mut self, id: TicketId, is_answered: bool) {
         let Some(ticket) = self.tickets.get_mut(&id) else { return };
         ticket.is_changing = false;

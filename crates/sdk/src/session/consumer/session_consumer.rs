@@ -397,7 +397,8 @@ impl SessionConsumer {
             let consumer = Arc::clone(self);
             let send = Box::new(move |flow| consumer.send_flow(flow));
             leases.intake.open(self.place(), joined.knows_withdraw, send);
-            // The supervisor may have abandoned the consumer meanwhile.
+            // Undo the registration with the scheduler if the supervisor has closed this consumer
+            // meanwhile.
             if self.is_closed() {
                 leases.intake.close(self.place());
             }

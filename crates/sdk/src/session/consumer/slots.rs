@@ -148,8 +148,8 @@ impl Slots {
             match place.withdraw_by {
                 Some(by) if by <= now => place.credit = 0,
                 None if is_stopped => place.withdraw(now, out),
-                // Some broker cannot give credit back, so each gets credit for all slots, and
-                // surplus tasks wait in the process.
+                // At least one broker does not support withdrawing credit, so every broker gets
+                // credit for the worker's full concurrency. Surplus tasks wait in this process.
                 None if !is_exact => {
                     let room = self.concurrency.saturating_sub(place.tasks + place.credit);
                     place.grant(room, out);
