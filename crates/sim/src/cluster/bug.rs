@@ -64,11 +64,12 @@ pub enum Bug {
     NeverDetects,
     /// A broker that cannot upload keeps its topics.
     NeverEvacuates,
-    /// A chunk counts as uploaded before its local sync has finished.
+    /// A WAL chunk counts as uploaded before its local sync has finished.
     AcknowledgesBeforeSync,
     /// A WAL chunk is uploaded before its local sync although other objects are in flight.
     UploadsSeveralUnsynced,
-    /// A failed sync gives the numbers of its frames to later ones, and the upload goes on.
+    /// After a failed sync, later frames reuse the failed frames' sequence numbers, and the upload
+    /// goes on.
     ReusesNumbersAfterFailedSync,
     /// After a power loss, a broker starts although its replicas cannot be read.
     StartsWithoutReplicas,

@@ -77,9 +77,9 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     ledger::excuse_rolled_back(world, &gone.collect::<Vec<_>>());
 }
 
-/// Updates the expected messages after a delayed upload has arrived. If that upload has refilled a
-/// rolled-back log up to the end that the catalog records, the log equals one that has lost only
-/// unrecorded frames.
+/// Updates the expected messages after a delayed upload has arrived. If it refills a rolled-back
+/// remote log up to the end that the catalog records, the catalog no longer reveals the loss of the
+/// later frames.
 pub(super) fn note_late_write(world: &World, log: &RemoteLog, generation: u64) {
     let Some(rollback) = log.rollbacks.get(&generation) else { return };
     let is_current = log.checkpoints.keys().next_back() == Some(&generation);

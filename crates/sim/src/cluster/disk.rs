@@ -54,7 +54,7 @@ pub(super) struct Disk {
     pub may_lack_tail: bool,
     /// The start that last opened the log.
     pub started: Option<Incarnation>,
-    /// The last start that wrote to the journal, even if it did not complete.
+    /// The last run of the broker that wrote to the journal, even if its startup did not complete.
     pub written_by: Option<Incarnation>,
     pub accepts_loss: bool,
     /// The mark that `danube doctor --repair` leaves.

@@ -70,7 +70,8 @@ fn members<'a>(catalog: &'a Catalog, name: &TopicName) -> Vec<&'a Topic> {
 
 /// Checks that `change` has not separated two members of a group.
 pub(super) fn check_change(world: &World, change: &Change, before: &Catalog, after: &Catalog) {
-    // A move that began before the upgrade was finalized still releases its topic alone.
+    // A move that began before the upgrade was finalized still transfers its topic without the rest
+    // of the placement group.
     let is_earlier_move = world.begins_at_old_level && matches!(change, Change::ReleaseTopic(_));
     if !before.moves_groups() || is_earlier_move {
         return;

@@ -1,7 +1,8 @@
 //! The record of published messages, and the rules that excuse the loss of one.
 //!
-//! A `tier` message may be lost only with an operator's consent. Others may also be lost with the
-//! only disk that has them, and so may one that a remote log has lost unnoticed.
+//! A message with `tier` persistence may be lost only with an operator's consent. Any other message
+//! may also be lost with the only disk that has it, as may a `tier` message after an undetected
+//! rollback of its remote log.
 
 use super::consensus::current_catalog;
 use super::disk::{Frame, MessageId, has_message};
@@ -77,8 +78,8 @@ pub(super) fn excuse(world: &World, is_selected: impl Fn(MessageId, &Message) ->
     }
 }
 
-/// Records that a remote log has lost `frames`. Unless the catalog shows that, their messages are
-/// only as safe as the disk that has them, and can be missing while it is away.
+/// Records that a remote log has lost `frames`. Unless the catalog reveals the loss, their messages
+/// are only as durable as their broker's disk, and may be missing while that disk is unavailable.
 pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     let mut ledger = world.ledger.borrow_mut();
     for frame in frames {

@@ -118,8 +118,8 @@ pub(super) async fn run(world: Rc<World>) {
         world.spawn(groups::finalize_upgrade(world.clone(), world.below(FAULT_PHASE_MS * 2 / 3)));
     }
     let actions = choose_actions(&world);
-    // Roll no log back during a failover at the old format level. There, the catalog cannot refuse
-    // a takeover because of a recorded log end that the successor has not seen.
+    // Roll remote logs back during failovers only at the new catalog format level. At the old one,
+    // the catalog cannot refuse a new owner that has not seen the latest recorded log end.
     let may_outrun_successor = !world.begins_at_old_level && world.one_in(2);
     if actions.contains(&Action::PutRemoteLogBack) && may_outrun_successor {
         world.rollbacks_until.set(end);
@@ -294,8 +294,9 @@ impl Operator {
         self.put_back(machine, snapshot.clone());
     }
 
-    /// Starts a broker from a snapshot that only its unreachable remote log shows to be outdated,
-    /// and then takes back what that start has written.
+    /// Rolls a broker's disk back twice. The first snapshot is outdated, which only the unreachable
+    /// remote log could reveal. The second undoes what the broker wrote after starting from the
+    /// first.
     async fn put_snapshot_back_twice(&self, machine: &Machine) {
         const STEP_MS: u64 = 3_000;
         let world = &self.world;

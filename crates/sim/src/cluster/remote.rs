@@ -174,8 +174,9 @@ impl RemoteLog {
         restored
     }
 
-    /// Returns the frames of the last chunk from `local_end` on, unless they do not begin there, or
-    /// the log shows that its owner had synced them. A chunk behind a fence counts too.
+    /// Returns the frames of the last WAL chunk that continue a local log ending at `local_end`,
+    /// unless the remote log shows that its owner had synced them. A chunk written after a fence
+    /// counts too.
     pub fn unsynced_frames(&self, local_end: u64) -> Option<Vec<Frame>> {
         let (&generation, checkpoint) = self.checkpoints.last_key_value()?;
         let marked_end = self.marker.map_or(0, |marker| marker.end);

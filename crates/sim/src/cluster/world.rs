@@ -73,7 +73,8 @@ impl Machine {
 
 pub(super) struct World {
     pub scheduler: Scheduler,
-    /// Whether the object store stands for replicas, which get a chunk during its local sync.
+    /// Whether the simulated object store models replicas, which receive a WAL chunk while its
+    /// owner is still syncing it.
     pub has_replicas: bool,
     /// Whether a cluster begins at the last format level that moves topics one by one.
     pub begins_at_old_level: bool,

@@ -20,7 +20,8 @@ pub(super) enum Mode {
     /// A random run with plain consumers. The workload decides when send queues are emptied and
     /// reads complete.
     Streams,
-    /// A random history of workers and pulls. Sends and reads complete at once.
+    /// A random run of a task queue, with streaming workers and pull requests. Sends and reads
+    /// complete at once.
     Tasks,
     /// A random run with the step logs of tasks, which has its own reference model in place of
     /// `Ledger`. Sends and reads complete at once.
@@ -61,7 +62,7 @@ pub struct Driver {
 
 struct TracedStep {
     wall: u64,
-    /// The number of restarts before the step.
+    /// The number of engine restarts before this simulation step.
     restarts: u64,
     events: Vec<EngineEvent>,
 }

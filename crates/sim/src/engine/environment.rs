@@ -67,8 +67,8 @@ pub struct Environment {
     /// Messages with a pending write to the dead-letter topic.
     pub dead_letters: BTreeSet<Offset>,
     pub(super) journal: Vec<ProgressStep>,
-    /// The task whose lease was journaled in advance with its publish, while that lease is neither
-    /// granted nor ended.
+    /// The task whose lease was journaled in advance with its publish, until the engine grants or
+    /// drops that lease.
     pub(super) offered: Option<Offset>,
     /// The roots of the cancelled task trees.
     pub(super) cancelled: BTreeSet<Arc<str>>,
@@ -141,7 +141,8 @@ impl Environment {
                     Some(open) => {
                         open.queue.push_back(QueueEntry { ticket, receipt: Some(receipt) })
                     }
-                    // A pull has no stream.
+                    // A consumer that pulls messages has no send queue, so it receives the delivery
+                    // at once.
                     None => self.received.push_back(receipt),
                 }
             }

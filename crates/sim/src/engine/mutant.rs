@@ -71,7 +71,7 @@ pub enum Mutant {
     ForgetsStandby,
     /// A restart loses how often the workers of tasks have died.
     ForgetsDeaths,
-    /// A lease that was journaled with its task stays although it is not granted.
+    /// A lease that was journaled in advance with a publish is kept although no worker receives it.
     KeepsOfferedLeases,
     /// The engine's leases are not journaled.
     SkipsLeaseRecords,

@@ -45,8 +45,8 @@ impl Driver {
                     self.env.dead_letters.remove(&offset);
                 }
                 EngineEvent::Withdrawn => {
-                    // The broker empties its queues. The entries of deliveries that have not
-                    // started are left here, to check that the engine takes each of them back.
+                    // A real broker empties its send queues here. Keep the deliveries that have not
+                    // started, to check that the engine cancels each of them.
                     for entry in self.env.streams.values_mut().flat_map(|open| &mut open.queue) {
                         entry.receipt.take_if(|_| !self.ledger.is_queued(entry.ticket));
                     }
@@ -83,7 +83,8 @@ impl Driver {
             } else if self.engine.is_reading()
                 && let Some(offset) = self.env.dead_letters.pop_first()
             {
-                // While the body cache is full, further reads wait for the dead letters.
+                // Complete a dead-letter write, because log reads wait for those while the cache of
+                // message bodies is full.
                 self.step(vec![EngineEvent::DeadLettered { offset }]);
             } else {
                 break;
@@ -120,7 +121,7 @@ impl Driver {
         self.step(vec![event]);
     }
 
-    /// Completes one of the pending refetches, if there are any.
+    /// Completes one of the pending log reads that reload evicted message bodies, if there are any.
     pub(super) fn complete_refetch(&mut self, index: usize, result: ReadResult) {
         let Some(index) = index.checked_rem(self.env.refetches.len()) else { return };
         let read = self.env.refetches.remove(index);

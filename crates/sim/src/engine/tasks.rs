@@ -14,7 +14,8 @@ use danube_core::{
 pub const LEASE_MS: u64 = 30_000;
 /// The redelivery delay in [`task_config`].
 pub const RETRY_MS: u64 = 1_000;
-/// Number of log reads after which a pull that is still unanswered is a violation.
+/// Number of log reads after which a consumer's unanswered pull request counts as an invariant
+/// violation.
 const PULL_READS_MAX: u32 = 1_000;
 
 /// Returns the configuration of a task queue. `settings` lists its policy as `name=value` pairs.
@@ -38,7 +39,7 @@ pub fn task_config(kind: SubscriptionType, settings: &str) -> EngineConfig {
     }
 }
 
-/// Returns the demand of a pull without a limit on bytes.
+/// Returns the parameters of a request to pull `messages` messages, without a limit on bytes.
 pub fn pull_demand(messages: u32, lease_ms: u64) -> PullDemand {
     PullDemand { messages, bytes: u32::MAX, lease_ms, ..PullDemand::default() }
 }
@@ -124,7 +125,8 @@ impl Driver {
         self.pull_with(PullDemand { isolates_suspects, ..pull_demand(messages, lease_ms) });
     }
 
-    /// Pulls as the broker does: again after each log read, until there are messages.
+    /// Serves a consumer's pull request as the broker does: retries it after each log read, until
+    /// there are messages.
     pub fn pull_with(&mut self, demand: PullDemand) {
         for _ in 0..PULL_READS_MAX {
             let before = self.env.received.len();
@@ -147,8 +149,8 @@ impl Driver {
         let replicated = self.env.journal.len();
         let mut ledger = self.ledger.clone();
         self.pull(2, LEASE_MS, true);
-        // Remember the leases that the failover loses, so that later requests use them too. They
-        // must stay stale.
+        // Remember the leases that are lost in the failover, so that later requests can name them.
+        // The engine must keep rejecting them as stale.
         ledger.leases = std::mem::take(&mut self.ledger.leases);
         self.ledger = ledger;
         self.restart_losing(self.env.journal.len() - replicated, outage_ms);

@@ -36,8 +36,8 @@ impl Broker {
         }
     }
 
-    /// May cut the power while the replicas have a chunk that is not synced here, and keep them out
-    /// of reach for the next start. Returns whether it did.
+    /// May cut this broker's power while the replicas have a WAL chunk that it has not synced, and
+    /// keep them unreachable when it restarts. Returns whether it cut the power.
     pub(super) fn ambush_sync(&self, end: usize) -> bool {
         let world = &self.world;
         let strikes = self.synced_end() < end && world.one_in(6) && self.is_ambushed();
@@ -51,8 +51,9 @@ impl Broker {
         strikes
     }
 
-    /// May roll the remote log of a live `owner` back, just after the catalog has recorded its end
-    /// in a change that this failover successor has not seen.
+    /// May roll back the remote log of a live `owner` from which this broker is taking over. It
+    /// does so just after the catalog has recorded that log's end, in a change that this broker has
+    /// not seen.
     pub(super) async fn ambush_restore(&self, owner: NodeId) {
         let world = &self.world;
         let Some(owner) = serving(world, self.cluster, owner) else { return };

@@ -198,8 +198,8 @@ impl Broker {
         }
     }
 
-    /// Sets a message aside for the operator instead of republishing it. That excuses its loss only
-    /// if a remote log was rolled back and lost it.
+    /// Saves a message for the operator instead of republishing it. The checker accepts its absence
+    /// from the topic only if the rollback of a remote log has lost it.
     pub(super) fn set_aside(&self, message: MessageId) {
         self.world.note("set aside", format_args!("message {message} by {}", self.name()));
         ledger::excuse(&self.world, |id, found| id == message && found.is_rolled_back);

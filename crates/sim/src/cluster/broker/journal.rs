@@ -10,7 +10,7 @@ use danube_core::Offset;
 pub(super) struct SyncError;
 
 impl Broker {
-    /// Writes messages that can be read only after their sync, so that a failure leaves no trace.
+    /// Writes and syncs messages in one step, so that a failed sync leaves nothing in the log.
     pub(super) fn append(&self, log: TopicLog, messages: &[(Offset, MessageId)]) -> Option<()> {
         if self.do_syncs_fail() {
             return None;

@@ -244,8 +244,8 @@ impl Broker {
     }
 }
 
-/// Appends the frames of `disk` that continue a restored log, whose last writer was `last_start`.
-/// Returns whether that log then has all frames of the disk.
+/// Extends a restored log with the frames on `disk` that follow it. `last_start` is the broker run
+/// that last wrote the restored log. Returns whether the result has all frames of the disk.
 fn append_local_suffix(frames: &mut Vec<Frame>, last_start: Incarnation, disk: &Disk) -> bool {
     let diverged_at = disk.ownership.resumed_at.map(|end| end as usize);
     let diverged_at = diverged_at.filter(|end| *end < frames.len());

@@ -5,7 +5,8 @@ use crate::engine::ledger::Phase;
 use danube_core::Offset;
 use danube_core::delivery::{Depth, DepthCount, Survey};
 
-/// A stream's backlog is long, so it is counted only at one in this many steps.
+/// Without tasks, the backlog is long and slow to count, so it is checked only once in this many
+/// simulation steps.
 const STREAM_STEPS: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

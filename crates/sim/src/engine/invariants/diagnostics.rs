@@ -6,8 +6,9 @@ use crate::engine::ledger::Stage;
 use danube_core::SubscriptionType;
 use danube_core::delivery::{DeliveryStats, WaitReason};
 
-/// The engine's statistics agree with the reference model. Without tasks, the engine also tracks
-/// exactly the messages whose bodies are cached or evicted, and no more than its limits allow.
+/// Checks that the engine's statistics agree with the reference model. Except in a task queue, the
+/// engine must also track exactly the messages whose bodies are cached or evicted, and no more than
+/// its limits allow.
 pub fn statistics(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { engine, env, ledger } = state;
@@ -40,7 +41,8 @@ fn window_used(State { env, ledger, .. }: &State<'_>, stats: &DeliveryStats) -> 
     stats.queued + stats.in_flight + waiting
 }
 
-/// The engine never gives a stall as its reason to wait. Without tasks, the reason is also true.
+/// Checks the reason that the engine reports for not delivering. It must never be a stall and,
+/// except in a task queue, it must match the actual state.
 pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Stepped { .. } = observation else { return Ok(()) };
     let State { engine, env, ledger } = state;

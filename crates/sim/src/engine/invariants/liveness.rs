@@ -27,7 +27,8 @@ pub fn never_stalls(state: &State<'_>, observation: Observation<'_>) -> Verdict 
     Ok(())
 }
 
-/// No worker or pull goes without a task while one is ready, and in the end nothing is left.
+/// Checks that no idle worker or pull request goes without a task while one is ready, and that
+/// every message is finished by the end of the run.
 pub fn makes_progress(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     let State { engine, env, ledger } = state;
     match observation {
@@ -87,7 +88,8 @@ pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> V
             return Ok(());
         }
         let mut keys = BTreeSet::new();
-        // The wait reason describes only the first message, so later keys are checked here.
+        // The engine reports only why its first message is not delivered, so check the next message
+        // of every routing key here.
         let is_next_of_served_key = |offset: &&Offset| {
             let key = ledger.message(**offset).key();
             key.is_some_and(|key| keys.insert(key) && !ledger.awaits_consumer(key))

@@ -36,7 +36,7 @@ pub(super) enum Observation<'a> {
     Stepped { is_timer: bool, outcome: EventOutcome, effects: &'a [EngineEffect] },
     /// The send queues of a task queue are empty, and no log read is pending.
     Settled,
-    /// A pull has given up without a message, although the disk is not slow.
+    /// A consumer's pull request has returned no message, although the disk is not slow.
     PulledNothing { is_reading: bool },
     /// The broker is about to crash.
     Crashing,

@@ -25,7 +25,8 @@ pub fn cancellation(State { ledger, .. }: &State<'_>, observation: Observation<'
     Ok(())
 }
 
-/// No key, deduplication key, worker or pull has more running tasks than it may.
+/// Checks that a delivery keeps within the concurrency limits of its routing or fairness key, its
+/// deduplication key, and its worker or pull request.
 pub fn limits(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
     let Observation::Effect(Deliver { consumer, offset, .. }) = observation else { return Ok(()) };
     let message = ledger.message(*offset);
@@ -48,8 +49,8 @@ pub fn priorities(State { ledger, .. }: &State<'_>, observation: Observation<'_>
     Ok(())
 }
 
-/// No two leases have the same ID, and a pulled lease ends at its deadline, neither earlier nor
-/// later.
+/// Checks that no two leases have the same ID, and that a lease granted to a pull request ends
+/// exactly at its deadline.
 pub fn leases(State { ledger, env, engine }: &State<'_>, observation: Observation<'_>) -> Verdict {
     match observation {
         Observation::Effect(&Deliver { consumer, offset, attempt, .. }) => {
@@ -109,7 +110,7 @@ pub fn suspects(State { ledger, engine, .. }: &State<'_>, observation: Observati
     Ok(())
 }
 
-/// Without tasks, the engine journals no task record and revokes nothing.
+/// Checks that the engine journals task records and revokes deliveries only in a task queue.
 pub fn absent_from_streams(state: &State<'_>, observation: Observation<'_>) -> Verdict {
     if let Observation::Effect(effect @ (Revoke { .. } | Record(ProgressStep::Task(_)))) =
         observation

@@ -41,8 +41,8 @@ impl Ledger {
         }
     }
 
-    /// Counts a task whose lease was journaled with its publish as delivered, because after a crash
-    /// nothing shows that it was not.
+    /// Counts a task as delivered if its lease was journaled with its publish. After a crash, the
+    /// broker cannot tell whether the delivery took place.
     pub fn assume_delivered(&mut self, offset: Offset, lease: &Lease) {
         let by = AttemptId { number: lease.attempt, consumer: lease.consumer, epoch: lease.epoch };
         self.deliver(offset, by, 0);
@@ -240,8 +240,9 @@ impl Ledger {
         }
     }
 
-    /// Applies a restart to a task queue. Workers get a whole grace period. A pulled lease keeps
-    /// its deadline, or expires now if that has passed during the outage.
+    /// Applies a broker restart to a task queue. Workers get a whole grace period to reconnect. A
+    /// lease granted to a pull request keeps its deadline, or expires now if that has passed during
+    /// the outage.
     pub(super) fn disconnect_leases(&mut self) {
         for out in self.out.values_mut() {
             if out.by.consumer == ConsumerId::PULL {

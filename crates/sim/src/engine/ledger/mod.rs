@@ -38,7 +38,7 @@ pub(super) struct Ledger {
     pub evicted: BTreeSet<Offset>,
     /// The deliveries that have not ended.
     pub out: BTreeMap<Offset, Delivery>,
-    /// The consumers with an open stream. Pulls count as one.
+    /// The consumers with an open stream. All pull requests together count as one consumer.
     pub clients: BTreeMap<ConsumerId, Client>,
     /// Offsets acknowledged since the last seek, each with the journal's length after the ack.
     pub acked: BTreeMap<Offset, usize>,
@@ -145,18 +145,19 @@ pub(super) struct Expectations {
     /// died.
     pub must_survive: Vec<Offset>,
     pub must_revoke: Vec<Receipt>,
-    /// Whether the events make the engine apply the poison policy to earlier failures.
+    /// Whether the events of this step make the engine apply the poison policy to messages that
+    /// failed earlier.
     pub revisits_failures: bool,
     /// Whether the attempt that a request names is in flight. `None` if it names none.
     pub is_current: Option<bool>,
-    /// A delivery that was released before its attempt had started. The release starts the attempt
-    /// for a moment.
+    /// A delivery that its consumer gave back before it counted as an attempt. The engine may count
+    /// the attempt briefly while it handles that release.
     pub released_early: Option<Offset>,
     /// The offset of the last event, if that is an ack.
     last_ack: Option<Offset>,
-    /// What a pull still asks for.
+    /// How much more the pull request of this step may receive.
     pull: PullDemand,
-    /// The end of the fetch that has completed.
+    /// The end offset of the log read that has completed in this step.
     fetched_end: Offset,
 }
 
@@ -246,7 +247,8 @@ impl Ledger {
         self.filters.clear();
         self.acked.retain(|_, journal_len| *journal_len <= env.journal.len());
         if self.has_tasks {
-            // A task queue forgets nothing, so the journal is not consulted.
+            // A task queue's state must survive a crash in full, so keep the model's state instead
+            // of reloading it from the journal.
             return self.disconnect_leases();
         }
         self.reload(&env.progress);

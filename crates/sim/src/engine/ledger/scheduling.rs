@@ -100,7 +100,7 @@ impl Ledger {
         !accepting.is_empty() && !accepting.iter().any(|id| self.clients.contains_key(id))
     }
 
-    /// Returns whether a worker, or the pull of this step, may receive another task.
+    /// Returns whether a worker, or the pull request of this step, has capacity for one more task.
     pub fn wants_task(&self, consumer: ConsumerId) -> bool {
         if consumer == ConsumerId::PULL {
             return self.step.pull.messages > 0;

@@ -20,7 +20,7 @@ pub(super) struct StoredRecord {
     pub entries: Vec<Entry>,
 }
 
-/// An append whose records are written, and that is not committed.
+/// An append to a task's step log or output whose records are written but not committed yet.
 pub(super) struct Staged {
     draft: LogDraft,
     author: Option<AttemptId>,
@@ -99,13 +99,13 @@ impl History {
         Ok(())
     }
 
-    /// Returns the `usual` amount, or sometimes all that is `free`, or one more.
+    /// Returns `usual`, or sometimes `free` or `free + 1`, to test both sides of a limit.
     fn near_limit(&mut self, free: u32, usual: u32) -> u32 {
         if self.rng.one_in(LIMIT_ODDS) { (free + self.rng.below(2) as u32).max(1) } else { usual }
     }
 
-    /// Stages an entry that no worker writes: a signal, the confirmation of a spawn, or a child's
-    /// outcome. Only a signal is subject to the log's limits.
+    /// Prepares a step log entry that does not come from a worker: a signal, the confirmation of a
+    /// spawn, or a child task's outcome. Only a signal is subject to the log's limits.
     pub(super) fn stage_from_outside(&mut self, offset: Offset) -> Verdict {
         let task = self.task(offset).clone();
         let draft = self.driver.engine.draft_log(offset, None);
@@ -160,7 +160,8 @@ impl History {
         self.staged.push(staged);
     }
 
-    /// Commits one of the staged appends. Unless `is_kept`, a crash will take the commit back.
+    /// Commits a random uncommitted append to a task's logs. `is_kept` is false if a simulated
+    /// crash is about to undo the commit.
     pub(super) fn commit(&mut self, is_kept: bool) -> Verdict {
         if self.staged.is_empty() {
             return Ok(());
@@ -194,7 +195,8 @@ impl History {
         Ok(())
     }
 
-    /// Makes the unconfirmed spawns in a task's log pending.
+    /// Adds the unconfirmed spawns of child tasks in a task's step log to the model's pending
+    /// spawns.
     pub(super) fn add_pending(&mut self, task: Offset) {
         for (index, id) in self.tasks[task.0 as usize].unconfirmed() {
             self.pending.insert(id, Pending { task, index, is_detached: false });

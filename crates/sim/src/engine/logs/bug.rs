@@ -12,7 +12,8 @@ pub(super) const LIMITS: &str = "exactly the entries beyond a limit are refused"
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogBug {
-    /// A task that is parked claims to have read every entry of its step log.
+    /// A request to park a task claims to have read the whole step log, even if entries were added
+    /// since.
     WaitSeesEverything,
     /// A request from a stale delivery is accepted as if it came from the current lease holder.
     AnyLeaseRecords,
@@ -28,7 +29,7 @@ pub enum LogBug {
     CancellationIsForgotten,
     /// A retry inherits the failed task's step log again, overwriting the log that it has by now.
     InheritsAgain,
-    /// Every step and record of output counts as small.
+    /// The real sizes of steps and output records are ignored when the size limits are checked.
     SizesAreIgnored,
 }
 

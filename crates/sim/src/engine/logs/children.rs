@@ -23,9 +23,10 @@ impl History {
         self.driver.send([cancel].into_iter().chain(forget));
     }
 
-    /// Passes a cancellation on to a task's children. Then copies the entry of a pending spawn to
-    /// the end of the steps topic. The engine must accept that copy only for an orphan: a spawn
-    /// that is detached, or whose task has finished. May then end that orphan.
+    /// Passes a cancellation on to a task's children. Then copies the record of a pending spawn to
+    /// the end of the steps topic. The engine must accept that copy only if the spawn is orphaned:
+    /// detached from its parent's step log, or its parent has finished. May then complete the
+    /// orphaned spawn.
     pub(super) fn supervise(&mut self) -> Verdict {
         if let Some(offset) = self.cancelling.pop_first() {
             self.driver.send([EngineEvent::CancellationPassedOn { offset }]);

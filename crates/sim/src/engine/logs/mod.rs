@@ -26,7 +26,8 @@ use model::{Pending, Task, Wait};
 use rewrites::StagedRewrite;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of unfinished tasks. With few, their operations often meet.
+/// The number of unfinished tasks at a time. It is small, so that operations often race on the same
+/// task.
 const OPEN_TASKS: usize = 3;
 
 struct Violation {
@@ -53,7 +54,7 @@ struct History {
     pending: BTreeMap<SpawnId, Pending>,
     /// The tasks whose cancellation is still to be passed on to their children.
     cancelling: BTreeSet<Offset>,
-    /// The number of entries so far.
+    /// The number of step log entries and output records that this run has created.
     entries: u64,
 }
 

@@ -90,7 +90,8 @@ impl Task {
         self.roles().any(|role| role == EntryRole::Spawned { index })
     }
 
-    /// Returns the index and the id of each spawn that the log does not confirm.
+    /// Returns the index and the id of each spawn of child tasks that has no confirmation in the
+    /// step log.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (u32, SpawnId)> {
         self.indexed().filter_map(|(index, role)| match role {
             EntryRole::Spawn { id, .. } if !self.is_confirmed(index) => Some((index, id)),
@@ -125,7 +126,8 @@ impl Task {
         TASK_LOG_BYTES_MAX / 2 - signals.map(|entry| entry.bytes).sum::<u32>()
     }
 
-    /// Returns whether a worker's entry or a signal is within the limits.
+    /// Returns whether `entry`, from a worker or a signal, fits within the limits of the task's
+    /// step log or output.
     pub fn has_room(&self, kind: LogKind, entry: Entry) -> bool {
         let is_within = match (kind, entry.role) {
             (LogKind::Output, _) => true,
@@ -136,7 +138,7 @@ impl Task {
         is_within && entry.bytes <= self.free_bytes(kind)
     }
 
-    /// Returns the step log as a retry keeps it, if the worker's entry `end` is a failure.
+    /// Returns the part of the step log that a retry keeps if the step with index `end` has failed.
     pub fn steps_before(&self, end: u32) -> Vec<Entry> {
         let mut kept = Task::default();
         for &entry in &self.logs[0] {

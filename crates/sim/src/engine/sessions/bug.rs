@@ -14,7 +14,8 @@ pub enum SessionBug {
     /// A lookup by name does not wait until a finished task has handed its signals over to the next
     /// one.
     HandoverIsNotAwaited,
-    /// A repeated handover to a session's next task publishes that task again.
+    /// When the transfer of a finished task's signals is retried, it publishes the session's next
+    /// task a second time.
     HandoverPublishesAgain,
     /// A task that ends with signals in its log does not hand them over.
     SignalsAreUntracked,
@@ -26,7 +27,8 @@ pub enum SessionBug {
     RecentIdsAreIgnored,
     /// A finished task passes its signals on to the next task in reverse order.
     SignalsAreReversed,
-    /// A signal that has started a task keeps its start message, and so can start another.
+    /// A signal-with-start request that has started a task keeps its start message, and so can
+    /// start a second task.
     SignalStartsAgain,
     /// A task that continues another does not inherit its deferred tasks.
     DeferralsStayBehind,

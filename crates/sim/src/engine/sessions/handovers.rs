@@ -1,6 +1,6 @@
-//! Simulates handovers, in which a finished task passes its signals on. As in the broker, a job may
-//! publish the next task, the engine adopts that task's initial step log, and the handover ends
-//! with a report of the unconsumed signals.
+//! Simulates handovers, in which a finished task passes its signals on to its session's next task.
+//! As in the broker, a background job may publish that task, the engine adopts its initial step
+//! log, and the unconsumed signals are then reported.
 
 use super::steps::{Entry, SIGNAL_NAME};
 use super::{History, SessionBug};
@@ -35,7 +35,8 @@ impl History {
             return;
         }
         let (task, handover) = *self.rng.pick(&pending);
-        // A handover's job can fail after it has published the next task, and then runs again.
+        // The background job that passes a finished task's signals on can fail after it has
+        // published the next task, and then runs again.
         let Some(untaken) = self.job_results.remove(&task).filter(|_| !self.rng.one_in(6)) else {
             return self.run_job(task, handover);
         };
@@ -44,7 +45,8 @@ impl History {
         }
     }
 
-    /// Returns the tasks whose pending handover has published the next task without `signal`.
+    /// Returns the finished tasks that have not passed `signal` on to their published successor,
+    /// and have yet to report it as unconsumed.
     pub(super) fn handovers_that_left_behind(&self, signal: u64) -> Vec<Offset> {
         let published = self.logs().handovers().filter(|(_, handover)| handover.next.is_some());
         let with_signal = published.filter(|(_, handover)| {
@@ -96,8 +98,8 @@ impl History {
             self.see_new_tasks();
             return self.commit(vec![end]);
         }
-        // The journal write that adopts the next task's step log fails, the write that ends the
-        // handover succeeds, and a crash prevents the rewrite of what was lost.
+        // Simulate a failed journal write of the next task's step log, a successful write of the
+        // handover's end, and a crash before the failed write is retried.
         let before = self.driver.env.journal.len();
         self.driver.send(self.adoptions());
         let failed = before..self.driver.env.journal.len();

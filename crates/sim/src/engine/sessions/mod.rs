@@ -55,8 +55,8 @@ struct History {
     first_logs: BTreeMap<Offset, FirstLog>,
     /// The request in progress of each sender, indexed by sender.
     requests: [Option<Request>; SENDER_COUNT],
-    /// For each finished task whose handover job has run, the unconsumed signals that are still to
-    /// be reported.
+    /// For each finished task that has passed its signals on, those left unconsumed that are still
+    /// to be reported.
     job_results: BTreeMap<Offset, Vec<u64>>,
     last_id: u64,
 }

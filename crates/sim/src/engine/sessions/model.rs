@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Model {
     /// The sender of each signal, by its id. Ids rise with time.
     pub senders: BTreeMap<u64, usize>,
-    /// The signals that were stored, and have been neither taken nor reported since.
+    /// The stored signals that have been neither consumed by a handler nor reported as unconsumed.
     owed: BTreeSet<u64>,
     taken: BTreeSet<u64>,
-    /// The unconsumed signals that were sent again before they were reported as such, each with the
-    /// finished task that must still report the first copy.
+    /// The signals that were resent before their first copy was reported as unconsumed, each with
+    /// the finished task that must still report that copy.
     resent: BTreeSet<(Offset, u64)>,
     /// For each sender, the id of its last signal that a handler has consumed.
     last_taken: BTreeMap<usize, u64>,
@@ -66,7 +66,8 @@ impl History {
         }
     }
 
-    /// Notes an untaken signal. If its sender repeats it, it counts as a new one.
+    /// Records that a signal was left unconsumed. If its sender resends it, it counts as a new
+    /// signal.
     fn note_untaken(&mut self, signal: u64) {
         self.model.starters.remove(&signal);
         let was_owed = self.model.owed.remove(&signal);

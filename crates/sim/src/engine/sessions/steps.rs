@@ -20,7 +20,8 @@ pub(super) enum Entry {
     Successor,
 }
 
-/// Returns the ids of the signals in a log as a library numbers them: a repeat counts once.
+/// Returns the ids of the signals in a step log, in order. Skips duplicates, as the client
+/// libraries do.
 pub(super) fn signal_ids(log: &[Entry]) -> Vec<u64> {
     let mut ids = Vec::new();
     for entry in log {

@@ -50,7 +50,8 @@ impl History {
         }
     }
 
-    /// Writes a worker's entries, and returns the event that commits them.
+    /// Writes a worker's entries to a task's step log, and returns the engine event that commits
+    /// them.
     fn record(&mut self, task: Offset, holder: AttemptId, entries: Vec<Entry>) -> EngineEvent {
         let mut draft = self.driver.engine.draft_log(task, Some(holder)).expect("no lease expires");
         let first = self.logs().get(task).map_or(0, |log| log.counts.recorded);

@@ -1,6 +1,6 @@
-//! Histories of a task queue, with workers that freeze, crash or use another worker's lease, a slow
-//! disk, pulls, offered leases, pauses, manual retries, and restarts and failovers between any two
-//! operations.
+//! Random runs of a task queue. They include workers that freeze, crash or use each other's leases,
+//! a slow disk, pull requests, leases journaled with a publish, pauses and manual retries. A
+//! restart or failover can come between any two operations.
 
 use super::{Weighted, Workload, choose};
 use crate::engine::driver::Mode;
@@ -112,8 +112,8 @@ impl TaskWorkload {
         self.driver.publish(key, &attributes, 1 + self.rng.below(3) as usize);
     }
 
-    /// Publishes a task together with the lease that the engine predicts for it, if a worker or a
-    /// new pull waits for it.
+    /// Publishes a task. If a worker or a new pull request is waiting for one, the publish also
+    /// journals the lease that the engine expects to grant.
     fn publish_with_offer(&mut self) {
         if self.driver.is_disk_slow || self.driver.ledger.unfinished.len() >= BACKLOG_MAX {
             return;
