@@ -41,15 +41,15 @@ impl Compactor {
         groups
     }
 
-    /// Lets compaction continue, because the snapshot that is being taken includes its output so
-    /// far.
+    /// Resets the count of bytes that compaction has written, because the log snapshot that is
+    /// being taken includes them. A postponed compaction can then continue.
     pub(super) fn on_snapshot(&mut self) {
         self.compacted_since_snapshot = 0;
         self.has_more |= std::mem::take(&mut self.awaits_snapshot);
     }
 
-    /// Asks the writer to start a new journal file if that would free most of the active one, and
-    /// the limits ask for it.
+    /// Asks the writer to start a new journal file if most of the active one is no longer needed,
+    /// unless disk space is reclaimed lazily.
     pub(super) fn roll_if_mostly_dead(&self, now: WallMs) {
         let SharedLog { files, counters, tuned, commands, .. } = &*self.shared;
         let before = counters.bytes_before_active.load(Relaxed);

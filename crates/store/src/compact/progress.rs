@@ -228,8 +228,8 @@ fn begin_writes(topic: &Arc<Topic>, rules: &ChainRules, number: u64) -> Vec<Chai
     writes
 }
 
-/// Builds the topic metadata of a progress file, with the new locations of their progress, for a
-/// repair that has no checkpoint.
+/// Builds the topic metadata of a progress file, with the new locations of the subscriptions'
+/// progress. A repair needs it if there is no checkpoint.
 fn directory_of(writes: &[ChainWrite]) -> TopicDirectory {
     let mut topics = TopicDirectory::new();
     for ChainWrite { topic, id, progress, chain, .. } in writes {
@@ -250,8 +250,8 @@ fn directory_of(writes: &[ChainWrite]) -> TopicDirectory {
 }
 
 impl ChainWrite {
-    /// Replaces the written blocks in memory with their locations in the progress file, unless the
-    /// subscription has dropped or replaced this chain since.
+    /// Replaces the progress records in memory with their locations in the written file, unless the
+    /// subscription's stored progress was dropped or replaced during the write.
     fn commit(self) {
         let mut state = self.topic.state.lock();
         let Some(RecordedProgress { chain: Some(chain), .. }) = state.progress.get_mut(&self.id)

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const TAIL_DIVISOR: usize = 16;
 /// Progress files with fewer bytes in use count as small.
 const SMALL_FILE_BYTES: u64 = 16 << 20;
-/// At this many small files, the smaller half is merged.
+/// Once there are this many small progress files, the smaller half of them is merged.
 const SMALL_FILES: usize = 16;
 
 /// What to do with one subscription's progress.
@@ -30,7 +30,7 @@ pub(super) enum ChainAction {
     Restart,
 }
 
-/// The settings and the disk state on which the decisions depend.
+/// The settings and the disk state that decide how each subscription's progress is stored.
 pub(super) struct ChainRules {
     pub inline_bytes_max: usize,
     pub may_begin_chains: bool,
@@ -68,9 +68,10 @@ impl ChainRules {
         if is_small && chain.parts.is_empty() {
             Some(ChainAction::Inline)
         } else if is_small {
-            // Keep using progress files although the progress is small now. Segments may list its
-            // old locations, so a repair without a checkpoint needs either those files or the
-            // metadata of a newer progress file. Only a chain keeps such a file alive.
+            // Keep using progress files although this subscription's progress is small now.
+            // Segments may list its old locations, so a repair without a checkpoint needs either
+            // those files or the metadata of a newer progress file. Such a file is kept only while
+            // a subscription uses it.
             let has_shrunk = chain.written_bytes > self.inline_bytes_max;
             (is_due || has_shrunk || chain.flaw.is_some()).then_some(ChainAction::Restart)
         } else if chain.flaw.is_some() || chain.written_bytes + unwritten > allowed {
