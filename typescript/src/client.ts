@@ -233,7 +233,10 @@ export class Client implements AsyncDisposable {
     return cancelTree(transport, await fullRoot(transport, root), topics, reason);
   }
 
-  /** Resumes a parked task. The first answer counts, and a second one is refused. A yes-or-no question takes a boolean. */
+  /**
+   * Resumes a parked task with an answer to its `ctx.park`. A second answer is refused. If the task has parked with
+   * `yesOrNo`, the answer must be a boolean.
+   */
   async resume(task: string | TaskName, answer?: unknown): Promise<void> {
     const { transport } = this.#backend;
     const given = parseTask(task);

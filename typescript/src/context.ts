@@ -108,12 +108,16 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
   get isLastAttempt(): boolean {
-    // Recording a step resets the retry count, unless the task has no retries, so that its first attempt is its last.
+    // Recording a step resets the retry count. That does not help a task that is allowed no retries, so on a first
+    // attempt the broker's flag still applies.
     if (this.#steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
     return this.#delivery.message.is_last_attempt ?? false;
   }
 
-  /** A key for side effects: the same in every attempt and after a retry or a replay, and another for any other task. */
+  /**
+   * An idempotency key for side effects. It is unique to this task, and stays the same across attempts, retries and
+   * replays.
+   */
   get idempotencyKey(): string {
     const key = this.#delivery.message.idempotency_key;
     if (key === undefined)
@@ -126,7 +130,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return this.attributes[`${PREFIX}root-msg-id`] ?? this.id;
   }
 
-  /** The name under which the task, or the first of its chain, was started. */
+  /** The name under which the task was started. A task started by `continueWith` inherits its predecessor's. */
   get taskName(): string | undefined {
     return this.attributes[TASK_NAME];
   }
@@ -343,7 +347,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
     );
   }
 
-  /** Has the broker submit a task once this one has ended, even by a cancellation. Call it before the step that it undoes. */
+  /**
+   * Has the broker submit a follow-up task once this one has ended, even by a cancellation. If the follow-up undoes a
+   * step, call `defer` before that step.
+   */
   defer(name: string, topic: string, data?: unknown, options?: DeferOptions): Promise<void>;
   defer<T>(name: string, topic: string | Target<T, unknown>, ...rest: DataAnd<T, DeferOptions>): Promise<void>;
   defer(name: string, target: Named, data?: unknown, given: DeferOptions = {}): Promise<void> {
@@ -378,7 +385,10 @@ export class Context<T = unknown> extends StoredMessage<T> {
     ) as Promise<never>;
   }
 
-  /** Resolves to whether the log has become long enough for `continueWith`. A replay gets the same answers. */
+  /**
+   * Resolves to whether the step log is so long that the handler should call `continueWith`. In a replay, each call
+   * resolves as it did the first time.
+   */
   shouldContinue(): Promise<boolean> {
     return this.#durable((steps) => steps.continuation.shouldContinue());
   }
@@ -552,8 +562,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
   }
 
   /**
-   * Returns a promise that never settles, to stop code that has outlived its handler. If that code is a middleware, the
-   * attempt must not wait for it.
+   * Returns a promise that never settles, to stop code that has outlived its handler. If the task has parked, it also
+   * abandons the running middleware, which could otherwise await that promise for ever.
    */
   #never(): Promise<never> {
     if (this.parked) this.#leave?.(this.parked);

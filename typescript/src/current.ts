@@ -38,7 +38,7 @@ export function isInTimer(): boolean {
   return ["Timeout", "Immediate"].includes(resource?.constructor?.name ?? "");
 }
 
-/** Returns what the package's logger gets with a message about a task. */
+/** Returns the structured fields for a log message about a task. */
 export function logFields({ id, attempt }: { id: string; attempt: number }): { taskId: string; taskAttempt: number } {
   return { taskId: id, taskAttempt: attempt };
 }

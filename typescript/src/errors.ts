@@ -180,8 +180,8 @@ export class Parked extends Error {
 }
 
 /**
- * The replay of a workflow has diverged from its step log. The task waits for a deploy of other code, or for an
- * operator.
+ * The replay of a workflow has diverged from its step log. The task is on hold until matching code is deployed, or an
+ * operator intervenes.
  */
 export class Held extends Parked {
   override name = "Held";

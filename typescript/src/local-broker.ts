@@ -14,7 +14,10 @@ const LOG_LEN_MAX = 16 << 10;
 const START_MS = 120_000;
 const KILL_MS = 60_000;
 
-/** Leaves a free port in TIME_WAIT. For about a minute, the system then gives it only to a server that names it. */
+/**
+ * Reserves a free port by leaving it in TIME_WAIT. For about a minute, the system then gives it only to a server that
+ * binds it by number.
+ */
 async function reservePort(url: string): Promise<void> {
   const { hostname, port } = new URL(url);
   const server = createServer((socket) => socket.destroy());

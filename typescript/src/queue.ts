@@ -56,7 +56,7 @@ export class Queue<T = unknown, R = unknown> implements Target<T, R> {
   }
 }
 
-/** Stands for the task that has a name in a queue, wherever a client takes an id. `named` returns one. */
+/** Identifies a task by its queue and name. Create one with `named`, and pass it wherever a client takes a task id. */
 export class TaskName<T = unknown, R = unknown> {
   readonly topic: string;
   readonly text: string;
@@ -149,6 +149,7 @@ export class Subscriptions {
 
 function subscriptionOf(target: Named): string {
   if (typeof target === "string") return "";
-  // Ignore the default subscription of a `Queue`, because its workers may be in any program, and use another.
+  // Ignore the default subscription of a `Queue`, because its workers may be defined elsewhere with a different
+  // subscription.
   return target instanceof Queue && target.subscription === DEFAULT_SUBSCRIPTION ? "" : target.subscription;
 }

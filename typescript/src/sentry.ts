@@ -161,8 +161,8 @@ function sentryTraceOf(attributes: Attributes): string | undefined {
 }
 
 function keepApart(scope: Scope, id: string): void {
-  // The SDK drops an event that equals the previous one, also if it is of another task. The id tells them apart,
-  // and is removed after that check, so that they are still grouped.
+  // Sentry drops an event that equals the previous one, even from a different task. An id in the fingerprint prevents
+  // that. It is removed after the duplicate check, so that Sentry still groups the events.
   scope.setFingerprint([id]);
   scope.addEventProcessor((event) => {
     event.fingerprint = event.fingerprint?.filter((part) => part !== id) ?? [];

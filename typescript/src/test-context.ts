@@ -94,7 +94,7 @@ export class TestContext<T = unknown> extends Context<T> {
   readonly #options: TestContextOptions;
   /** The virtual time of each signal that has not arrived yet. */
   readonly #laterSignals = new Map<SignalEntry, number>();
-  /** The signals of earlier tasks of the chain, whose repeats are ignored. */
+  /** The signals sent to this task's predecessors before `continueWith`, kept so that duplicates are ignored. */
   #earlierSignals: LogEntry[] = [];
   #successor: TestContext<T> | undefined;
 
@@ -203,8 +203,9 @@ export class TestContext<T = unknown> extends Context<T> {
    * Runs a worker or a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
    * entry too, which shows what the handler does outside its steps.
    *
-   * Throws what the handler throws; the next call is then the next attempt. Throws `Parked` if the task needs a signal
-   * that was not sent, and `Held` if a workflow has left the path of an earlier call of `run`.
+   * Throws what the handler throws, after which calling `run` again starts the next attempt. Throws `Parked` if the
+   * task needs a signal that was not sent, and `Held` if a workflow diverges from the steps that an earlier `run`
+   * recorded.
    */
   async run<R>(
     worker: (ctx: Context<T>) => R | PromiseLike<R>,

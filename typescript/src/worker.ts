@@ -78,9 +78,9 @@ export function worker<T, R>(queue: string | Queue<T, R>, ...rest: Definition<T,
 }
 
 /**
- * Like `worker`, for a handler with steps. A replay that leaves its recorded path holds the task before it has an
- * effect. Each step is tried again by itself, with `retries`, `backoff` and `timeout` as its defaults, and the handler
- * sees only its value or a `StepFailed`.
+ * Like `worker`, for a handler with steps. If a replay diverges from the recorded steps, the task is put on hold before
+ * it causes a side effect. Each step is retried by itself, with `retries`, `backoff` and `timeout` as its defaults, and
+ * the handler sees only its value or a `StepFailed`.
  */
 export function workflow<T = unknown, R = unknown>(topic: string, handler: Handler<T, R>): Worker<R, T>;
 export function workflow<T = unknown, R = unknown>(

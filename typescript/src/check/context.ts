@@ -48,7 +48,7 @@ export function dryContext(task: Unfinished, observer: Observer, readInteger: In
   };
   const join = ctx.join.bind(ctx);
   return Object.assign(ctx, {
-    // Bypass `Context.request`, which would wait for the request to end. In a check, a request never ends.
+    // Bypass `Context.request`, which keeps the task from parking until the reply arrives. In a check, none ever does.
     request: (topic: string) => ctx.client.request(topic),
     join: (children: Child[], options: JoinOptions = {}) => {
       if (Array.isArray(children)) decodeResults(children, options);

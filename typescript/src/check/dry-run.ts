@@ -53,7 +53,8 @@ class DryRun implements Observer {
   }
 
   misfit(tag: string, name: string, detail: string): void {
-    // A signal of the wrong type is only a warning for a parked task, which has skipped it under the old code too.
+    // If the task is parked, a signal of the wrong type is only a warning, because the deployed code has skipped that
+    // signal too.
     const kind = tag === "signal" && this.task.state === "parked" ? "warning" : "misfit";
     const reason = `${SUBJECTS[tag] ?? tag} \`${unnumbered(name)}\` does not fit its type`;
     this.#misfits.push({ kind, reason, detail });
@@ -72,7 +73,8 @@ class DryRun implements Observer {
     const handle = async () => {
       const handling = handlerMiddleware.run(ctx, () => ctx.leavable(() => this.worker(ctx)));
       await Promise.race([handling, this.#interrupted.promise]).catch((error: unknown) => {
-        // Note the error now: if the handler fails before the end of its log, `drive` throws `Held` instead.
+        // Save the handler's error now. If the replay has not reached the end of the step log, `drive` replaces the
+        // error with `Held`.
         this.#noteError(error);
         throw error;
       });
@@ -111,15 +113,15 @@ class DryRun implements Observer {
       return [{ kind: "fails", reason: failure.type, detail: failure.message }];
     const reason = this.#ctx.laterHold();
     if (reason) return [{ kind: isWorkflow ? "heldLater" : "repeats", reason }];
-    // A recorded call that was not reached has been removed, or now comes later. No replay can tell whether it then has
-    // another name.
+    // The new code has either removed an unreached recorded call or moved it to a later point. Only warn, because the
+    // replay cannot tell whether it was also renamed.
     const warnings = unreached.map(({ tag, name }): Finding => ({
       kind: "warning",
       reason: `does not reach its recorded \`${unnumbered(name)}\``,
       detail: isWorkflow && hasEffect(tag) ? HOLDS_LATER : "",
     }));
-    // Changed arguments are harmless if only a text, such as a prompt, is new. If a loop has changed its order, the
-    // task is held once the loop reaches the recorded item.
+    // Only warn of changed arguments, since a new text such as a prompt is harmless. If they come from a reordered
+    // loop, the task is put on hold when a later iteration passes the recorded arguments.
     for (const name of this.#ctx.changedArguments())
       warnings.push({
         kind: "warning",
@@ -133,7 +135,9 @@ class DryRun implements Observer {
   }
 }
 
-/** Returns whether the error stands for a failure that is recorded in the step log, which the old code gets too. */
+/**
+ * Returns whether the error only replays a failure from the step log, and so is not caused by the code being checked.
+ */
 function isRecorded(error: unknown): boolean {
   if (error instanceof AggregateError) return (error.errors as unknown[]).every(isRecorded);
   return error instanceof StepFailed || error instanceof ChildFailed || error instanceof WaitTimeout;

@@ -28,7 +28,7 @@ export interface ExportPage {
 /** A task with its whole log, and the broker's time. */
 export type Unfinished = ExportedTask & { now: number };
 
-/** Yields up to `size` tasks at a time. A task whose log has not fitted into its page comes alone. */
+/** Yields up to `size` tasks at a time. A task whose step log is too long for the broker's page gets its own batch. */
 export async function* batches(transport: Transport, worker: Worker, size: number): AsyncGenerator<Unfinished[]> {
   for await (const { tasks, now } of pages(transport, worker)) {
     await decodeTagged(transport, tasks, AbortSignal.timeout(DECODE_MS));

@@ -28,7 +28,7 @@ export interface Retried {
   repeatedCount: number;
   /** The steps that stay failed. */
   keptFailures: string[];
-  /** The deferred tasks that have run, and can run again when the retry ends. */
+  /** The follow-up tasks of `ctx.defer` that have already run, and can run again when the retried task ends. */
   deferredAgain: string[];
   hasExpiredSteps: boolean;
   warnings: string[];

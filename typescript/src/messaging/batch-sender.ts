@@ -150,7 +150,7 @@ export class BatchSender {
     } catch (error) {
       if (error instanceof TooLarge) this.transport.batchSize.shrink([{ json: body }]);
       else this.#pause();
-      // A refused request has stored nothing. Each batch gets an answer of its own when it is sent again.
+      // A refused request has stored nothing, so queue its batches again. Each then succeeds or fails by itself.
       if (error instanceof Refused) this.#waiting = [...group, ...this.#waiting];
       else for (const { results } of group) results.reject(error);
     }

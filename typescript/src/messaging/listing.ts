@@ -88,8 +88,8 @@ export class Listing {
   }
 
   /**
-   * Extends the unpaged result `first` with further pages. It stays in front, because a paged listing does not begin
-   * with the running or the latest tasks.
+   * Adds the tasks of a paged listing to the unpaged result `first`. Those of `first` stay in front, because a paged
+   * listing does not begin with the running or the latest tasks.
    */
   async #extend(first: TaskInfo[]): Promise<TaskInfo[]> {
     const keyOf = (task: TaskInfo) => `${task.id} ${task.subscription}`;

@@ -45,7 +45,7 @@ function traced<T>({ method, topic, options, attributes }: Submission, send: Sen
     const hasOwnContext = SENTRY_TRACE in given || "traceparent" in given;
     return ifItFits({ ...w3c, ...(mayGrow && !hasOwnContext && sentry?.traceAttributes()), ...given }, given, send);
   }
-  // A spawned child has no id yet.
+  // The span gets no message id for a request, or for a spawned child task, which the broker publishes only later.
   const idOf = (result: T) => (method === "request" || result === undefined ? undefined : String(result));
   return inSendSpan(sdk, topic, given, (withContext) => ifItFits(withContext, given, send), idOf);
 }

@@ -18,7 +18,7 @@ export type SignalOptions = Optional<{
   id: string;
   /** The subscription in which the task gets the signal. The default is all subscriptions. */
   subscription: string;
-  /** Lets the value be as large as a message, and not only 1 MiB. */
+  /** Raises the size limit of the signal's value from 1 MiB to that of a message. */
   allowLarge: boolean;
 }>;
 
@@ -48,7 +48,10 @@ export interface StepEntry {
   count: number;
   /** For an entry of the kind `spawned`: the ids of the child tasks. The id of a refused child is empty. */
   children: string[];
-  /** For an outcome: the child's number in its spawn, its id, its state, and why it has not succeeded. */
+  /**
+   * For an entry with a child task's outcome: the child's number in its spawn, its id, its state, and why it has not
+   * succeeded.
+   */
   child: number;
   task: string;
   state: string;

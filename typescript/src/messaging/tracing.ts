@@ -59,7 +59,7 @@ export async function inSendSpan<T>(
   if (!span) return send(attributes);
   try {
     const injected = (links.length ? undefined : guard.call(() => attributesFor(sdk, span))) ?? {};
-    // The span is not active here, because the request may carry the messages of other callers too.
+    // Do not make the span active during the send, because the HTTP request may also carry other callers' messages.
     const result = await send(Object.keys(injected).length ? { ...injected, ...fresh } : attributes);
     const id = idOf(result);
     if (id !== undefined) guard.call(() => span.setAttribute("messaging.message.id", id));
@@ -117,7 +117,7 @@ function startAttempt(sdk: Sdk, worker: Worker, ctx: Context): AttemptSpan {
   return { span, context: parent.setValue(SPAN_KEY, span), traceId: traceId === NO_TRACE ? undefined : traceId };
 }
 
-/** Returns the W3C trace context of the current task. A process without an SDK passes it on unchanged. */
+/** Returns the W3C trace context of the current task. A process without an OpenTelemetry SDK passes it on unchanged. */
 export function inherited(): Attributes | undefined {
   const own = currentTask()?.attributes;
   if (own?.traceparent === undefined) return undefined;

@@ -52,7 +52,8 @@ export async function cancelTree(
       interrupted += await cancelOn(transport, topic, root, reason);
     }
   }
-  // A client may cancel a task that it may not list. The broker then finds the descendants.
+  // The client may have permission to cancel tasks but not to list them. So also cancel the root task in its own queue,
+  // and let the broker find its descendants.
   const isTask = !topics.length && (FULL_ID.test(root) || (SHORT_ID.test(root) && !cancelled.size));
   if (isTask && !cancelled.has(queueOf(root))) {
     try {

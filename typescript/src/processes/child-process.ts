@@ -15,7 +15,7 @@ import { KILLED_MS, killGroup, type Launch, residentBytes, spawnModule } from ".
 
 /** How long an interrupted handler has before its process is killed. */
 const INTERRUPT_MS = 2_000;
-/** How long a child has to send its reports and exit, even without a grace period. */
+/** How long a child process has to flush its telemetry and exit, even without a grace period. */
 const EXIT_MS = 3_000;
 /** How long a child has to accept a task. Code that an earlier task has left running may block its event loop. */
 const TAKE_MS = 30_000;

@@ -32,7 +32,7 @@ export function killProcess(): void {
   try {
     writeFileSync("/proc/self/coredump_filter", "0");
   } catch {
-    // If the filter cannot be set, a core dump contains the whole memory.
+    // Crash even if `coredump_filter` cannot be cleared. A core dump then contains the whole memory.
   }
   // `process.abort` is not available in a thread. This function of V8 executes a breakpoint instruction.
   setFlagsFromString("--allow-natives-syntax");

@@ -55,7 +55,10 @@ export function killGroup(pid: number): void {
   }
 }
 
-/** Returns the launcher if it may end without passing on a signal. npm signals only its shell, which then exits. */
+/**
+ * Returns the process that launched this one, if it may exit without forwarding a stop signal. For example, npm signals
+ * only its shell, which then exits.
+ */
 export function findLauncher(): Launcher | undefined {
   const parent = process.ppid;
   if (isReloaded) return { parent, grandparent: undefined };

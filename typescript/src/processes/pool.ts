@@ -25,8 +25,8 @@ const START_FACTOR = 5;
 /** If this many children die before they take a task, the task itself is the likely cause. */
 const HANDOVERS_MAX = 5;
 /**
- * A task that ends within this time of its start waits for those that started with it, so that their acks share one
- * request, as does the next pull.
+ * A task that finishes within this time waits for the tasks that started with it, so that one request can acknowledge
+ * them all, and one can fetch their replacements.
  */
 const GATHER_MS = 3;
 
@@ -46,8 +46,8 @@ export class Pool implements Executor {
   /** For each idle child, the promise of its next task. */
   readonly #idle = new Set<Deferred<Entry | undefined>>();
   /**
-   * The tasks that wait for a child process: those whose child died before it took them, and extra tasks from pulls
-   * that cannot be interrupted.
+   * The tasks that wait for a child process. Either their child died before it took them, or a pull request that could
+   * not be interrupted has delivered too many.
    */
   readonly #waiting = new Set<Entry>();
   readonly #stopping = new AbortController();
@@ -163,7 +163,8 @@ export class Pool implements Executor {
       if (entry) await this.#runIn(child, entry);
     }
     this.#readyChildren--;
-    // An exiting child occupies its slot, so it gets the grace period only if the user has chosen a longer one.
+    // A child process blocks its slot in the pool while it exits, so it gets the grace period only if the user has
+    // raised that above the default.
     const graceEndsAt = this.graceMs > millis(DEFAULT_GRACE) ? performance.now() + this.graceMs : 0;
     await child.retire(() => this.#hasGrace() && performance.now() < graceEndsAt);
   }

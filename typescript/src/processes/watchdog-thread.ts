@@ -67,7 +67,7 @@ async function watch(): Promise<string> {
     if (graceEndsAt === Infinity && launcher && hasEnded(launcher)) requestStop({ hasGrace: true });
 
     const overdueMs = performance.now() - graceEndsAt;
-    // The main thread's own grace period began late if it was blocked.
+    // Tell the main thread that the grace period is over. Its own timer started late if its event loop was blocked.
     if (overdueMs > 0) requestStop({ hasGrace: false });
     if (isBlocked && overdueMs > RECOVERY_MS) return "a handler blocks the event loop; --processes isolates handlers";
     if (command && overdueMs > OVERTIME_MS) return "the workers have not stopped in time";
@@ -85,7 +85,8 @@ async function releaseLeases(cause: string): Promise<void> {
   const { urls, ...options } = route;
   const { transport } = (command ? clientOf(command, logger) : new Client(urls, { ...options, token, logger })).backend;
   const limits = { timeoutMs: STEP_MS };
-  // End the waiting pulls first, or they would take the released tasks again. A topic pattern does not support `leave`.
+  // End the workers' pending pull requests first, or they would lease the released tasks again. A topic pattern does
+  // not support `leave`.
   await Promise.allSettled(
     sources.map(({ topic, subscription, worker }) => {
       const ending = topic.includes("*") ? { interrupt: true } : { leave: true };

@@ -19,8 +19,8 @@ import { Turns } from "./turns.js";
 /** How often the log is read for a waiting branch while another one is running. */
 const POLL_MS = 1_000;
 /**
- * The time in the `Moment` of a call that waits for the divergence check (`Gate`). It sorts last, and skips the wait
- * for late branches, which that check does itself.
+ * A sentinel time for the `Moment` of a durable call that waits for the divergence check (`Gate`). Such a call sorts
+ * last. It does not wait here for slow branches of the handler, because the check does that itself.
  */
 const AT_GATE = Number.MAX_SAFE_INTEGER;
 const REFUSAL_TYPES: Record<string, string> = {
@@ -50,14 +50,15 @@ export interface RunOwner {
    */
   leave(parked: Parked): boolean;
   /**
-   * Parks the task as held, even if its handler has already ended. Returns false if the handler was called directly.
+   * Puts the task on hold because its replay has diverged, even if its handler has already ended. Returns false if a
+   * test has called the handler directly.
    */
   hold(held: Parked): boolean;
 }
 
 interface Waiter {
   need: Need;
-  /** Continues the call if the log now allows that. */
+  /** Resumes the blocked durable call if the step log now has what it waits for. */
   retry(): void;
   reject(error: Error): void;
 }
@@ -70,7 +71,7 @@ export class StepRun {
    * Whether to wait for branches of the handler that are slow to make their recorded calls. A workflow always waits.
    */
   awaitsLateBranches = false;
-  /** Whether a call waits for a test to run the handler again. */
+  /** Whether a unit test is about to restart the handler, because a step log entry has just been recorded. */
   isRestarting = false;
   /** Whether the handler has ended or is parked. */
   hasEnded = false;
@@ -79,7 +80,7 @@ export class StepRun {
   readonly #changed = new Condition();
   readonly #waiters = new Set<Waiter>();
   readonly #turns = new Turns((end) => this.#catchUp(end));
-  /** The calls that neither wait nor have ended. */
+  /** The number of durable calls that are under way and not blocked. */
   #running = 0;
   /** Counts the calls that have begun or continued. */
   #starts = 0;
@@ -129,7 +130,10 @@ export class StepRun {
     if (this.isRestarting) await this.until(() => ({ need: { step: step.name } }));
   }
 
-  /** Counts a call as neither running nor waiting until `resumed` resolves. */
+  /**
+   * Suspends a durable call until `resumed` resolves. Meanwhile it counts neither as running nor as waiting for the
+   * step log.
+   */
   async suspend(resumed: Promise<void>): Promise<void> {
     this.#stop();
     await resumed;
@@ -162,7 +166,10 @@ export class StepRun {
     return decided.promise;
   }
 
-  /** Blocks a call that has ended until those that have ended before it have returned. */
+  /**
+   * Delays the return of a completed durable call until all that completed before it, according to the step log, have
+   * returned.
+   */
   async takeTurn(step: string, end: Moment): Promise<void> {
     const isAlone = this.#running === 1 && !this.#waiters.size && !this.#mayHaveLateBranch(end[0]);
     if (isAlone && !this.log.hasRead(end[0])) return;
@@ -172,8 +179,8 @@ export class StepRun {
   }
 
   /**
-   * The point in the order of returns that follows all recorded calls, including those that a slow branch has yet to
-   * make.
+   * A sort key that makes a durable call return after all recorded calls, including those that a slow branch of the
+   * handler has yet to replay.
    */
   get endOfReplay(): Moment {
     return [this.#loadedLength ?? 0, AT_GATE - 1, 0];
@@ -301,7 +308,10 @@ export class StepRun {
     this.#isWatching = false;
   }
 
-  /** Waits until all calls wait, or it is time to poll. Returns false if the handler has ended. */
+  /**
+   * Waits until all durable calls are blocked, or it is time to poll the step log. Returns false if the handler has
+   * ended.
+   */
   async #nextRead(): Promise<boolean> {
     const pollAt = performance.now() + POLL_MS;
     const isDue = () => this.hasEnded || this.isIdle() || performance.now() >= pollAt;
@@ -332,9 +342,9 @@ export class StepRun {
   }
 
   /**
-   * Looks for calls that must return before the given moment, and returns a promise if that takes time. A sleep or a
-   * join may have ended before an entry that this run has written, which only a read shows. A wait for a signal cannot
-   * have, because it ends with an entry of its own.
+   * Looks for durable calls that must return before the given moment, and returns a promise if that takes time. Only a
+   * read of the step log shows whether a sleep or a join ended before an entry that this run wrote. A wait for a signal
+   * needs no such read, because it records its own end.
    */
   #catchUp([entries, at]: Moment): Promise<void> | undefined {
     if (this.hasEnded) return undefined;
@@ -347,13 +357,14 @@ export class StepRun {
   }
 
   /**
-   * Returns a short pause if a slow branch may still make a call that is recorded in the first `entries` log entries,
-   * or end before them.
+   * Pauses briefly if a slow branch of the handler may still make a durable call that belongs among the first `entries`
+   * entries of the step log. Otherwise returns undefined.
    */
   #awaitLateBranch(entries: number): Promise<void> | undefined {
     const workflow = this.owner.workflow();
     if (!workflow && !this.awaitsLateBranches) return undefined;
-    // A unit test always waits the full time, because only a real broker redelivers a task that was held by mistake.
+    // In a unit test, never skip the wait for slow branches. That could put the task on hold by mistake, and only a
+    // real broker would redeliver it.
     if (!this.late.shouldWait(entries, this.host.simulation ? undefined : workflow?.recentHolds)) return undefined;
     if (!this.late.waitedMs) this.owner.allowTime(QUIET_MS);
     return this.poll().then((ms) => {

@@ -32,7 +32,7 @@ export class Steps {
   readonly children: Children;
   readonly races: Races;
   readonly continuation: Continuation;
-  /** The answers of `patched` that this delivery records. */
+  /** The results of `ctx.patched` that this delivery records in the step log. */
   readonly #patches = new Map<string, Promise<boolean>>();
   #hasFinished = false;
 
@@ -88,7 +88,7 @@ export class Steps {
 
   /** Waits for the running steps and the output. `ending` is absent if the handler was parked or interrupted. */
   async finish(ending: PromiseSettledResult<unknown> | undefined): Promise<void> {
-    // Waits that are still open may yet record a signal, which the handler no longer gets.
+    // A pending `ctx.wait` may still consume a signal, although the handler is no longer there to receive it.
     const abandoned = [...this.calls.open].filter(({ kind }) => kind === "wait");
     try {
       if (ending) await this.#checkEnd(ending);
@@ -143,10 +143,11 @@ export class Steps {
     }
   }
 
-  /** Returns the reason for which the task may be held once its current waits have ended. */
+  /** Predicts a divergence from the step log that may put the task on hold once it resumes, and returns its reason. */
   laterHold(awaitsAnswer: boolean): string | undefined {
     const { path } = this.run.log;
-    // Only sleeps and joins matter here. Any other call ends with a new log entry, which no unreached entry follows.
+    // Only a sleep or a join can resume in the middle of the step log. Any other durable call appends an entry when it
+    // completes, which leaves no later entry to skip.
     const resuming = [...this.calls.open].filter(({ kind }) => kind === "sleep" || kind === "join");
     const marks = awaitsAnswer ? [path.mark] : resuming.map((call) => path.markAfter(call));
     const obstacle = awaitsAnswer || this.calls.open.size ? path.lastingObstacle() : undefined;
@@ -154,7 +155,7 @@ export class Steps {
     return unreached ? skipReason("continue", unreached) : path.confusion()?.reason;
   }
 
-  /** Holds the task of a workflow if the handler has returned or thrown before it has reached its recorded calls. */
+  /** Puts a workflow's task on hold if the handler has returned or thrown without replaying all its recorded calls. */
   async #checkEnd(ending: PromiseSettledResult<unknown>): Promise<void> {
     try {
       await this.calls.end(ending.status === "fulfilled" ? "return" : `fail with ${failureOf(ending.reason).type}`);
@@ -168,8 +169,8 @@ export class Steps {
   }
 
   /**
-   * Decides and records the result of `ctx.patched`. It is false if the log has a later call that no other branch
-   * makes, which shows that the task has already passed this place.
+   * Decides and records the result of `ctx.patched`. It is false if the task had already passed this point in the code:
+   * the step log then has a later call that no concurrent branch of the handler accounts for.
    */
   async #decidePatch(call: Call): Promise<boolean> {
     const { run } = this;

@@ -40,7 +40,7 @@ export interface ParentEnd {
   state: string;
 }
 
-/** Encodes the children from an index on. */
+/** Encodes the messages of a spawn's child tasks, starting at the index `from`. */
 type ChildEncoder = (from: number) => Promise<NewMessage[]>;
 
 /** @internal */
@@ -72,8 +72,8 @@ export class Children {
         const piece = part === 1 ? call : this.#furtherPiece(call, entry, topic);
         if (size === undefined) {
           if (!batches) {
-            // Validate the children before the divergence check, because a handler that catches a refusal goes on
-            // without a log entry.
+            // Validate the child tasks before the divergence check. A refused spawn is never recorded, so if the
+            // handler catches the error, a replay would mistake the spawn for a new call.
             batches = split(this.#checkDuplicates(call.name, await encodeFrom(children.length)));
             await calls.admit(piece);
           }
@@ -167,7 +167,7 @@ export class Children {
       host.warn(`task ${owner.id} gives \`${name}\` other items than it has recorded, and gets the recorded children`);
   }
 
-  /** Returns the call that stands for an additional log entry of a `spawnMany` that is too large for one entry. */
+  /** Creates an internal durable call for the next part of a `spawnMany` that is too large for one step log entry. */
   #furtherPiece(call: Call, name: string, topic: string): Call {
     if (this.calls.names.next("spawn", name) !== name)
       throw new StepRefused(call.name, "Invalid", `another spawn has the name ${JSON.stringify(name)}`);

@@ -14,8 +14,8 @@ export interface RacingCall extends PathCall {
   /** The contestant that has made this call, in the innermost enclosing `ctx.race`. */
   branch?: Branch | undefined;
   /**
-   * Returns when the event happened that ends the call, such as a signal's arrival. A wait records its entry only
-   * later.
+   * Returns the time of the event that completes this durable call, such as a signal's arrival. `ctx.wait` writes its
+   * step log entry only later.
    */
   endedAt?: () => Moment | undefined;
   turn?: Moment;
@@ -113,8 +113,8 @@ export class Contest {
   }
 
   /**
-   * Yields the waits that had already returned in the losing contestants. Only the last of each name counts, because a
-   * loop that waits again has dealt with its earlier signals.
+   * Yields the `ctx.wait` calls that had already returned in the losers of the race. Only the last of each name counts,
+   * because a loop that waits again has dealt with its earlier signals.
    */
   *returnedWaitsOfLosers(winner: Branch): Generator<string> {
     for (const branch of this.branches.filter((each) => each !== winner)) {

@@ -14,8 +14,8 @@ const LONG_NAME = "log";
 const LONG_ENTRIES = 30;
 const LONG_LEN = 1 << 20;
 /**
- * From this many log entries, or `OVERDUE_LEN` bytes, a recorded call that a deploy has removed no longer keeps
- * `shouldContinue` false.
+ * `shouldContinue` is false while a recorded call is still to be replayed. From this many step log entries, or
+ * `OVERDUE_LEN` bytes, it ignores calls that the replay has skipped, which a deploy may have removed.
  */
 const OVERDUE_ENTRIES = 1_000;
 const OVERDUE_LEN = 8 << 20;

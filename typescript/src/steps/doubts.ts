@@ -1,5 +1,5 @@
-// Warns before a workflow runs a step, spawn or `defer` that changed code may have made unsafe, where the step log has
-// too little evidence to hold the task.
+// Warns before a workflow runs a step, spawn or `defer` that a code change may have made unsafe, if the evidence in the
+// step log is too weak to put the task on hold.
 
 import type { StepRun } from "./branches.js";
 import { hasEffect, type PathCall, quoted } from "./path.js";
@@ -25,7 +25,10 @@ export class Doubts {
     }
   }
 
-  /** No rule can tell a call that was renamed, moved and changed from one call removed and another added. */
+  /**
+   * Returns a warning if `call` may repeat a recorded call that the replay has skipped. A call that was renamed, moved
+   * and changed looks the same as one call removed and another added.
+   */
   #skippedCall(call: PathCall): string | undefined {
     const skipped = !this.#hasReportedSkip && this.run.log.path.maybeReplacedBy(call);
     if (!skipped) return undefined;
@@ -61,7 +64,7 @@ export class Doubts {
     if (this.#hasRunStep || call.kind !== "step") return undefined;
     this.#hasRunStep = true;
     const { log, host, owner } = this.run;
-    // A unit test may restart the handler after each step, which does not count as an interruption.
+    // A unit test may restart the handler after each step. Do not mistake that for an interrupted delivery.
     const isInterrupted = !host.simulation && log.path.followsInterruption(call);
     if (log.path.hasEntries(call) || !(isInterrupted || log.mayHaveLostStep(owner.attempt))) return undefined;
     return "after an attempt that ended without a record; if it began there under another name, its key has changed";

@@ -1,7 +1,8 @@
-// Tells whether a run has got further than the deliveries before it could. It does no I/O.
+// Tracks whether a handler has advanced beyond the point that earlier deliveries of its task could reach. It does no
+// I/O.
 //
-// A delivery does not park before a step that can run. If recorded entries alone lead to a new step, an earlier
-// delivery has therefore been interrupted there, even if that has used no attempt.
+// A task never parks while a step is ready to run. So if replay alone leads to an unrecorded step, an earlier delivery
+// was interrupted at that step, even if the attempt count does not show it.
 
 export class Frontier {
   /** The number of step log entries that workers have written in earlier deliveries. */
@@ -13,7 +14,10 @@ export class Frontier {
     return this.loaded > 0 && !this.#isPassed;
   }
 
-  /** Notes where in the log's order a returning call has ended. A sleep or a join can end after the last entry. */
+  /**
+   * Notes the step log position at which a durable call has completed. For a sleep or a join, that can be after the
+   * last entry.
+   */
   returned([entries, at]: readonly [entries: number, at: number, position: number]): void {
     this.#isPassed ||= entries > this.loaded || (entries === this.loaded && at > 0);
   }

@@ -84,7 +84,10 @@ export class StepFunctions {
     });
   }
 
-  /** Records that the running steps, and those that still begin, may have had their effects. */
+  /**
+   * Prepares for a shutdown: records in the step log that each running step, and each that starts from now on, may have
+   * had its side effects.
+   */
   expectShutdown(): void {
     this.#isShuttingDown = true;
     void Promise.allSettled([...this.#running].map((call) => this.#recordMarker(call)));
@@ -124,7 +127,8 @@ export class StepFunctions {
     const { run } = this.calls;
     for (;;) {
       const previous = run.log.find("try", call.name);
-      // `danube-tasks check` skips the backoff, to find out now whether the step's next try would hold the task.
+      // `danube-tasks check` skips the backoff, to find out now whether the step's next try would diverge from the step
+      // log.
       if (previous && !run.host.dryRun) await run.until(() => run.log.decideBackoff(call.name), call);
       await this.calls.admit(call);
       if (run.host.dryRun) await run.until(() => ({ need: { step: call.name } }), call);

@@ -1,5 +1,5 @@
 // The *gate* is the divergence check before each *move* of a handler: a new durable call, or the handler's end. If the
-// move does not fit the step log, the gate holds the task of a workflow, and only warns for a plain worker.
+// move does not fit the step log, a workflow's task is put on hold, and a plain worker only logs a warning.
 //
 // Invariant: no step begins while another call is blocked here, unless an operator has accepted that step.
 
@@ -11,17 +11,23 @@ import type { Move } from "./path.js";
 import type { RecentHolds } from "./policy.js";
 
 /**
- * The shortened wait for other branches before a task is held for a recently seen reason. A deploy can hold thousands
- * of tasks for one reason, and the full wait for each would occupy the worker's slots.
+ * How long a diverging replay waits for the handler's other branches if the same divergence was seen recently. A deploy
+ * can put thousands of tasks on hold, and the full wait for each would occupy the worker's slots.
  */
 const SHORT_QUIET_MS = 10;
 
 export class Gate {
-  /** The handler's actions that diverge from the step log, unless other branches still make the recorded calls. */
+  /**
+   * The new durable calls, or the handler's end, that diverge from the step log for now. Concurrent branches may still
+   * resolve that by replaying the missing calls.
+   */
   readonly #blocked = new Set<Move>();
-  /** The number of actions that wait in this check. Each counts as a running call, so the task cannot park. */
+  /**
+   * The number of callers that wait in the divergence check. Each counts as a running durable call, which keeps the
+   * task from parking.
+   */
   #waiting = 0;
-  /** The error that every waiting or later action gets once the task is held. */
+  /** Set once a divergence has put the task on hold. All pending and later calls of `pass` throw it. */
   #refusal: Error | undefined;
   #hasWarned = false;
 
@@ -32,8 +38,8 @@ export class Gate {
   }
 
   /**
-   * Resolves once the handler may make a new call or end, and rejects if the task is held. Call it within
-   * `StepRun.call`.
+   * Resolves once the handler may make a new durable call or finish. Rejects if a divergence from the step log puts the
+   * task on hold. Call it within `StepRun.call`.
    */
   async pass(move: Move): Promise<void> {
     const { log, owner } = this.run;
@@ -53,7 +59,7 @@ export class Gate {
     }
   }
 
-  /** Warns if a plain worker diverges from its step log in a way for which a workflow would be held. */
+  /** Warns if a plain worker diverges from its step log in a way that would put a workflow's task on hold. */
   warnOf(move: Move): void {
     const { log, host, owner } = this.run;
     const divergence = log.path.divergence(move);
@@ -79,14 +85,14 @@ export class Gate {
       else if (this.#blocked.delete(move)) run.notify();
 
       const first = this.#firstBlocked();
-      // A call that an operator has accepted passes even while others are blocked, because the handler may reach the
-      // entries that block them only after this call.
+      // If an operator has accepted this call's divergence, let it pass even while other calls are blocked. The handler
+      // may replay the entries that they wait for only after this call.
       if (!first || (!reason && move.action === "run" && path.isInserted(move.call))) return;
       if (first !== move || !reason) {
         await run.nextChange(Infinity);
       } else if (changesSeen === run.changes && run.isIdle(this.#waiting)) {
-        // A unit test always waits the full time, because only a real broker redelivers a task that was held by
-        // mistake.
+        // In a unit test, never shorten the wait for other branches. That could put the task on hold by mistake, and
+        // only a real broker would redeliver it.
         if (!run.host.simulation) recentHolds.add(reason);
         throw this.#hold(reason);
       } else {
@@ -99,8 +105,8 @@ export class Gate {
   }
 
   /**
-   * Returns the blocked action that supplies the reason for holding the task. A new call is preferred, because it says
-   * more about the code change than a call that already has log entries.
+   * Chooses the blocked call, or handler's end, to report as the cause of the divergence. A new call is preferred,
+   * because it says more about the code change than one that already has step log entries.
    */
   #firstBlocked(): Move | undefined {
     for (const move of this.#blocked) {

@@ -29,8 +29,8 @@ export class LateBranches {
   }
 
   /**
-   * Returns whether to pause for a late branch, and ask again, before the run goes past the first `entries` log
-   * entries. `recent` has the calls for which such a wait has lately timed out.
+   * Returns whether the replay should pause for a slow branch of the handler before it passes the first `entries` step
+   * log entries. Call it again after each pause. `recent` has the recorded calls that were lately awaited in vain.
    */
   shouldWait(entries: number, recent: RecentHolds | undefined): boolean {
     if (this.#timeouts === TIMEOUTS_MAX) return false;
@@ -45,7 +45,8 @@ export class LateBranches {
       this.#timeouts++;
     }
     this.#givenUpBefore = Math.max(this.#givenUpBefore, entries);
-    // A call that the divergence check blocks asks here in between, with fewer entries, and must not restart the wait.
+    // The divergence check also calls this method, with a lower `entries`. That must not reset the timer of a wait in
+    // progress.
     if (entries >= this.#awaitedEntries) this.waitedMs = 0;
     return false;
   }

@@ -36,7 +36,9 @@ interface WaitingStep {
 }
 
 export class StepWriter {
-  /** Set once a request has failed that may have been stored. The next index is unknown from then on. */
+  /**
+   * Set once a write to the step log has failed but may have been stored. The index of the next entry is then unknown.
+   */
   failure: Error | undefined;
   hasRecorded = false;
   /** Settles once all entries that were handed in so far are stored or refused. */
@@ -107,7 +109,10 @@ export class StepWriter {
     await this.#changed.until(() => !this.#isSending);
   }
 
-  /** Returns the error for chunks that were dropped without `emit` having thrown. They must have been flushed. */
+  /**
+   * Returns an error if output chunks of `emitter` were dropped and `emit` has not reported that. Flush the output
+   * first.
+   */
   unreportedLoss(emitter: Emitter): Error | undefined {
     return this.#dropped.has(emitter) && !this.#informed.has(emitter) ? this.#outputError : undefined;
   }

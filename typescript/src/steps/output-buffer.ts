@@ -80,7 +80,7 @@ export class OutputBuffer {
 
   #append(part: string, chunk: string, emitter: Emitter): boolean {
     const bytes = byteLength(chunk);
-    // The separator counts, so that tiny chunks cannot make a request much larger than their sum.
+    // Count the separator between chunks too, or many tiny chunks would make a request much larger than estimated.
     const length = bytes + 1;
     let record = this.#open.get(part);
     if (record && record.length + length > RECORD_LEN_MAX) record = undefined;

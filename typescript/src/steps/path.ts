@@ -31,8 +31,8 @@ export interface PathCall {
   /** The replay position (`Path.mark`) when the call began. */
   readonly mark: number;
   /**
-   * For a cancelled call, the number of log entries before its cancellation. It cannot have replaced a call recorded
-   * later.
+   * For a cancelled call, the number of step log entries before its cancellation. The call cannot be a renamed version
+   * of one that was recorded after them.
    */
   readonly cancelledAt?: number | undefined;
 }
@@ -63,7 +63,7 @@ export interface RecordedCall {
 
 export interface Divergence {
   reason: string;
-  /** Whether an operator has accepted this reason since the entry was recorded. */
+  /** Whether an operator has accepted this divergence since the conflicting step log entry was recorded. */
   isAccepted: boolean;
 }
 
@@ -80,7 +80,10 @@ export class Path {
   hasUnfitState = false;
   readonly renames = new Renames();
   readonly frontier = new Frontier();
-  /** The new calls that the handler has reached by replay alone, so that an earlier delivery was interrupted there. */
+  /**
+   * The unrecorded calls that the handler has reached by replay alone. An earlier delivery must have reached them too,
+   * and been interrupted.
+   */
   readonly #reachedBefore = new Set<PathCall>();
   #firstFailure = Infinity;
   readonly #recorded = new Map<string, RecordedCall>();
@@ -99,15 +102,18 @@ export class Path {
    */
   readonly #mismatches = new Set<string>();
   /**
-   * The recorded calls that count as replaced by a call that an operator has accepted. They are indexed by each
-   * fingerprint or hash in which the accepted call differed, because a later call may be the real replacement.
+   * The recorded calls that are presumed replaced in a code change that an operator has accepted. A later call may be
+   * the real replacement, so they are indexed by each fingerprint or hash that the accepted call did not match.
    */
   readonly #doubtful = new Map<string, Set<RecordedCall>>();
   /** The recorded fingerprints that no call of this run has matched yet, by kind and name. */
   readonly #byName = new Map<string, Set<string>>();
   /** The `spawnMany` calls that now have fewer items than recorded children. */
   readonly #shortened = new Set<RecordedCall>();
-  /** For each hold reason that an operator has accepted, the number of log entries before its last acceptance. */
+  /**
+   * For each divergence that an operator has accepted, by reason: the number of step log entries before its last
+   * acceptance.
+   */
   readonly #accepted = new Map<string, number>();
 
   /** The number of calls that this run has begun. */
@@ -143,8 +149,8 @@ export class Path {
     if (this.#asked.has(key)) return;
 
     this.replayLength = index + 1;
-    // An `again` entry must be reached only for a step or a spawn, because only those may have had an effect that a
-    // renamed call would repeat.
+    // A replay may skip a call that is recorded without a result (`again`), unless it is a step or a spawn. Only those
+    // may have had a side effect that a renamed call would repeat.
     if (!isMarker || kind === "step" || kind === "spawn") this.#unused.add(recorded);
     if (entry.is_inserted) this.#inserted.add(key);
     if (fingerprint) recorded.fingerprints.push(fingerprint);
@@ -215,8 +221,8 @@ export class Path {
   }
 
   /**
-   * Returns the first unreached recorded call that begins in this range of log indexes. Skips calls with an `again`
-   * entry, which lies before the point at which its call returns.
+   * Returns the first recorded call in this range of step log indexes that has not been replayed. Skips calls with a
+   * placeholder entry (`again`), because they return later than its index suggests.
    */
   unusedBetween(start: number, end: number): RecordedCall | undefined {
     for (const recorded of this.#unused) {
@@ -232,8 +238,8 @@ export class Path {
   }
 
   /**
-   * Returns an unreached recorded call for which any new call of its kind will hold the task: one that follows a
-   * failure, or has no fingerprint.
+   * Returns a recorded call that has not been replayed, and makes any new call of its kind count as a divergence. That
+   * applies if it was recorded after a failure, or has no fingerprint.
    */
   lastingObstacle(): RecordedCall | undefined {
     const effects = this.unused().filter((old) => hasEffect(old.kind) && !old.endsWithMarker);
@@ -259,8 +265,8 @@ export class Path {
   }
 
   /**
-   * Returns the reasons for which a step of the running code would hold the task, because an interrupted attempt may
-   * have run it under another name.
+   * Returns a divergence reason for each step of the running code that an interrupted attempt may have run under a
+   * former name.
    */
   possibleRenames(): string[] {
     const names = this.renames.arePossible ? this.renames.running().names : [];
@@ -343,8 +349,8 @@ export class Path {
   }
 
   #skippedBy(call: PathCall): RecordedCall | undefined {
-    // If the call already has entries, its end would move the replay position past the unreached calls recorded after
-    // them.
+    // If `call` is already partly recorded, completing it would move the replay position past any calls that were
+    // recorded after it and have not been replayed.
     const begun = this.#recorded.get(keyOf(call));
     if (begun) return begun.hasMarker ? undefined : this.firstUnused(begun.lastIndex);
     if (!this.#unused.size && !this.#doubtful.size) return undefined;
@@ -357,8 +363,8 @@ export class Path {
   }
 
   /**
-   * Returns a reason to hold the task even at a wait that an operator has accepted: the wait would take a new signal,
-   * and the calls after it would return what they recorded for an old one.
+   * Returns a reason to put the task on hold even though an operator has accepted this new `ctx.wait`: it would consume
+   * a new signal, while the calls after it would replay their results for an old one.
    */
   #signalConfusion(call: PathCall): string | undefined {
     if (call.kind !== "wait" || call.cancelledAt !== undefined) return undefined;
@@ -368,7 +374,8 @@ export class Path {
       const reason =
         `would take a new signal in ${quoted(call)}, and may lose it to the results recorded after ${quoted(old)}; ` +
         "roll back, or use `patched`";
-      // A new wait can be a harmless addition only if it is not for the signal that the recorded wait has taken.
+      // An operator cannot accept a new `ctx.wait` for the same signal as the skipped one, because it cannot be a
+      // harmless addition.
       if (`|${unnumbered(call.name)}|`.includes(`|${signal}|`)) return `${reason} (accepting has no effect)`;
       if (!this.#isAccepted(reason, old)) return reason;
     }
@@ -377,7 +384,8 @@ export class Path {
 
   /** Yields the unreached recorded calls that block the new `call`, each until an operator accepts the change. */
   *#obstaclesTo(call: PathCall): Generator<RecordedCall> {
-    // A call that an operator has accepted earlier may have been an addition, and this call the real rename.
+    // Reconsider the recorded calls that were presumed replaced when an operator accepted a code change. `call` may be
+    // their real replacement.
     yield* this.#doubtfulWith(call.fingerprint);
     yield* this.#doubtfulWith(hashIn(call.fingerprint)).filter((old) => old.lastIndex > call.mark);
     const ahead = this.firstUnused(call.mark);
@@ -388,8 +396,8 @@ export class Path {
   }
 
   /**
-   * Returns whether a call with an effect was recorded after a failure. The replay position then proves nothing,
-   * because a branch that the handler had left behind may have moved it.
+   * Returns whether a call with a side effect was recorded after a failure. The replay position is unreliable for such
+   * a call, because a branch that the handler had abandoned may have advanced it.
    */
   #followsFailure(old: RecordedCall): boolean {
     return old.lastIndex > this.#firstFailure && hasEffect(old.kind) && !old.endsWithMarker;
@@ -410,7 +418,8 @@ export class Path {
   }
 
   /**
-   * Stops expecting the recorded calls that an accepted call may replace. They would otherwise block every later call.
+   * Stops expecting the recorded calls that `call` may replace, now that an operator has accepted the code change. They
+   * would otherwise block every later call.
    */
   #giveUpReplaced(call: PathCall): void {
     const own = [call.fingerprint, hashIn(call.fingerprint)];
@@ -441,7 +450,8 @@ export function hasEffect(kind: string): boolean {
 
 /** Whether a new call may be a recorded one that was renamed and moved. */
 function mayBeSame(call: PathCall, signature: Signature, old: RecordedCall): boolean {
-  // Require an equal fingerprint for an `again` entry: after a retry, unchanged code may reach it much later, or never.
+  // If the recorded call has no result (`again`), require an equal fingerprint: after a retry, even unchanged code may
+  // reach that call much later, or never.
   if (old.endsWithMarker) return old.fingerprints.includes(call.fingerprint);
   old.signatures ??= old.fingerprints.map(signatureOf);
   return !old.signatures.length || old.signatures.some((known) => !areDifferent(known, signature));
@@ -463,8 +473,8 @@ function setIn<T>(sets: Map<string, Set<T>>, key: string): Set<T> {
 }
 
 /**
- * Quotes a call's name without its number, such as `#2`, so that tasks in different rounds of a loop are held for the
- * same reason.
+ * Quotes a call's name without its number, such as `#2`, so that tasks that diverge in different iterations of a loop
+ * report the same reason.
  */
 export function quoted({ name }: { name: string }): string {
   return `\`${unnumbered(name)}\``;

@@ -6,8 +6,8 @@ const REMEMBERED_MS = 60_000;
 const REMEMBERED_MAX = 1_000;
 
 /**
- * The reasons for which a worker has held a task or warned in the last minute. A repeat skips the full wait for other
- * branches, or the warning.
+ * The replay divergences and warnings that a worker has seen in the last minute. If one recurs, the worker shortens its
+ * wait for the handler's other branches, or omits the warning.
  */
 export class RecentHolds {
   readonly #heldAt = new Map<string, number>();

@@ -9,16 +9,19 @@ export interface RaceResult {
   /** The number of worker-written log entries up to and including the race's own. */
   entries: number;
   index: number;
-  /** The first call of the winner. */
+  /** The label of the first durable call that the race's winner has made. */
   won: string | undefined;
-  /** All calls of the losers. */
+  /** The labels of all durable calls that the race's losers have made. */
   lost: Set<string>;
   /** The losers' calls that had not returned when the race ended. */
   cancelled: Set<string>;
 }
 
 export class RaceResults {
-  /** Whether all results of earlier deliveries are known. Further entries are this run's own, and are ignored. */
+  /**
+   * Whether all race results of earlier deliveries have been read. Any further ones come from this run, and are
+   * ignored.
+   */
   isComplete = false;
   readonly unclaimed = new Set<RaceResult>();
   readonly #byLabel = new Map<string, RaceResult[]>();

@@ -124,8 +124,8 @@ export class Races {
     for (const label of contest.labels) contest.identify(label);
     await contest.changed.until(() => endings.length > 0);
     if (!contest.result && !endings[0]?.branch.calls.size && run.log.races.unclaimed.size) {
-      // The first contestant to end has made no durable call, so only the others' calls can identify the recorded
-      // result.
+      // A replay finds a race's recorded result by the durable calls of its contestants. The first to finish has made
+      // none, so let the others make theirs.
       await run.call("race", () => run.takeTurn("race", AT_ONCE));
       if (!contest.labels.length) contest.identify(NO_CALLS);
     }
@@ -192,7 +192,8 @@ export class Races {
     if (error && !origin) return AT_ONCE;
     const hasUnused = () => run.log.path.unusedBetween(contest.mark + 1, Infinity);
     if (hasUnused()) await run.takeTurn("race", run.endOfReplay);
-    // Unreached log entries show that the code has changed. Do not record its result, which would outlast a rollback.
+    // Step log entries that the replay has skipped show that the code has changed. Do not record the race's result
+    // then, because it would outlast a rollback of the code.
     if (hasUnused()) return AT_ONCE;
     run.check();
     if (run.hasEnded) throw new Abandoned();

@@ -1,8 +1,8 @@
 // Decides whether a new step may be one that a lost attempt began under another name. It does no I/O.
 //
-// A worker that dies in a step leaves no record of it. The log therefore lists the step names of each version of the
-// code, before that version runs a step. A version is *interrupted* if an attempt has ended while its list was the latest,
-// or if its entries alone lead to a new step.
+// A worker that dies in a step leaves no record of it. The step log therefore lists the step names of each version of
+// the code, before that version runs a step. A version is *interrupted* if an attempt has ended while its list was the
+// latest, or if replaying its entries leads straight to an unrecorded step.
 
 export const ENTRY_NAME = "step names";
 /** The placeholder for a part of a step name that is computed at run time. */
@@ -12,7 +12,7 @@ export const COMPUTED = "{}";
  * workflow, so each reads only its own lists.
  */
 export const LANGUAGE = "typescript";
-/** The most former step names that the reason for a hold lists. More would not fit. */
+/** The most former step names that the message about a possible rename lists. More would not fit. */
 const SHOWN_MAX = 3;
 
 export interface Code {
@@ -28,9 +28,9 @@ type Version = Code & { index: number };
 
 export interface Rename {
   reason: string;
-  /** The names that the step may have had, quoted. */
+  /** The names that the step may have had before a deploy, quoted for a message. */
   old: string;
-  /** The index of the entry with the old names. */
+  /** The index of the step log entry that lists the old code's step names. */
   listedAt: number;
 }
 
@@ -55,8 +55,8 @@ export class Renames {
   }
 
   /**
-   * Returns whether the running code must record its step names. An entry resets the retry count, so two versions that
-   * crash alternately must not write one each time.
+   * Returns whether the running code must record its step names in the step log. Doing so resets the task's retry
+   * count, so two code versions that crash alternately must not do it each time.
    */
   needsEntry(): boolean {
     const { names } = this.running();
@@ -90,11 +90,12 @@ export class Renames {
       : own.filter((pattern) => fits(name, pattern)).sort((a, b) => b.length - a.length);
     if (written === undefined) return;
     for (const { names, index } of versions) {
-      // Stop at the first version that has this step: a later one was held before it could run it under another name.
+      // Stop at the first code version that has this step. The divergence check has kept any later version from running
+      // it under a different name.
       if (Math.max(count(names, written), count(names, name)) >= count(own, written)) return;
       const gone = [...new Set(names)]
         .filter((old) => count(names, old) > count(own, old))
-        // Skip a recorded step that the code has lost, because the rules in path.ts already hold the task for it.
+        // Skip a removed step that is recorded in the step log, because path.ts already detects that divergence.
         .filter((old) => own.includes(old) || !isRecorded(old));
       if (!gone.length) continue;
       const shown = written === COMPUTED ? name : written;

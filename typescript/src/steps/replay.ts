@@ -90,9 +90,9 @@ export class StepLog {
   readonly #recorded = new Map<string, Recorded>();
   readonly #signals = new Map<string, LogEntry[]>();
   readonly #signalIds = new Set<string>();
-  /** The wait that has taken each signal last. */
+  /** For each signal, the `ctx.wait` call that has consumed it most recently. */
   readonly #takers = new Map<string, string>();
-  /** The waits whose entries name each signal. */
+  /** For each signal, the `ctx.wait` calls that have recorded it in the step log. */
   readonly #recordedTakers = new Map<string, string[]>();
   readonly #cancelledWaits = new Set<string>();
   /** The `ctx.defer` entries that this task has inherited from the tasks that it continues. */
@@ -279,7 +279,10 @@ export class StepLog {
     return [entries, deadline, timer.position ?? 0];
   }
 
-  /** Adds a race's recorded result, unless an operator's retry has dropped the failure that ended the race. */
+  /**
+   * Adds a race's recorded result. Ignores it if the race ended with a failure that an operator's retry has since
+   * removed from the step log.
+   */
   #addRace(entry: Recorded): void {
     const fields = fieldsOf(entry);
     const { tag, name } = Object(fields.failure) as Record<string, unknown>;
@@ -339,7 +342,10 @@ export class StepLog {
     else this.#signals.set(entry.name, [entry]);
   }
 
-  /** Returns the name that the handler has given, also for the further entries of a large fan-out. */
+  /**
+   * Returns the name of the spawn to which a step log entry belongs. The further entries of a large fan-out have a
+   * suffix such as `/2`.
+   */
   #spawnOf(entry: string): string {
     const name = entry.replace(/\/\d+$/, "");
     return this.find("spawn", name) ? name : entry;
@@ -393,7 +399,7 @@ export class StepNames {
     }
   }
 
-  /** Undoes the last `next` for this name. */
+  /** Frees the numbered name, such as `fetch#2`, that `next` has last returned for `name`. */
   takeBack(tag: Tag, name: string, numbered: string): void {
     this.taken.delete(`${tag} ${JSON.stringify(numbered)}`);
     this.#uses.set(keyOf(tag, name), (this.#uses.get(keyOf(tag, name)) ?? 1) - 1);

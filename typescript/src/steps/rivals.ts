@@ -11,11 +11,16 @@ import { compareMoments, type Moment } from "./replay.js";
 
 type Rule = (result: RaceResult, label: string) => boolean;
 
-/** Matches a loser's call that it had not made in the run that decided the race. */
+/**
+ * Matches a durable call that a race's loser makes only in the replay, and had not reached when the race was decided.
+ */
 export const isSurplus: Rule = ({ lost }, label) => !lost.has(label);
 export const wasCancelled: Rule = ({ cancelled }, label) => cancelled.has(label);
 
-/** Blocks the call of a recorded loser for as long as the rule applies, which is usually until it is cancelled. */
+/**
+ * In a replay, blocks a durable call of a race's recorded loser while `rule` matches it, which is usually until the
+ * call is cancelled.
+ */
 export async function blockLoser(run: StepRun, call: Call, rule: Rule): Promise<void> {
   for (const { branch, label } of placesOf(call)) {
     const mayGoOn = () => {
@@ -47,8 +52,8 @@ export async function followRivals(run: StepRun, gate: Gate, call: Call, end: Mo
       if (gate.isBlocked || (!rival.turn && run.log.path.divergence({ action: "run", call: rival }))) break;
       if (run.isRestarting) await run.until(() => ({ need: { step: call.name } }), call);
       await run.nextChange(LATE_POLL_MS);
-      // Queue up behind the other calls. On a busy event loop none may be released during the pause, and this call
-      // would be first again for ever.
+      // Queue up behind the other durable calls that wait to return. On a busy event loop none may have returned during
+      // the pause above, and this call would starve them.
       await run.takeTurnAfterReplay();
       run.check();
       if (run.hasEnded) throw new Abandoned();

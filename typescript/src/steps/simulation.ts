@@ -69,7 +69,7 @@ export class Simulation {
   }
 
   newTask(message: Delivery["message"]): TestTask {
-    // A signal may come at any time, so the log is always read.
+    // Set `steps` so that the handler always reads the step log, to which a test may add a signal at any time.
     return {
       log: new SimulatedTask(this),
       message: { ...message, steps: 1 },

@@ -1,7 +1,7 @@
 // Finds the names of a workflow's steps in its source files. docs/design/steps.md says which it finds.
 //
-// Node.js exposes no parser, so this module searches the text. A false match holds no task, unless a step has a new
-// name too.
+// Node.js exposes no parser, so this module searches the text. A false match cannot put a task on hold as a suspected
+// rename, unless a real step also has a new name.
 
 import { readFileSync, realpathSync } from "node:fs";
 import { dirname, isAbsolute, resolve } from "node:path";
@@ -85,7 +85,7 @@ class Source {
 export function stepNamesOf(handler: AnyFunction, declare: AnyFunction): string[] {
   const sources = sourcesFrom(callerOf(declare));
   const inFiles = sources.flatMap((source) => namesIn(source, sources));
-  // The handler may come from a file that was not found.
+  // Search the handler's own source text too, because its file may not have been found.
   const inHandler = namesIn(new Source("", String(handler)), sources).filter((name) => !inFiles.includes(name));
   return [...inHandler, ...inFiles].slice(0, NAMES_MAX).sort();
 }
@@ -159,7 +159,7 @@ function namesIn(source: Source, all: Source[]): string[] {
   return names.filter((name) => name && byteLength(name) <= NAME_LEN_MAX);
 }
 
-/** Whether the function at the beginning of a text has the parameter in the name of a step. */
+/** Returns whether the function at the start of `text` uses `parameter` to build a step's name. */
 function namesStep(parameter: string, text: string): boolean {
   const [body = ""] = text.split(/\n[\w}]/, 1);
   return new RegExp(String.raw`${STEP}(?:[^,]*(?:\$\{|\+\s*))?${parameter}\b`).test(body);

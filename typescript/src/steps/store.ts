@@ -25,7 +25,7 @@ export interface StepHost {
   /** Returns a child as the message that the broker is to publish. `options` include its place in the tree. */
   encodeChild(child: Submitted, options: Options): Promise<NewMessage>;
   warn(message: string): void;
-  /** Only in `danube-tasks check`. A step then waits for ever instead of running its function. */
+  /** Set only under `danube-tasks check`, where an unrecorded step blocks for ever instead of running its function. */
   dryRun?: {
     diverged(reason: string): void;
     /** Reports a recorded value, or a signal, that does not fit its type. */
@@ -35,7 +35,9 @@ export interface StepHost {
   simulation?: {
     /** Whether the handler is abandoned after each recorded entry, and run again from the top. */
     restarts: boolean;
-    /** Waits in place of a park, for a handler that a test has called directly. */
+    /**
+     * Waits in virtual time until the task can continue. It replaces parking if a test has called the handler directly.
+     */
     wait(parked: Parked): Promise<void>;
   };
 }

@@ -43,18 +43,21 @@ export class CallTracker {
   readonly #doubts: Doubts;
   /** The last call of each tag and name. */
   readonly #byName = new Map<string, Call>();
-  /** The recorded failures that the handler has got, each with the number of the calls that had begun by then. */
+  /**
+   * The recorded failures that were thrown to the handler, each with the number of durable calls that had begun by
+   * then.
+   */
   readonly #failures = new Map<unknown, SeenFailure>();
   #calls = 0;
   #returns = 0;
-  /** The number of entries up to the end of the call that has returned last. */
+  /** The number of step log entries up to the completion of the durable call that has returned most recently. */
   #returnedAt = 0;
   /** The highest `Call.sequence` among the calls that have a log entry. */
   #lastRecorded = 0;
   #callsBeforeEnd = Infinity;
   /** The lowest replay position (`Path.mark`) at which two calls have been open at the same time. */
   #forkMark = Infinity;
-  /** Whether the running code continues the call that has returned last, without having awaited other I/O. */
+  /** Whether the handler has just resumed from its latest durable call, and has awaited no other I/O since. */
   #isContinuation = false;
   #hasWarnedOfRace = false;
 
@@ -123,7 +126,8 @@ export class CallTracker {
   /** Resolves once a call that has no recorded result has passed the divergence check, and may act. */
   async admit(call: Call): Promise<void> {
     if (call.sequence > this.#callsBeforeEnd) throw new Abandoned();
-    // Let the replay finish first, which cancels this call if it has lost its race in an earlier delivery.
+    // Let the handler's other branches finish their replay first. If this call lost a `ctx.race` in an earlier
+    // delivery, that cancels it.
     if (this.hasRaced) await this.run.takeTurnAfterReplay();
     await this.#gate.pass({ action: "run", call });
     throwIfCancelled(call);
@@ -161,10 +165,11 @@ export class CallTracker {
     return this.run.record(this.entryOf(call, fields));
   }
 
-  /** Blocks a call that has ended until it may return. */
+  /** Blocks a completed durable call until it is the next to return, in the order of the step log. */
   async takeTurn(call: Call, end: Moment): Promise<void> {
     await (call.branch ? followRivals(this.run, this.#gate, call, end) : this.run.takeTurn(call.name, end));
-    // Check for a recorded loss again, because the call may have been passed to `ctx.race` only after it began.
+    // Check again whether the step log records this call as a race's loser, because it may have been passed to
+    // `ctx.race` only after it began.
     if (call.branch) await blockLoser(this.run, call, wasCancelled);
     throwIfCancelled(call);
     this.#returns++;
@@ -192,7 +197,8 @@ export class CallTracker {
     register(call, "ended");
     call.cancellation = error;
     call.cancelledAt = this.#returnedAt;
-    // Skip a wait that a race's loser made only in this replay, because its numbered name passes to the next wait.
+    // Release the signals of a cancelled `ctx.wait`, unless a race's loser has made it only in this replay. Its
+    // numbered name then passes to the next wait, along with those signals.
     if (call.kind === "wait" && this.run.log.path.hasAsked(call)) this.run.log.giveBackSignals(call.name);
     call.interrupt?.(error);
   }
@@ -282,8 +288,8 @@ export class CallTracker {
   }
 
   /**
-   * Refuses one of two overlapping calls with the same name, since their numbers would depend on timing. That is the
-   * earlier one if it may have lost a `Promise.race`, which ignores the error.
+   * Refuses one of two concurrent durable calls with the same name, because their numbering would depend on timing. The
+   * earlier call is refused if it may have lost a `Promise.race`, which then ignores the error.
    */
   #replace(previous: Call, name: string): void {
     const refusal = new StepRefused(name, "Invalid", "two calls use it at the same time; give each a name");

@@ -28,7 +28,7 @@ export class Turns {
     return released.promise;
   }
 
-  /** Releases no call during `work`, which finds out when another one has ended. */
+  /** Lets no durable call return while `work` runs, because `work` may find one that must return first. */
   async hold(work: () => Promise<void>): Promise<void> {
     this.#holds++;
     try {

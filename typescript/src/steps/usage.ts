@@ -10,8 +10,8 @@ const WARNING_INTERVAL_PERCENT = 5;
 
 export class LogUsage {
   /**
-   * The last warning threshold that the log has passed, in percent, or 0. Only a worker's entry updates it, so signals
-   * count from the next such entry.
+   * The highest warning threshold that the step log has passed, in percent of its limits, or 0. It is updated only when
+   * a worker appends an entry, not when a signal arrives.
    */
   warningLevel = 0;
   #entries = 0;

@@ -49,8 +49,8 @@ export class Waits {
     return calls.named("wait", [...signals].sort(byCodePoints).join("|"), "", async (call) => {
       const found = log.find("wait", call.name);
       let end = found && (fieldsOf(found) as WaitEnd);
-      // A race orders a wait by its signal or timeout. A wait that had ended before a deploy put it into `ctx.race`
-      // keeps the order of its log entry.
+      // In `ctx.race`, a wait is ranked by the time of its signal or timeout. If it was recorded before a deploy moved
+      // it into the race, the position of its step log entry counts instead.
       if (!end || end.in_race) call.endedAt = () => log.endOfWait(call.name, signals, end);
       end ??= await this.#awaitSignal(call, signals, ms, options.valueType);
       if (!found) await this.#recordEnd(call, call.branch ? { ...end, in_race: true } : end, "default" in options);

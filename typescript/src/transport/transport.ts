@@ -28,7 +28,10 @@ export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
 /** The limits of one request, and further headers. */
 type RequestSettings = Limits & {
   headers?: Record<string, string>;
-  /** The caller can do without the route, so a proxy that refuses it is no sign of an outage or a wrong address. */
+  /**
+   * Whether the caller can do without this route. If so, a proxy that refuses it is no sign of an outage or a wrong
+   * address.
+   */
   isOptional?: boolean;
 };
 

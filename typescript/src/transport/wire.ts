@@ -110,7 +110,7 @@ export interface Entries {
   record: Indexed<NewStep>[];
 }
 
-/** Why the broker has applied nothing of what a request contained for one task. */
+/** Why the broker has refused one task's part of a request. None of that part was applied. */
 export interface Refusal {
   type: string;
   message: string;

@@ -98,6 +98,6 @@ function parseMarked(text: string, readInteger: IntegerReader): unknown {
 }
 
 function needsMark(token: string): boolean {
-  // Whatever `JSON.stringify` writes for a number stays a number.
+  // A long integer needs no placeholder if converting it to a `number` and back gives the same digits.
   return /^(NaN|-?Infinity)$/.test(token) || (/^-?[1-9]\d{15,}$/.test(token) && String(Number(token)) !== token);
 }

@@ -77,7 +77,7 @@ export function parseTask(task: unknown): TaskId | NamedTask {
   return queue ? namedTask(queue.trimStart(), text) : parseTaskId(task);
 }
 
-/** Returns the partition of an id, or the queue of a name. */
+/** Returns the topic to address for a task: its partition if it is given by id, or its queue if by name. */
 export function topicOf(task: TaskId | NamedTask): string {
   return "offset" in task ? task.partition : task.topic;
 }

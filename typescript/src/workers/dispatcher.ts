@@ -29,7 +29,7 @@ export class ScheduledTask {
     lease.onEnded = () => update().leaseEnded(this, performance.now());
   }
 
-  /** How long the handler has been kept from continuing. That does not count towards its time limit. */
+  /** How long the scheduler has paused the handler. That does not count towards its time limit. */
   get pausedMs(): number {
     return this.#pausedMs + (this.#resumed ? performance.now() - this.#pausedAt : 0);
   }
@@ -53,8 +53,8 @@ let isPlanDue = false;
 let cancelTimer: (() => void) | undefined;
 
 /**
- * Returns the scheduler, so that the caller can report an event, and arranges for it to plan. The events of one event
- * loop iteration share one plan, so that pulls are batched.
+ * Returns the scheduler, so that the caller can report an event, and queues a scheduling pass. The events of one event
+ * loop iteration share a pass, so that requests for new tasks are batched.
  */
 export function update(): Omit<typeof slots, "plan" | "add" | "remove"> {
   if (!isPlanDue) void nextTurn().then(plan);
@@ -77,7 +77,10 @@ export function removeWorker(worker: ScheduledWorker): void {
   update();
 }
 
-/** Waits for something that another task must do first. Inside a handler, that task may run meanwhile. */
+/**
+ * Awaits `waiting`, which depends on a task of `topic`. If the caller is a handler, tells the scheduler, so that the
+ * awaited task can run meanwhile.
+ */
 export async function waitForTask<T>(topic: string, waiting: Promise<T>): Promise<T> {
   const ctx = currentTask();
   if (ctx && baseName(ctx.topic) === baseName(topic)) {

@@ -19,9 +19,15 @@ export interface Executor {
   readonly size: number;
   /** Calls `listener` with the number of idle processes, whenever that changes. */
   onIdle(listener: (count: number) => void): void;
-  /** Resolves when the handler has ended for certain, to nothing if the job's signal was aborted. */
+  /**
+   * Runs a task's handler in a child process, and resolves once it has certainly ended. The result is undefined if
+   * `job.signal` was aborted.
+   */
   run(job: Job): Promise<Verdict | undefined>;
-  /** Starts no more jobs, and returns those that wait to their queue. Exit hooks may run while `hasGrace` holds. */
+  /**
+   * Starts no more tasks, and returns the unstarted ones to their queue. The exit hooks of the child processes may run
+   * while `hasGrace` returns true.
+   */
   stop(hasGrace: () => boolean): void;
   /** Resolves when the processes have ended. */
   close(): Promise<void>;

@@ -143,7 +143,10 @@ function canStandBy({ phase, hasLease, standby, waits }: TaskState<unknown>): bo
   return phase === "running" && hasLease && standby === "off" && waits > 0;
 }
 
-/** Returns from when a task neither can lose an attempt in a crash, nor is likely to cause one. */
+/**
+ * Returns the time from which a crash of this process would neither cost the task an attempt, nor be likely to come
+ * from its handler.
+ */
 function quietAt({ hasLease, standby, phase, abandonedAt }: TaskState<unknown>): number {
   if (hasLease) return standby === "on" ? -Infinity : Infinity;
   return phase === "running" ? abandonedAt + ABANDONED_MS : -Infinity;

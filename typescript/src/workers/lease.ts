@@ -74,7 +74,7 @@ export class Lease {
     return Promise.resolve();
   }
 
-  /** Extends the attempt's time limit for work of up to `ms` that has its own, such as a step. */
+  /** Extends the attempt's time limit to allow for up to `ms` of work that has a separate timeout, such as a step. */
   allowTime(ms: number): Promise<void> {
     this.excusedUntil = Math.max(this.excusedUntil, performance.now() + ms);
     return Promise.resolve();

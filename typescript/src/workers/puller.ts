@@ -17,7 +17,10 @@ export const WAIT_MS = 20_000;
 const ABORT_AGE_MS = 500;
 /** How long a stopping worker waits for its interrupted pull, before it aborts that. */
 const STOP_MS = 2_000;
-/** An interrupt can overtake its pull, so it is repeated after this time, and then at growing intervals. */
+/**
+ * An interrupt can reach the broker before the pull request that it should end, so it is repeated after this time, and
+ * then at growing intervals.
+ */
 const INTERRUPT_AGAIN_MS = 50;
 /** A worker on a topic pattern leaves by disconnecting from a peek (a pull that leases nothing) after this time. */
 const LAST_PEEK_MS = 100;
@@ -106,7 +109,10 @@ export class Puller implements Feed {
     this.changed.notify();
   }
 
-  /** Asks the broker to end the waiting pull. Unlike an abort, that cannot lose a response with leases. */
+  /**
+   * Asks the broker to end the pending pull request. Unlike aborting the request, that cannot lose a response with
+   * leased tasks.
+   */
   interrupt(): void {
     if (this.#next) this.#next = { ...this.#next, waits: false };
     const request = this.#request;

@@ -129,7 +129,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
 
   deliver(lease: Lease): void {
     const { message } = lease;
-    // A broker that sends no idempotency key does not mark the last attempt either.
+    // An older broker, which sends no idempotency key, does not mark the last attempt either, so derive that from
+    // `retries`.
     if (!message.idempotency_key) message.is_last_attempt ??= message.attempt > (this.worker.retries ?? Infinity);
     message.is_last_attempt ||= isRequest(message.attributes) || !message.receipt;
     const task = new ScheduledTask(new Context(this.client, lease), lease, this.#runSuspect);
@@ -239,7 +240,10 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     }
   }
 
-  /** Fails the attempt if its park, or the entries of its ack, are refused. */
+  /**
+   * Parks or settles the task. Fails the attempt instead if the broker refuses to park it, or to store the step log
+   * entries sent with its ack.
+   */
   #finish(ctx: Context, lease: Lease, verdict: Verdict): Promise<boolean> {
     const { park, record } = verdict;
     const finished = park ? lease.finish("park", park) : this.#complete(lease, verdict);

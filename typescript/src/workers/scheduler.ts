@@ -11,13 +11,13 @@ export const OVERDUE_MAX = 32;
 /** A slot takes its next task while the last is being settled, up to this many leases. */
 const LEASES_PER_SLOT = 3;
 /**
- * How long a waiting pull may reserve idle child processes that other workers need. A rate-limited queue always looks
- * ready, although its pulls wait.
+ * How long one worker's pending pull request may reserve idle child processes that other workers need. A rate-limited
+ * queue always looks ready, although it keeps such requests waiting.
  */
 export const KEEP_MS = 200;
 /**
- * How long a pull is delayed so that child processes that have just taken a task can finish it. One pull per child
- * would double the requests.
+ * How long a worker delays its request for more tasks, so that child processes that have just taken a task can finish
+ * it. Fetching for each child separately would double the requests.
  */
 const LINGER_MS = 3;
 /**
@@ -147,7 +147,7 @@ export class Slots<Worker, Task> {
     state.credit = 0;
   }
 
-  /** Returns how many tasks a worker may ask for if its requests cannot be interrupted. */
+  /** Returns how many tasks a worker may ask for if its broker cannot interrupt a pending pull request. */
   capacity(worker: Worker): number {
     const state = this.#workers.get(worker);
     return state ? this.#capacity(state) : 0;
@@ -191,7 +191,7 @@ export class Slots<Worker, Task> {
     return held.phase === "running";
   }
 
-  /** Takes the broker's response to a `start` or `standby` effect. */
+  /** Applies the broker's response to a request that puts a task's lease on standby, or starts the task. */
   confirmed(task: Task, isApplied: boolean, now: number): void {
     const held = this.#tasks.get(task);
     if (!held) return;
@@ -210,7 +210,10 @@ export class Slots<Worker, Task> {
     if (held && !held.waits++) held.waitingSince = now;
   }
 
-  /** Returns whether the handler may continue now. Otherwise it gets a `resume` effect. */
+  /**
+   * Notes that a handler has stopped waiting for another task, and returns whether it may continue now. Otherwise
+   * `plan` resumes it later.
+   */
   endWait(task: Task): boolean {
     const held = this.#tasks.get(task);
     if (!held) return true;
@@ -238,8 +241,8 @@ export class Slots<Worker, Task> {
     held.hasLease = false;
     held.abandonedAt = now;
     held.owner.leases--;
-    // End a task that has only reserved a child process. It will not use that child, so nothing would report the child
-    // as idle again.
+    // End a task that has reserved a child process but not started in it. That frees the reservation, since the unused
+    // child would never report itself idle again.
     if (held.phase === "running" && !this.#starting.has(held)) this.#isolation.resume(held);
     else this.#end(held);
   }
@@ -269,8 +272,8 @@ export class Slots<Worker, Task> {
 
   #capacity(state: WorkerState<Worker>): number {
     if (!state.isPooled) return this.#isolation.isClosed ? 0 : room(state);
-    // Every worker may pull while a child is idle, because a pull that cannot be interrupted cannot make way for
-    // another worker's.
+    // Round up, so that every worker may ask for a task while a child process is idle. Workers cannot take turns,
+    // because their pull requests cannot be interrupted.
     return Math.min(room(state), Math.ceil(this.#idleChildren / Math.max(1, this.#pooled().length)));
   }
 
@@ -304,7 +307,10 @@ export class Slots<Worker, Task> {
     this.#isolation.remove(held);
   }
 
-  /** Divides the idle children among the workers that have tasks, and takes them back from pulls that only wait. */
+  /**
+   * Divides the idle child processes among the workers whose queues have tasks. Interrupts pending pull requests that
+   * reserve children which are needed elsewhere.
+   */
   #shareChildren(pooled: WorkerState<Worker>[], now: number): void {
     const exact = pooled.filter(({ isExact }) => isExact);
     const isAlone = pooled.length === 1;
@@ -327,8 +333,8 @@ export class Slots<Worker, Task> {
   }
 
   /**
-   * Has a worker that may not lease tasks now peek instead, to join its queue, stay a live consumer, and learn of
-   * tasks.
+   * Has a worker that may not lease tasks now send a pull request for zero tasks. That joins its queue, keeps it a live
+   * consumer, and shows whether tasks are ready.
    */
   #watch(state: WorkerState<Worker>, competes: boolean, now: number): void {
     // A worker that could not run a task anyway must not look live, or clients would send it requests.
