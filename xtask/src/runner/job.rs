@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 pub const SEED_VARIABLES: [&str; 3] =
     ["DANUBE_TEST_SEED", "PROPTEST_RNG_SEED", "SHUTTLE_RANDOM_SEED"];
 
-/// The environment variable that has the suite and the step of a job.
+/// The environment variable that tells a child process which suite and step it runs.
 const STEP_VARIABLE: &str = "DANUBE_XTASK_STEP";
 
 /// Returns whether this process runs `step` of `suite`.

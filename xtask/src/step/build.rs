@@ -75,8 +75,8 @@ pub fn integration_tests(workspace: &Workspace) -> Result<()> {
     test_command::rust(|| cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast"))
 }
 
-/// Runs the tests of every package but `danube`. Cargo cannot leave out a package's tests without
-/// changing the selection, so this starts the test binaries itself.
+/// Runs the tests of every package but `danube`. It starts the test binaries itself, because Cargo
+/// cannot skip a package's tests without also changing which packages it builds.
 pub fn library_tests(workspace: &Workspace, shell: &Shell) -> Result<()> {
     let messages = cmd!(shell, "cargo test --quiet --locked --workspace --tests --no-run")
         .arg("--message-format=json-render-diagnostics")

@@ -118,8 +118,8 @@ fn download(shell: &Shell, package: &str) -> Result<()> {
     Ok(cmd!(shell, "apt-get download -qq {packages...}").run()?)
 }
 
-/// Returns `package`, the packages of PostgreSQL's current version if it stands for those, and
-/// the libraries that apt plans to install with it.
+/// Returns the packages to unpack: `package`, the versioned server and client if it is PostgreSQL's
+/// metapackage, and the libraries that apt plans to install with it.
 fn select_packages(package: &str, dependencies: &str, plan: &str) -> Vec<String> {
     let mut selected = vec![package.to_owned()];
     let version = dependencies

@@ -75,8 +75,8 @@ pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
 
 pub fn connectors(workspace: &Workspace) -> Result<()> {
     let shell = connectors_shell(workspace)?;
-    // The framework briefly binds a port on all interfaces, so run it in a network namespace
-    // with only loopback where possible.
+    // The connector framework briefly binds a port on all interfaces, so run the tests in a network
+    // namespace with only loopback where possible.
     let isolated = |script: &str| cmd!(shell, "unshare --map-root-user --net sh -c {script} sh");
     if isolated("ip link set lo up").quiet().ignore_stderr().run().is_ok() {
         return test_command::rust(|| isolated(r#"ip link set lo up && cargo test --frozen "$@""#));

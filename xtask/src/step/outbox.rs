@@ -56,7 +56,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let python = interop::tasks_python(workspace)?;
     test_command::python(&shell, &python, &["discover"])?;
 
-    // The wheel is installed only beside Django 5.2.
+    // Import `danube_tasks` from its source, because its wheel is installed only in the environment
+    // with Django 5.2.
     let paths = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
     shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
     let python = django6_python(workspace)?;

@@ -42,7 +42,8 @@ def main() -> None:
                 sys.exit(NO_TESTS)
             super().runTests()
 
-    # As `python -m unittest` does. The entry of `python -c` would follow a change of the working directory.
+    # Import from the absolute working directory, as `python -m unittest` does. The empty path that `python -c` sets would follow
+    # a `chdir`.
     sys.path[0] = os.getcwd()
     Program(module=None, argv=["unittest", *arguments])
 

@@ -80,7 +80,8 @@ pub fn typescript(shell: &Shell, node: &Node, files: &[&str], without: &[&str]) 
     let report = shell.current_dir().join("selected.tap");
     npm_test
         .arg(format!("--test-name-pattern={}", pattern_of(&filter.text)))
-        // The first destination belongs to the reporter that `test/run.js` names.
+        // Node.js pairs reporters and destinations in order, so `stdout` is for the reporter that
+        // `test/run.js` sets.
         .args(["--test-reporter-destination=stdout", "--test-reporter=tap"])
         .arg(format!("--test-reporter-destination={}", report.display()))
         .args(files)

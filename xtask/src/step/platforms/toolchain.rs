@@ -28,7 +28,7 @@ pub fn macos(workspace: &Workspace) -> Result<Shell> {
 
 /// The tools that build and run programs for ARM Linux.
 pub struct ArmLinux {
-    /// Its Cargo commands build for ARM, and run tests under emulation.
+    /// A shell whose Cargo commands build for ARM, and run tests under emulation.
     pub shell: Shell,
     /// A script that runs the ARM program in its first argument.
     pub emulator: PathBuf,
@@ -47,7 +47,7 @@ pub fn arm_linux(workspace: &Workspace) -> Result<ArmLinux> {
     let qemu = tools::programs(workspace, "qemu-user", &[QEMU])?.join(QEMU);
     let emulator = home(workspace).join(QEMU);
     let libraries = root.join("usr/aarch64-linux-gnu");
-    // The default processor has pointer authentication, which is very slow to emulate.
+    // QEMU's default processor has pointer authentication, which is very slow to emulate.
     let [cpu, model, prefix] = ["-cpu", "neoverse-n1", "-L"].map(Path::new);
     write_alias(&shell, &emulator, &[&qemu, cpu, model, prefix, &libraries])?;
 
