@@ -66,9 +66,10 @@ pub struct StoreOptions {
     /// object store. Beyond it, or on a full disk, they are sealed anyway and the uploader must
     /// take a new [`LogSnapshot`](crate::LogSnapshot).
     pub journal_files_held_max: usize,
-    /// Whether a log that may have lost whole topics seals no journal file until
-    /// [`register_topics`](crate::Store::register_topics) is called. Until then only those files
-    /// show the loss, so a start that is interrupted must find them again.
+    /// Whether to postpone sealing journal files until
+    /// [`register_topics`](crate::Store::register_topics) is called, if the log may have lost whole
+    /// topics. Until then those files are the only evidence of the loss, and must survive an
+    /// interrupted start.
     pub awaits_topics: bool,
     /// Number of obsolete journal files kept for reuse while the log is idle, because overwriting a
     /// file is cheaper than extending one. Under load, spares and journal files together may reach

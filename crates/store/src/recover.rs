@@ -298,8 +298,9 @@ impl Recovery<'_> {
                 self.mark_file_missing(before.sequence.saturating_add(1));
             }
         }
-        // The previous file's marker of a clean close no longer counts: a power loss may have left
-        // this file without frames.
+        // A newer journal file means that the previous file's marker of a clean shutdown is
+        // outdated. That holds even if the newer file is empty, because a power loss may have
+        // erased its frames.
         self.at_close_marker = false;
         if header.is_none() {
             tracing::warn!(path = %path.display(), "a journal file's header is damaged");

@@ -85,7 +85,8 @@ pub(crate) enum WriterCommand {
     Roll,
     /// Syncs everything written so far and returns the next log sequence number.
     Sync(LogCallback<u64, AppendError>),
-    /// Like `Sync`, but completes ahead of its group if the frames below `end` are durable already.
+    /// Like `Sync`, but does not wait for its group commit if the frames below log sequence number
+    /// `end` are durable already.
     SyncBelow { end: u64, done: LogCallback<u64, AppendError> },
     /// Starts a background sync of everything written so far.
     SyncSoon,

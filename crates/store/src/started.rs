@@ -116,7 +116,8 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
 }
 
 impl StartMarker {
-    /// The marker of an incomplete restore. No catalog ever reaches its incarnation.
+    /// The marker of an incomplete restore. Its incarnation, the number of a broker start, is
+    /// higher than any that a catalog assigns.
     pub const UNFINISHED_RESTORE: StartMarker =
         StartMarker { incarnation: Incarnation(u32::MAX), accepted: false };
 

@@ -285,9 +285,9 @@ impl Store {
         self.shared.wake.notify();
     }
 
-    /// Lets the log keep large subscription progress in files of its own, and export it in blocks.
-    /// Version 0.2.0 can read neither. Without this call, only progress that already has that form
-    /// keeps it.
+    /// Lets the log keep large subscription progress in separate files, and export it in blocks.
+    /// Version 0.2.0 can read neither. Until this is called, only progress that is already stored
+    /// that way uses these formats.
     pub fn allow_progress_files(&self) {
         self.shared.tuned.allows_progress_files.store(true, Relaxed);
     }

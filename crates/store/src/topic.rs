@@ -179,8 +179,8 @@ impl TopicState {
         // With an empty index, also cover offsets after the last batch that were lost to damage.
         self.sealed = match self.index.front() {
             None => self.committed_end,
-            // An import or a branch frame in this file may have skipped the offsets before the
-            // first unsealed batch.
+            // Count all offsets before the first unsealed batch as sealed. An import or a branch
+            // frame in the sealed file may have skipped some of them.
             Some(next) if self.damage.is_none() => next.first.max(self.sealed),
             Some(_) => end.max(self.sealed),
         };
@@ -345,8 +345,8 @@ impl TopicState {
             // Acks form a union of ranges, so this is equivalent to having started at `start`.
             progress.apply(&ProgressStep::Finished { first: Offset(0), end: start });
         }
-        // These reserved cursors are plain numbers, of which 0 means "none", so they must not be
-        // moved past gaps.
+        // These reserved subscriptions use their cursors to store plain numbers, with 0 for "none",
+        // so the cursors must not be moved past gaps in the offsets.
         if matches!(
             id,
             SubscriptionId::REPLAY_END | SubscriptionId::PURGED | SubscriptionId::ADOPTED
@@ -360,8 +360,8 @@ impl TopicState {
         progress
     }
 
-    /// Returns the tracked progress, if [`subscription`](Self::subscription) would add nothing to
-    /// it.
+    /// Returns a subscription's stored progress, unless [`subscription`](Self::subscription) would
+    /// have to adjust it for the `start` offset or for skipped offsets.
     pub(crate) fn complete_progress(&self, id: SubscriptionId, start: Offset) -> Option<&Progress> {
         let tracked = self.progress.get(&id)?;
         let cursor = tracked.progress.cursor();

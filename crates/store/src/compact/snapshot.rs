@@ -94,8 +94,9 @@ impl LogSnapshotter {
         // No file is deleted while this lock is held.
         let mut compactor = self.0.lock();
         let snapshot = Self::take_locked(&mut compactor)?;
-        // Reset the compaction budget only for a snapshot that is uploaded, which frees the
-        // replicas' space. A backup's snapshot does not.
+        // Reset the limit on what compaction may write between snapshots. Only a snapshot for the
+        // uploader does this, because its upload frees space in the replicas; one for a backup
+        // frees none.
         compactor.on_snapshot();
         Ok(snapshot)
     }

@@ -73,8 +73,8 @@ pub(crate) struct ProgressChain {
     pub initial_bytes: Option<usize>,
     /// By how many bytes the last full snapshot of the progress exceeded its estimated size.
     pub underestimate: usize,
-    /// The progress file to which the last write of this chain was directed. It distinguishes the
-    /// chain from one that replaces it during that write.
+    /// The progress file to which this chain of records was last being written. It reveals whether
+    /// the subscription's chain was replaced during that write.
     pub target: Option<u64>,
     pub flaw: Option<ChainFlaw>,
 }
@@ -167,8 +167,8 @@ impl RecordedProgress {
 
     /// Returns whether the progress of subscription `id` is too large to be in each checkpoint.
     pub(crate) fn needs_chain(&self, id: SubscriptionId, inline_bytes_max: usize) -> bool {
-        // The adoption and purge cursors always stay in the checkpoint, because recovery reads them
-        // before it loads progress files.
+        // The reserved cursors that record a topic's segment adoption and purge always stay in the
+        // checkpoint, because recovery reads them before it loads progress files.
         let is_cursor = matches!(id, SubscriptionId::ADOPTED | SubscriptionId::PURGED);
         !is_cursor && self.progress.stored_bytes() > inline_bytes_max
     }

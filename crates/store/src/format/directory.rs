@@ -46,7 +46,7 @@ pub(crate) struct TopicSnapshot {
 }
 
 impl TopicSnapshot {
-    /// Iterates over what the topic has in progress files.
+    /// Iterates over the ranges of progress files that hold the state of the topic's subscriptions.
     pub(crate) fn chain_parts(&self) -> impl Iterator<Item = &ChainPart> {
         self.progress.iter().flat_map(|(_, tracked)| tracked.parts())
     }

@@ -221,7 +221,8 @@ pub(crate) fn mark(tip: JournalTip, lost: bool) -> FrameHeader {
 
 /// Returns the checksum of the file's number followed by the header from its ninth byte on.
 fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], file: u64) -> u32 {
-    // For so few bytes, a second call would cost more than the copy.
+    // Copy both inputs into one buffer: for so few bytes, that is cheaper than a second call of
+    // `crc32c`.
     let mut covered = *bytes;
     covered[..8].copy_from_slice(&file.to_le_bytes());
     crc32c::crc32c(&covered)

@@ -23,7 +23,7 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     out
 }
 
-/// Returns the bytes that a record with this step takes in a journal frame.
+/// Returns the bytes that the subscription progress record for `step` takes in a journal frame.
 pub fn progress_record_len(step: ProgressStep) -> usize {
     encode(&[ProgressRecord { subscription: SubscriptionId(0), step }]).len()
 }
@@ -73,8 +73,8 @@ pub(crate) fn take_beyond(
     for record in records {
         bytes += encode(std::slice::from_ref(&record)).len();
         taken.push(record);
-        // Take at least two records: `count_fitting` always counts the first as fitting, so only a
-        // second shows that there are more.
+        // Take at least two records. `count_fitting` always accepts the first, however large, so
+        // the caller needs a second to see that not all records fit.
         if bytes > bytes_max && taken.len() > 1 {
             break;
         }

@@ -96,8 +96,8 @@ impl Journal {
     pub(super) fn abandon_from(&mut self, position: u64, error: &AppendError) {
         let Some(active) = self.active.take() else { return };
         tracing::warn!(%error, "journal file failed; switching to a new file");
-        // The overlapped sync may have made these frames durable, so sync their removal too.
-        // Nothing relies on the result: the next file's header invalidates them anyway.
+        // A concurrent fsync may have made the discarded frames durable, so sync the truncation
+        // too. It may safely fail: the next file's header invalidates those frames anyway.
         let _ = active.file.set_len(position).and_then(|()| active.file.sync_data());
         self.mark_sync_failed(active.sequence);
     }

@@ -207,8 +207,8 @@ impl Writer {
         let start_tip = self.tip;
         let tombstones: Vec<_> =
             deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
-        // Sequence numbers are checked after the space, so that no batch overtakes a rejected one
-        // of the same producer.
+        // Check producers' sequence numbers only after the check for disk space, so that no batch
+        // overtakes one of the same producer that was rejected for lack of space.
         let before_sync = self.frame_all(before_sync, start_tip, file, start);
         let early_tip = self.tip;
         let early_len = self.group.len();
@@ -288,7 +288,8 @@ impl Writer {
         let lsn = header.lsn;
         let epoch = Epoch(header.epoch);
         state.frames_end = lsn + 1;
-        // Only the upload waits for this write's fsync, even if the topic has changed meanwhile.
+        // A write that still needs its fsync must wait for the upload, which includes that fsync,
+        // even if the topic's persistence level has changed meanwhile.
         let level = if needs_sync && !durable { Persistence::Tier } else { state.persistence };
         let queue = self.shared.deferred_acks.queue_for(level).filter(|_| !is_staged);
         let mut remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });

@@ -167,8 +167,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Records that a topic whose first frame has only progress may have lost all its messages in
-    /// an earlier power loss.
+    /// Marks a topic as possibly having lost all its messages, if recovery has seen a power loss
+    /// and then first meets the topic in a frame of subscription progress.
     fn mark_tail_lost_if_new(&mut self, topic: TopicId) {
         if self.found.tail_lost && !self.found.topics.contains_key(&topic) {
             self.found.topics.entry(topic).or_default().tail_lost = true;

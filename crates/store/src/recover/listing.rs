@@ -97,7 +97,8 @@ impl LogListing {
             // Without a checkpoint, the journal must be complete from its first file.
             None => {
                 let first = self.journal.first();
-                // A progress file precedes the checkpoint that lists it, which may be the first.
+                // A progress file does not prove that a checkpoint is missing, because it is
+                // written before the first checkpoint that lists it.
                 let has_segments = !self.others.iter().all(|number| is_progress_file(*number));
                 needed == 0 && !has_segments && first.is_none_or(|file| file.sequence == 0)
             }

@@ -23,7 +23,7 @@ pub(crate) struct UploadStart {
     pub file: u64,
     /// The first log sequence number of the oldest journal file.
     pub lsn: u64,
-    /// The reader's generation.
+    /// Identifies this WAL reader. A reader with a higher generation supersedes it.
     pub generation: u64,
 }
 
@@ -182,8 +182,8 @@ impl JournalFiles {
         self.reader_generations[destination as usize].fetch_add(1, AcqRel) + 1
     }
 
-    /// Releases the files that a reader holds. Returns `false`, and releases nothing, if a newer
-    /// reader has taken over.
+    /// Releases the journal files that were kept for a WAL reader to upload. Returns `false`, and
+    /// releases nothing, if a newer reader has taken over.
     pub(crate) fn close_reader(&self, destination: WalDestination, generation: u64) -> bool {
         // Hold the lock that a new reader takes, so that this cannot release that reader's files.
         let starts = self.starts.lock();

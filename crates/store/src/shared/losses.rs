@@ -19,7 +19,8 @@ pub(crate) struct RecoveryLosses {
 }
 
 impl RecoveryLosses {
-    /// Returns whether a topic that has no data in the log may have lost all of it.
+    /// Returns whether a power loss or corruption may have erased all data of some topics, which
+    /// then look as if they had never been written to.
     pub(crate) fn may_include_whole_topics(&self) -> bool {
         self.tail_lost || self.unattributed_damage.is_some()
     }

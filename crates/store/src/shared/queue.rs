@@ -235,8 +235,8 @@ impl<T> Queue<T> {
         Some(taken)
     }
 
-    /// Lets a busy worker take more items without blocking: the first ones that fit in `bytes_max`
-    /// if `accepts` holds for all of them, and otherwise none.
+    /// Takes the items at the front of the queue that fit in `bytes_max`, without blocking. Takes
+    /// none if `accepts` rejects any of them.
     pub(crate) fn take_if_all(&self, bytes_max: usize, accepts: impl Fn(&T) -> bool) -> Vec<T> {
         let mut state = self.state.lock();
         let mut count = 0;

@@ -194,8 +194,9 @@ impl TopicLog {
         drop(deleted);
     }
 
-    /// Restores the ranges of skipped offsets after these subscriptions' cursors, where an earlier
-    /// release has forgotten them. [`set_subscriptions`](Self::set_subscriptions) does so too.
+    /// Restores the ranges of skipped offsets after these subscriptions' cursors, if an older
+    /// broker version did not keep them. [`set_subscriptions`](Self::set_subscriptions) does so
+    /// too.
     pub fn restore_forgotten_jumps(
         &self,
         subscriptions: impl Iterator<Item = (SubscriptionId, Offset)>,

@@ -157,8 +157,8 @@ fn encode_unchained(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let mut rest = Vec::new();
     if payload.len() > FRAME_PAYLOAD_MAX {
         for (id, tracked) in topics.values_mut().flat_map(|snapshot| &mut snapshot.progress) {
-            // Skip the first step, which sets the cursor. As a record it would count as a seek, and
-            // override the subscription's start offset.
+            // Skip the first progress record, which sets the cursor. The importing log would treat
+            // it as a seek, which overrides the subscription's start offset.
             let steps = tracked.progress.steps().skip(1);
             let records = steps.map(|step| ProgressRecord { subscription: *id, step });
             encode_progress(topic, time, &Vec::from_iter(records), &mut rest);

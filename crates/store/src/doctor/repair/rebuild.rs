@@ -262,8 +262,8 @@ fn find_topics(mut directories: Vec<FileDirectory>) -> FoundTopics {
     let mut found = FoundTopics::default();
     for FileDirectory { number, mut topics, .. } in directories {
         if is_adopted(number) {
-            // Ignore the topic epochs in a segment from another broker's log. The epoch of a move
-            // that was abandoned there would fence the owner.
+            // Ignore the topics' ownership epochs in a segment from another broker's log. An
+            // abandoned topic move may have left an epoch there that would fence the current owner.
             topics.values_mut().for_each(|snapshot| snapshot.epoch = 0);
         }
         found.add_directory(topics);

@@ -36,7 +36,8 @@ impl Writer {
         acknowledge(Some(done), remote_wait, (), &mut self.completions);
     }
 
-    /// Syncs the journal if a batch that waits for a sync is the duplicate of one that did not.
+    /// Syncs the journal if a resent batch requires an fsync, but its original was stored without
+    /// one.
     pub(super) fn sync_before_duplicates(&mut self, plan: &CommitPlan) -> Result<(), AppendError> {
         let durable_lsn = self.journal.durable_lsn();
         let repeats_unsynced = |write: &WriteRequest| {

@@ -169,9 +169,9 @@ pub(crate) fn records(work: &WritePayload) -> u64 {
     }
 }
 
-/// Returns whether `write` may be in either of two group commits of which one is written during the
-/// other's fsync. Imports and branches may not, because applying them changes how the topic's next
-/// write is framed.
+/// Returns whether `write` allows pipelining, in which a group commit is written during the fsync
+/// of the previous one. Imports and branches may be in neither group, because applying them changes
+/// how the topic's next write is framed.
 pub(super) fn can_overlap(write: &WriteRequest) -> bool {
     write.sync == WalSyncMode::FsyncBatch
         && matches!(

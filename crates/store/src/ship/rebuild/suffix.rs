@@ -59,7 +59,8 @@ impl JournalSuffix {
         let Some(last) = self.files.iter().rev().find_map(|file| file.header) else {
             return Ok(self.from);
         };
-        // Without a boot id, recovery skips the offsets that lost frames may have used.
+        // Clear the machine's boot id, so that recovery assumes a power loss and skips the offsets
+        // that lost frames may have used.
         let header = FileHeader { boot: [0; 16], ..last };
         self.visit_frames(|frame, payload| {
             if frame.lsn != rebuilder.tip.lsn {

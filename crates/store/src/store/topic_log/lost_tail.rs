@@ -40,8 +40,8 @@ impl TopicLog {
         parts
     }
 
-    /// Returns what recovery has found missing from the topic's end. `reached` is an end that the
-    /// topic is known to have had. Call it before the first write.
+    /// Returns which of the topic's last messages recovery has found missing. `reached` is an end
+    /// offset that the topic is known to have reached. Call it before the first write.
     pub fn lost_tail(&self, reached: Offset) -> Option<LostTail> {
         let state = self.topic.state.lock();
         let first = Offset(state.committed_end);

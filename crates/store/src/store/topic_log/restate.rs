@@ -45,14 +45,16 @@ impl TopicLog {
         let Some(cut) = records.get(fitting).map(|record| record.subscription) else {
             return Restatement { records, is_last: true };
         };
-        // A subscription's records stay together unless they exceed a write on their own.
+        // Keep a subscription's progress records in one write, unless they alone exceed its size
+        // limit.
         let whole = records[..fitting].iter().rposition(|record| record.subscription != cut);
         records
             .truncate(whole.map_or_else(|| cut_between_tasks(&records, fitting), |last| last + 1));
         Restatement { records, is_last: false }
     }
 
-    /// Returns the records that the log lacks, or enough of them to exceed a write.
+    /// Returns the records that bring a subscription's stored progress up to `wanted`. Stops once
+    /// they exceed the size limit of one write.
     fn missing_records(
         &self,
         subscription: SubscriptionId,
@@ -69,8 +71,8 @@ impl TopicLog {
     }
 }
 
-/// Returns the task that the progress record `step` finishes, or whose end may have caused that
-/// record.
+/// Returns the task whose completion the progress record `step` belongs to: the record finishes
+/// that task, or concerns its successor, signals or deferred tasks.
 fn ended_task(step: &ProgressStep) -> Option<Offset> {
     match step {
         ProgressStep::Finished { first, .. } => Some(*first),
@@ -117,7 +119,8 @@ fn records_of(
     steps.into_iter().map(move |step| ProgressRecord { subscription, step })
 }
 
-/// Returns the steps that turn `stored` into `wanted`, unless that needs a seek.
+/// Returns the changes that turn the subscription progress `stored` into `wanted`, or `None` if
+/// that needs a seek.
 fn difference(mut stored: Progress, wanted: &Progress) -> Option<Vec<ProgressStep>> {
     let mut steps = Vec::new();
     // The order matters. Recording a failure ends a lease, so leases follow failures. The reason
@@ -213,8 +216,9 @@ fn newly_finished(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
         .collect()
 }
 
-/// Returns the records that correct the stored handovers (step logs kept after their tasks' ends).
-/// Finishing a task begins a handover if the stored log of that task has none.
+/// Returns the records that correct the stored handovers, which are the step logs kept for finished
+/// tasks until their signals and successors are dealt with. Recording a task as finished can itself
+/// add one.
 fn changed_handovers(stored: &Progress, wanted: &Progress) -> Vec<ProgressStep> {
     let new = &wanted.tasks().logs;
     let all = stored.tasks().logs.handovers();

@@ -44,7 +44,8 @@ impl Candidate {
     }
 }
 
-/// Returns the first offset from `offset` on at which two topics do not share their frames.
+/// Returns the first offset from `offset` on at which two topics, such as a branch and its source,
+/// no longer read the same frames.
 pub(super) fn same_frames_until(
     one: &TopicAncestry,
     other: &TopicAncestry,

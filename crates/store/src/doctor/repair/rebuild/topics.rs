@@ -163,8 +163,9 @@ impl FoundTopics {
             snapshot.gaps = gaps_below(&snapshot.gaps, snapshot.sealed);
         }
         if let Some(lsn) = topic.journal.begins_at {
-            // Mark the topic as adopted after its tombstone. Replaying the tombstone would
-            // otherwise delete the segments' messages that the topic adopted on its return.
+            // The topic has left this broker and returned. Mark it as adopted after the tombstone
+            // of its departure, or replaying that tombstone would delete the messages that it has
+            // brought back.
             let mut state = TopicState::default();
             state.mark_adopted(lsn);
             snapshot.progress = state.progress.iter().map(|(id, at)| (*id, at.clone())).collect();
@@ -175,7 +176,8 @@ impl FoundTopics {
 }
 
 impl FoundTopic {
-    /// Records that the journal has a frame of the topic itself at `offset`.
+    /// Records that the journal has a frame at `offset` that is the topic's own, and not one of a
+    /// branch ancestor.
     fn continue_at(&mut self, id: TopicId, offset: u64, may_skip: bool) {
         if self.journal.first.is_none() {
             self.journal.first = Some(offset);
