@@ -232,8 +232,8 @@ pub async fn fence_log(store: &RemoteStore) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fences the owner's log in `store`, and returns its last WAL chunk if that may have been uploaded
-/// during a sync that never completed. The local log ends at `local_end`.
+/// Fences the broker's remote log in `store`. Returns its last WAL chunk if that may have been
+/// uploaded during a local fsync that never completed. The local log ends at `local_end`.
 ///
 /// # Errors
 /// Returns the first object store error.

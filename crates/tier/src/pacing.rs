@@ -15,8 +15,8 @@ const BACKLOG_BYTES_MIN: u64 = 4 << 20;
 const REPLICA_BACKLOG_BYTES_MIN: u64 = 128 << 10;
 /// The time over which the upload's rate is averaged, and for which the backlog may last.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
-/// Writers can run past the pacing limit, as they do during an outage. At most this much of the
-/// excess counts against their later writes.
+/// Writers can get further ahead of the upload than pacing allows, as during an outage. Their later
+/// writes are slowed to make up for at most this many excess bytes.
 const EXCESS_BYTES_CHARGED: u64 = 8 << 20;
 /// Maximum number of samples of the journal's end that are kept. Further ones are dropped, which
 /// overestimates the upload's lag.

@@ -43,8 +43,9 @@ impl UploadProgress {
     /// writes have been failing, if they are.
     pub fn is_advancing(&self, failing_for: Option<Duration>) -> bool {
         let Some(since_commit) = self.advanced_at.map(|at| at.elapsed()) else { return false };
-        // If the upload kept up until it stopped, measure the stall by its lag, which begins before
-        // the last commit. Otherwise it would briefly count as slow instead of stalled.
+        // If the upload kept up until it stopped, take its lag behind the journal as the length of
+        // the stall. The time since its last commit is shorter, and would briefly make a stalled
+        // upload look merely slow.
         let lag = self.safe_at.map(|at| at.elapsed());
         let idle = lag.filter(|lag| *lag <= since_commit + PROMPT_LAG).unwrap_or(since_commit);
         let has_only_failed = failing_for.is_some_and(|failing| failing > PROMPT_LAG);

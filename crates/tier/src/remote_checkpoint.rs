@@ -69,12 +69,12 @@ enum SegmentUpload {
     GivenUp,
 }
 
-/// What a remote checkpoint is named after.
+/// The numbers that make up a remote checkpoint's object name.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CheckpointName {
     pub(crate) generation: u64,
-    /// The number of the generation's next log object, or a higher one if a checkpoint is already
-    /// named after that number.
+    /// The number of the generation's next log object, raised if necessary to keep the checkpoint's
+    /// name unique.
     pub(crate) next: u64,
 }
 

@@ -34,8 +34,8 @@ pub async fn record_recoveries(
     generation: u64,
     count: usize,
 ) -> Result<(), Error> {
-    // Check that the generation exists. An empty mount point would accept the recovery count, and a
-    // restore would then ignore this log's catalog as that of an earlier cluster.
+    // Check that the generation exists, so that the count is not written to an empty mount point.
+    // Without the count, a restore would ignore this log's catalog as that of an earlier cluster.
     store.head(&log_object_path(generation, 0)).await?;
     store.put(&recoveries_path(generation), count.to_string().into()).await.map(drop)
 }

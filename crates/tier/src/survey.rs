@@ -57,8 +57,9 @@ pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>,
     }))
 }
 
-/// Returns the last WAL chunk of the fenced log in `store`, unless the log shows that its owner had
-/// synced frames from `local_end` on.
+/// Returns the last WAL chunk of the fenced remote log in `store`, which its broker may have
+/// uploaded but not fsynced. Returns `None` if the broker is known to have fsynced beyond
+/// `local_end`.
 pub(crate) async fn unsynced_chunk(
     store: &RemoteStore,
     local_end: u64,

@@ -101,7 +101,7 @@ impl BackupStore {
                     return Ok(BTreeSet::new());
                 }
                 Err(BackupError::Unusable { .. }) if is_listed => return Ok(BTreeSet::new()),
-                // That backup has no log of this broker.
+                // The backup has no index for this broker, and therefore needs none of its objects.
                 Err(BackupError::Unusable { .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -41,8 +41,8 @@ impl BackupStore {
         let age = SystemTime::from(claim.meta.last_modified).elapsed().unwrap_or_default();
         let content = claim.bytes().await?;
         if age >= CLAIM_RENEWAL_AGE {
-            // Ignore a failure: a bucket that refuses to overwrite an object does not expire it
-            // either.
+            // The rewrite only keeps the object from expiring. Ignore a failure: a bucket that
+            // refuses to overwrite an object does not expire it either.
             let _ = self.store.put(&at, content.into()).await;
         }
         Ok(warnings)

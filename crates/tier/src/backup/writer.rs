@@ -39,8 +39,8 @@ impl DirectoryId {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupWriter {
     pub(super) directories: BTreeMap<NodeId, DirectoryId>,
-    /// Whether a second deployment has written here since an operator last confirmed that there is
-    /// only one. Nothing is deleted meanwhile.
+    /// Whether two deployments have written to this backup location since an operator last
+    /// confirmed that only one does. While this is set, nothing is deleted from the location.
     pub is_disputed: bool,
 }
 

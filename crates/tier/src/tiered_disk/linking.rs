@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a pass waits for a new remote checkpoint before it starts without one.
+/// How long to wait for a new remote checkpoint before checking the segments' hard links anyway.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a pass, for each segment in it. It bounds the checks per second of a large log.
 const PAUSE_PER_SEGMENT: Duration = Duration::from_millis(10);

@@ -24,7 +24,8 @@ pub(super) struct ReplayWindow {
     replay_from: u64,
     /// The value that `replay_from` takes when the checkpoint in progress is uploaded.
     pending_replay_from: u64,
-    /// Number of the first object that may hold a later catalog than the checkpoint in progress.
+    /// Number of the first log object whose catalog may be newer than the one in the checkpoint
+    /// that is being taken.
     catalog_from: u64,
 }
 

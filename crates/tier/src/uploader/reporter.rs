@@ -133,7 +133,8 @@ impl ProgressReporter {
         self.committed.send_if_modified(|last| std::mem::replace(last, stored) != stored);
     }
 
-    /// Has the `committed` marker written again, although its value has not changed.
+    /// Requests another upload of the `committed` marker object, although its value has not
+    /// changed.
     pub(super) fn refresh_marker(&self) {
         self.committed.send_modify(|_| {});
     }
