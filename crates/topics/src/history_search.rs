@@ -28,8 +28,8 @@ pub type TaskKey = (Offset, SubscriptionId);
 /// existing subscription has received.
 pub const DELETED_SUBSCRIPTION: SubscriptionId = SubscriptionId(0);
 
-/// The state of a marker event in the retry archive, which requests that its task's final events be
-/// archived.
+/// The `state` of a placeholder event in the retry archive. The placeholder requests that its
+/// task's final events be copied to the archive.
 pub(crate) const AWAITED: &str = "awaited";
 /// The state of a marker event in the retry archive, which says that its task has ended without any
 /// history event.
@@ -37,8 +37,8 @@ pub(crate) const UNRECORDED: &str = "unrecorded";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
-    /// Returns a task's last attempt without its result or traceback, and only the times of
-    /// everything else.
+    /// Returns a task's last attempt without its result or traceback, and only the times of the
+    /// rest of its history.
     Summary,
     Full,
 }

@@ -1,6 +1,6 @@
-//! The *open children* of a dead-lettered task are those whose outcomes its retry will lack. This
-//! module finds them, and encodes the record that lists them beside the copy of the task's step
-//! log. See `docs/formats/task-log.md`.
+//! Finds the *open children* of a dead-lettered task: those whose outcomes a retry would not
+//! inherit, and may have to wait for. Also encodes the record that lists them beside the copy of
+//! the task's step log. See `docs/formats/task-log.md`.
 
 use crate::step_retry::is_watched_again;
 use bytes::Bytes;

@@ -182,8 +182,8 @@ impl ReconcilePass<'_> {
         let ReconcilePass { topics, mover, view, .. } = self;
         let mut release =
             release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner).boxed();
-        // Releasing a topic waits only if it has an actor or a new branch, so spawn a task only
-        // then.
+        // Try to release the topic inline first. Only a topic with an actor or a new branch can
+        // make the release wait, and then needs a spawned task.
         if (&mut release).now_or_never().is_some() {
             return;
         }
@@ -218,7 +218,8 @@ impl ReconcilePass<'_> {
             handle.apply_catalog(view, name, topic).await;
         } else if is_reliable && !self.apply_without_actor(name, topic, previous, remaining) {
             topics.configure_log(view, name, topic);
-            // If the load fails, the next one updates the log's subscriptions.
+            // Ignore a failure to load the topic: the next load passes its subscriptions to the
+            // log.
             let _ = topics.get_by_id(topic.id).await;
         }
         if topics.is_uninitialized_branch(topic) {

@@ -1,8 +1,8 @@
 //! Records where a queue's history begins to have results, and an event for every worker's ack.
 //!
-//! Before the marked point of the history, an ack without a result writes an event only with
-//! `keep_finished`, so a queue that has only had failures does not pay for its successes. After
-//! that point, a done task without an event may have had a result that has expired.
+//! Before the marked point, an ack without a result writes a history event only with
+//! `keep_finished`, so that recording failures does not make every success cost a write. After that
+//! point, a successful task without an event may have had a result that has since expired.
 //!
 //! Invariant: the mark is in the queue's log no later than the ack of its first result.
 
@@ -36,8 +36,8 @@ impl ResultsMark {
         ProgressRecord { subscription: SubscriptionId::TASKS, step }
     }
 
-    /// Returns whether a history that is kept from this time and this record on may have lost
-    /// results.
+    /// Returns whether retention may have deleted task results, given the time and the record
+    /// offset from which the history is still kept.
     pub(crate) fn has_expired(self, kept_from: WallMs, first_record: Offset) -> bool {
         self.at < kept_from || self.record < first_record
     }

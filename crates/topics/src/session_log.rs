@@ -58,9 +58,9 @@ pub(crate) struct NextTask {
 }
 
 impl NextTask {
-    /// Builds the next task from the `entries` that the finished task passes on. If none of them
-    /// declares a successor, the task's message is taken out of the first signal, which then cannot
-    /// start another task.
+    /// Builds a session's next task from the step log `entries` that the finished task passes on.
+    /// If none declares a successor, the message comes from the first signal, and is removed from
+    /// it so that the signal starts only one task.
     pub(crate) fn of(entries: Vec<StoredStep>) -> Option<NextTask> {
         let (mut signals, mut others): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|step| step.entry.kind == kind::SIGNAL);
@@ -69,8 +69,8 @@ impl NextTask {
             return Some(NextTask { message: Message::decode(message).ok()?, log: signals });
         };
         let StoredStep { mut messages, detached, .. } = others.remove(successor);
-        // A deferred task replaces an identical earlier one, so that each task of a session may
-        // defer it again.
+        // Keep only the last of identical deferred tasks, so that they do not pile up if every task
+        // of a session defers the same one.
         let by_digest: BTreeMap<KeyHash, StoredStep> = detached
             .into_iter()
             .chain(others)

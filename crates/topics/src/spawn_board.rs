@@ -47,8 +47,8 @@ pub enum Obstructed {
     Watch {
         partition: TopicName,
     },
-    /// Recording the outcomes of dead-lettered children, while their retried parents wait for them
-    /// to be retried too.
+    /// Recording the outcomes of dead-lettered child tasks whose parent has been retried, and now
+    /// waits for them to be retried too.
     DeadChildren,
 }
 
@@ -61,8 +61,8 @@ pub struct SpawnBoard {
     obstacles: Mutex<BTreeMap<TopicId, BTreeMap<Obstructed, Obstacle>>>,
     /// The queues that had deferred tasks when they arrived or were last unloaded.
     deferring: Mutex<BTreeSet<TopicId>>,
-    /// The queues whose dead-lettered tasks may have children whose partitions have not yet been
-    /// asked to archive their outcomes.
+    /// The queues to search for dead-lettered parent tasks. The partitions of those tasks' children
+    /// may still have to be asked to archive the children's outcomes.
     dead_parents: Mutex<BTreeSet<TopicId>>,
 }
 
@@ -100,7 +100,8 @@ impl SpawnBoard {
         self.dead_parents.lock().insert(queue);
     }
 
-    /// Takes the queues that were [posted](Self::post_dead_parents).
+    /// Takes the queues for which a search for dead-lettered parent tasks was
+    /// [requested](Self::post_dead_parents).
     pub fn take_dead_parents(&self) -> BTreeSet<TopicId> {
         std::mem::take(&mut *self.dead_parents.lock())
     }
@@ -158,7 +159,7 @@ impl SpawnBoard {
         firsts.min()
     }
 
-    /// Returns why the children of a task are held up, if they are.
+    /// Returns why the children of a task cannot be published or watched, if something prevents it.
     pub fn obstacle(&self, queue: TopicId, task: Offset) -> Option<String> {
         let all = self.obstacles.lock();
         let found = all.get(&queue)?.values().find(|obstacle| obstacle.tasks.contains(&task))?;

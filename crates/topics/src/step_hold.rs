@@ -98,7 +98,7 @@ impl Hold {
     }
 }
 
-/// Where a log of an unfinished task begins, and its stored size.
+/// The first offset and the stored size of an unfinished task's step log or output.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogExtent {
     pub(crate) first: Offset,

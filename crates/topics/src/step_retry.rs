@@ -94,8 +94,8 @@ pub(crate) fn inherited_log(
     DeadLog::parse(log).filter(|_| failed_in.parse() == Ok(queue.0))
 }
 
-/// Returns whether a retry may drop an outcome, and watch its child again. A child that was refused
-/// has no id, and cannot be retried.
+/// Returns whether a parent's retry may discard a child's recorded failure, and wait for that child
+/// again. A child whose publish was refused has no id, and cannot be retried.
 pub(crate) fn is_watched_again(outcome: &StoredStep) -> bool {
     outcome.entry.is_failure && !outcome.entry.task.is_empty()
 }

@@ -18,9 +18,9 @@ const SCANNED_PER_TICK: u64 = 2_000;
 pub(crate) enum Sweep {
     Steps,
     Output,
-    /// Copies old output to the end of its topic. This is a separate sweep, because a copy can take
-    /// minutes and must not delay deletions. Meanwhile the task's old output keeps the new records
-    /// from being deleted.
+    /// Copies old task output to the end of the output topic. This is a separate sweep, because a
+    /// copy can take minutes and must not delay deletions. Until the copy is complete, retention
+    /// stops at the original, which protects the copy too.
     OutputCopies,
 }
 
@@ -40,7 +40,7 @@ impl Sweep {
 pub(crate) struct FollowUp {
     /// When the queue needs another sweep even if it does not change.
     due: Option<WallMs>,
-    /// The number of logs and names that were visited.
+    /// The number of task logs and task names that the sweep has visited.
     pub(crate) scanned: u64,
 }
 

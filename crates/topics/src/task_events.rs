@@ -1,4 +1,5 @@
-//! Builds the events that clients see of a task: its parks, answers, cancellation and retries.
+//! Builds the events that tell clients when a task was parked, resumed with an answer, cancelled or
+//! retried.
 
 use crate::history_search::TaskKey;
 use danube_catalog::Tombstone;
@@ -79,7 +80,8 @@ pub fn merge(mut stored: Vec<Event>, current: Vec<Event>) -> Vec<Event> {
     stored
 }
 
-/// Removes the text of answers, for a caller that may not read the topic's payloads.
+/// Removes from `events` the answers with which parked tasks were resumed, for a caller that may
+/// not read the topic's payloads.
 pub fn withhold_answers(events: &mut [Event]) {
     let kinds = [NoteKind::Answered.as_str(), NoteKind::TimedOut.as_str()];
     for event in events.iter_mut().filter(|event| kinds.contains(&event.kind.as_str())) {

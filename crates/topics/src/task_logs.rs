@@ -47,7 +47,7 @@ pub struct TaskLogs {
     pub log: Option<Box<TaskLog>>,
     /// The newest event of a finished or blocked task, without its result and traceback.
     pub last_event: Option<TaskEvent>,
-    /// Whether the task has finished, and the history no longer has its end.
+    /// Whether the task has finished, and its final event has expired from the history.
     pub is_expired: bool,
     /// When the task expires, if no subscription has read it. Such an expiry does not wake the
     /// callers that follow the task.

@@ -28,7 +28,8 @@ pub(crate) enum Ending {
 /// idempotency keys.
 #[derive(Debug)]
 pub(crate) struct Cut {
-    /// The indexes of the entries whose calls run again.
+    /// The indexes of the step log entries that the retry drops, so that their steps, waits or
+    /// spawns run again.
     pub(super) dropped: BTreeSet<u32>,
     pub(super) new_keys: BTreeSet<String>,
     pub(super) from_start: bool,
@@ -51,8 +52,8 @@ impl Cut {
             return Cut::without_log(options, is_guarded);
         };
         let cut = Cut::decide(log, options, Ending::DeadLettered)?;
-        // The log may not show that a deferred task has run: such a task stays registered when a
-        // seek or an earlier retry removes its entry.
+        // Rely on the message, not the step log, for whether a deferred task has run. A deferred
+        // task stays registered even if a seek or an earlier retry removes its step log entry.
         if has_deferred && !options.from_start && options.from_step.is_none() {
             let failure = Cause::of(log).map(|cause| cause.call);
             return Err(may_be_undone("its failure has started a deferred task", failure));
@@ -60,7 +61,8 @@ impl Cut {
         Ok(cut.in_session(message.is_in_session()))
     }
 
-    /// Sets whether the task has a name or is a successor.
+    /// Sets whether the task belongs to a session, that is, it has a task name or continues an
+    /// earlier task.
     pub(crate) fn in_session(self, is_in_session: bool) -> Cut {
         Cut { is_in_session, ..self }
     }
@@ -143,20 +145,21 @@ impl Cut {
         Ok(())
     }
 
-    /// Returns whether the retry drops the entry, because its call, or the spawn that it refers to,
-    /// runs again.
+    /// Returns whether the retry drops this step log entry, because the step, wait or spawn that it
+    /// belongs to runs again.
     pub(super) fn drops(&self, entry: &StepEntry) -> bool {
         self.dropped.contains(&entry.index)
     }
 
-    /// Returns whether the entry may hold a deferred task that a predecessor of this task has
-    /// registered. No call of the retry would register it again.
+    /// Returns whether the step log entry may hold a deferred task that an earlier task of the
+    /// session has registered. The retry's handler would not register it again.
     pub(super) fn is_inherited(&self, step: &StoredStep, log: &[StoredStep]) -> bool {
         let has_origin = log.first().is_some_and(|first| first.entry.tag == tag::ORIGIN);
         self.is_in_session && has_origin && step.defers() && tag::of(&step.entry) == tag::VOID
     }
 
-    /// Returns whether the task's failure has published what the entry defers.
+    /// Returns whether the tasks that this step log entry defers were published when their parent
+    /// was dead-lettered.
     pub(super) fn has_run(&self, entry: &StepEntry) -> bool {
         self.ending == Ending::DeadLettered && runs_on_failure(entry)
     }
@@ -166,11 +169,13 @@ fn indexes(log: &[StoredStep], selects: impl Fn(Call<'_>, &StepEntry) -> bool) -
     calls(log).filter(|(call, entry)| selects(*call, entry)).map(|(_, entry)| entry.index).collect()
 }
 
-/// Returns the indexes of all entries of the calls that have a selected entry.
+/// Returns the indexes of the step log entries that `selects` accepts, and of the other entries of
+/// the same steps or waits.
 fn whole_calls(log: &[StoredStep], selects: impl Fn(&StepEntry) -> bool) -> BTreeSet<u32> {
     let selected: BTreeSet<Call<'_>> =
         calls(log).filter(|(_, entry)| selects(entry)).map(|(call, _)| call).collect();
-    // A client without a library may use one name for several steps.
+    // Do not match a step's final entry by its name alone: a client that uses no worker library may
+    // give several steps the same name.
     indexes(log, |call, entry| selects(entry) || (!ends_call(entry) && selected.contains(&call)))
 }
 
@@ -233,7 +238,8 @@ fn from_step(log: &[StoredStep], name: &str) -> Result<BTreeSet<u32>, Fault> {
     if let Some(cause) = Cause::of(log).filter(|cause| cause.call == found && !cause.is_continued) {
         return Ok(failures_from(log, cause));
     }
-    // Entries from before the named call ended cannot depend on its result, so they are kept.
+    // Keep the entries that were recorded before the step named by `--from-step` ended, because
+    // they cannot depend on its result.
     let end = calls(log).find(|(call, entry)| *call == found && ends_call(entry));
     let end = end.or_else(|| calls(log).rfind(|(call, _)| *call == found));
     Ok(whole_calls(log, |entry| end.is_some_and(|(_, end)| entry.index >= end.index)))
@@ -254,8 +260,8 @@ fn unknown_step<'a>(flag: &str, name: &str, known: impl Iterator<Item = Call<'a>
     Fault::precondition(format!("it has no recorded step `{name}` for {flag}; it has {known}"))
 }
 
-/// Returns the label of each call once, in order. A race is left out, because its own calls are
-/// listed.
+/// Returns the display names of a handler's steps, waits and other `calls`, in order and without
+/// repeats. A race is left out, because the calls that compete in it are listed.
 pub(super) fn labels<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     calls.filter(|call| call.tag != tag::RACE && seen.insert(*call)).map(Call::label).collect()

@@ -4,13 +4,15 @@ use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{StoredStep, kind, tag};
 use serde_json::Value;
 
-/// The tag of the entry with the first true answer of `should_continue`.
+/// The tag of the step log entry that records when a workflow's `should_continue` first returned
+/// true.
 const LONG: &str = "long";
 
-/// One call of a handler, which can have several entries.
+/// One durable operation that a task's handler has called, such as a step, a wait or a spawn. It
+/// can have several step log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Call<'a> {
-    /// The tag of the call's final entry.
+    /// The kind of operation, given as the tag of its final step log entry.
     pub(super) tag: &'a str,
     pub(super) name: &'a str,
 }
@@ -34,7 +36,8 @@ impl<'a> Call<'a> {
         ![tag::WAIT, tag::SLEEP, tag::JOIN, tag::DEFER, tag::RACE].contains(&self.tag)
     }
 
-    /// Returns the name under which an operator sees the call. A join has the name of its spawn.
+    /// Returns the name under which an operator sees this step, wait or other operation. A join is
+    /// named after the spawn whose children it awaits.
     pub(super) fn label(self) -> String {
         if self.has_key() { self.name.to_owned() } else { self.tagged() }
     }
@@ -50,7 +53,8 @@ pub(super) fn has_own_index(entry: &StepEntry) -> bool {
     entry.kind == kind::STEP || entry.kind == kind::SPAWN
 }
 
-/// Returns the entries that belong to calls, each with its call.
+/// Returns the step log entries that record a handler's steps, waits and other operations, each
+/// with its `Call`.
 pub(super) fn calls(log: &[StoredStep]) -> impl DoubleEndedIterator<Item = (Call<'_>, &StepEntry)> {
     log.iter().filter_map(|step| Some((Call::of(&step.entry)?, &step.entry)))
 }
@@ -88,7 +92,8 @@ impl<'a> Cause<'a> {
         })?;
         let has_call_after =
             |index| calls(log).any(|(call, entry)| call.tag != tag::RACE && entry.index > index);
-        // The joins of one spawn share an entry, so an earlier one may have tolerated a child.
+        // All joins on the children of one spawn share a step log entry. If several children have
+        // failed, the handler may have tolerated one failure and continued before the fatal one.
         let is_shared = call.tag == tag::JOIN && failed_children(log, call.name) > 1;
         let is_continued = value["is_continued"] == true
             || has_call_after(end.index)

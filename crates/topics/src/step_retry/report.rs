@@ -81,9 +81,9 @@ impl Cut {
             || log.iter().any(|step| self.has_run(&step.entry))
     }
 
-    /// Returns the spawns that run again and whose children keep their idempotency keys, whatever
-    /// their outcomes. Even a child that is done may have undone its steps, and its parent's log
-    /// does not show that.
+    /// Returns the spawns that the retry runs again without new idempotency keys for their
+    /// children. Successful children count too, because a child may have undone its steps without
+    /// its parent's step log showing it.
     fn spawns_with_old_keys(&self, log: &[StoredStep]) -> Vec<String> {
         let spawns = calls(log).filter(|(_, entry)| entry.kind == kind::SPAWN && entry.is_workflow);
         let unchanged =

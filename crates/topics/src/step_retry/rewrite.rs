@@ -1,6 +1,7 @@
 //! Builds the log with which a retry begins.
 //!
-//! Invariant: an entry of a call keeps its index, because outcomes and pending spawns refer to it.
+//! Invariant: the handler's entries keep their indexes in the step log, because child outcomes and
+//! pending spawns refer to them.
 
 use super::cut::Cut;
 use super::entries::{Cause, calls, fan_out, has_own_index, is_workflow};
@@ -77,8 +78,8 @@ impl Cut {
         for (index, entry) in (next_index..).zip(keys.into_iter().chain(padding)) {
             log.push(StoredStep::of(StepEntry { index, at: wait.from.0, ..entry }));
         }
-        // Keep the workflow flag in the log, in case the retry fails before it has recorded
-        // anything.
+        // Keep the step log marked as a workflow's, in case the retry fails before it has recorded
+        // a step.
         if let Some(last) = log.iter_mut().rfind(|step| has_own_index(&step.entry))
             && last.messages.is_empty()
         {
@@ -86,8 +87,9 @@ impl Cut {
         }
     }
 
-    /// Returns the entries that replace dropped ones, by index: `again` markers, and the deferred
-    /// tasks that have not run. The retry may end before it defers those tasks again.
+    /// Returns the step log entries that replace dropped ones, by index: `again` markers for what
+    /// must run again, and deferred tasks that have not run. Those are kept because the retry may
+    /// end before it defers them again.
     fn remains(&self, log: &[StoredStep]) -> BTreeMap<u32, StoredStep> {
         let mut markers = self.markers(log);
         let mut remains = BTreeMap::new();
@@ -129,16 +131,17 @@ impl Cut {
         remains
     }
 
-    /// Returns the values of a workflow's `again` entries, which mark dropped calls, by index. A
-    /// dropped call may have had its effect, so the task must be held if changed code no longer
-    /// reaches that call.
+    /// Returns, by index, the values of the `again` entries that mark the steps which a workflow's
+    /// retry runs again. Such a step may already have had its effect, so the task must be put on
+    /// hold if changed code no longer reaches it.
     fn markers(&self, log: &[StoredStep]) -> BTreeMap<u32, Vec<u8>> {
         const MARKED: [&str; 5] = [tag::STEP, kind::SPAWN, tag::WAIT, tag::SLEEP, tag::DEFER];
         if self.from_start || !is_workflow(log) {
             return BTreeMap::new();
         }
         let dropped = || calls(log).filter(|(_, entry)| self.drops(entry));
-        // A retry that succeeds does not reach the calls that have reacted to the failure.
+        // Do not require the retry to repeat the steps that handled the failure, because it never
+        // reaches them if it succeeds.
         let last = match Cause::of(log) {
             Some(cause) => cause.is_continued.then_some(cause.index),
             None => dropped().rfind(|(_, entry)| entry.is_failure).map(|(_, entry)| entry.index),
@@ -187,15 +190,17 @@ fn broker_entry(tag: &str) -> StepEntry {
     StepEntry { kind: kind::STEP.to_owned(), tag: tag.to_owned(), ..StepEntry::default() }
 }
 
-/// The joins that have seen a failed child. Each names only the spawn of the first such child.
+/// A parent's joins (waits for its children) that have seen a child fail. Each is known only by the
+/// name of the spawn of its first failed child.
 #[derive(Default)]
 struct FailedJoins {
     kept: BTreeSet<String>,
     dropped: BTreeSet<String>,
-    /// The index of the last entry of any call that the retry keeps.
+    /// The highest step log index among the handler's operations that the retry keeps.
     last_kept: u32,
     is_workflow: bool,
-    /// The spawn whose join has ended a workflow, and runs again.
+    /// The name of the spawn whose failed child has ended the workflow, if the retry repeats the
+    /// join on that spawn.
     fatal: Option<String>,
 }
 
@@ -217,9 +222,9 @@ impl FailedJoins {
         joins
     }
 
-    /// Returns whether a call that the retry keeps may have seen a child's failed `outcome`, in
-    /// which case a replay must see it too. `recorded` is the number of the workers' entries before
-    /// that outcome.
+    /// Returns whether the part of the handler that the retry only replays may have seen a child's
+    /// failed `outcome`, which must then be kept. `recorded` is the number of step log entries that
+    /// workers wrote before that outcome.
     fn tolerates(&self, outcome: &StepEntry, recorded: u32) -> bool {
         for name in [outcome.name.as_str(), fan_out(&outcome.name)] {
             if self.kept.contains(name) || self.dropped.contains(name) {

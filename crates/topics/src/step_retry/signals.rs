@@ -22,9 +22,9 @@ struct Taken {
 
 pub(super) struct UsedSignals(BTreeMap<String, Taken>);
 
-/// Returns the names of the signals that are the input of a session: they came with a start, before
-/// the task's first entry, or more than once. A retry keeps them all. Otherwise later ones would
-/// take their places, and get the idempotency keys of their steps.
+/// Returns the names of the signals that are a session's input: those sent with a request to start
+/// the task, before its first step, or more than once. A retry keeps them all. Otherwise later
+/// signals would be processed in their place, by steps with the same idempotency keys.
 fn input_names<'a>(log: &'a [StoredStep], cut: &Cut) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     let mut last_ids = BTreeMap::new();
@@ -43,7 +43,8 @@ fn input_names<'a>(log: &'a [StoredStep], cut: &Cut) -> BTreeSet<&'a str> {
     names
 }
 
-/// Returns the names of the signals that the retry's waits take once more.
+/// Returns the names of the signals that the failed task has consumed, and that its retry consumes
+/// again.
 pub(super) fn repeated_names(log: &[StoredStep], cut: &Cut) -> Vec<String> {
     let input = input_names(log, cut);
     let used = UsedSignals::with_input(log, cut).0.into_keys();
@@ -96,8 +97,9 @@ impl UsedSignals {
     }
 }
 
-/// Returns for each entry whether it is a signal that `--from-start` discards. The task of a
-/// session keeps the signals that it has not taken, and its [input](input_names).
+/// Returns for each step log entry whether it is a signal that a retry with `--from-start`
+/// discards. A session's task keeps its unconsumed signals, and those that are its
+/// [input](input_names).
 pub(super) fn forgotten_from_start(log: &[StoredStep], cut: &Cut) -> Vec<bool> {
     let mut kept = BTreeSet::new();
     if cut.is_in_session {

@@ -42,13 +42,14 @@ use tokio::task::coop::consume_budget;
 
 /// Maximum delay between a turn and the update of the topic's gauges.
 pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
-/// The longest time for which requests wait while a loaded topic reads its tasks again.
+/// The longest time for which requests wait while a newly loaded topic rebuilds the state of its
+/// tasks from their messages.
 const RELOAD_WAIT: Duration = Duration::from_secs(2);
 /// The least time between two searches for departed consumers. It exceeds the time for which the
 /// key filters of a disconnected consumer stay in effect.
 const DEPARTURE_MS: u64 = 600_000;
-/// If the consumers that the catalog does not store use more memory than this, the departed ones
-/// are forgotten even if no new consumer attaches.
+/// A threshold on the memory of consumers that exist only in memory, and not in the catalog. Above
+/// it, long-disconnected ones are forgotten even if no new consumer attaches.
 const REMEMBERED_BYTES: u64 = 128 << 10;
 /// How many consumers without key filters a topic admits for each subscription, even past its
 /// namespace's share, so that its backlog can be worked off.
@@ -164,7 +165,8 @@ impl TopicActor {
         actor
     }
 
-    /// Holds requests back until they would get the same answers as before the topic was unloaded.
+    /// Delays requests while a newly loaded topic rebuilds its tasks' state, so that they get the
+    /// same responses as before it was unloaded.
     async fn reload(&mut self) {
         let signals = Arc::clone(&self.shared.signals);
         let end = tokio::time::Instant::now() + RELOAD_WAIT;
@@ -448,7 +450,8 @@ impl TopicActor {
         }
     }
 
-    /// Limits the attached producers if the namespace exceeds its share, or lifts that limit.
+    /// Limits the number of attached producers if the namespace exceeds its memory share, or lifts
+    /// that limit.
     fn limit_producers(&self, now: Tick) {
         let TopicShared { deps, topic, admission, .. } = &*self.shared;
         if let Some(kept) = &deps.kept {
@@ -608,8 +611,8 @@ impl TopicActor {
         let bytes = stored.unstored_consumer_bytes(subscription, consumer, key_filters);
         let added = match self.consumers.get(&id) {
             Some(known) => bytes.saturating_sub(known.unstored_bytes(stored)),
-            // The catalog's list is full, so the new consumer has displaced another, which is now
-            // only in memory.
+            // The subscription's list of consumers in the catalog is full, so the new consumer has
+            // displaced an older one, which now exists only in memory.
             None if record.consumers.size() >= catalog::CONSUMERS_MAX => {
                 catalog::consumer_bytes(key_filters)
             }
@@ -672,8 +675,9 @@ impl TopicActor {
         });
     }
 
-    /// Forgets the consumers that the catalog lacks and that have been disconnected since the last
-    /// search, as an unload would. A busy topic would otherwise keep every name that ever attached.
+    /// Forgets the consumers that are not in the catalog and have stayed disconnected since the
+    /// previous check. A topic that is too busy to be unloaded would otherwise keep every consumer
+    /// name that ever attached.
     fn forget_departed(&mut self, now: Tick) {
         if now < self.forget_at {
             return;

@@ -77,7 +77,8 @@ impl SubscriptionDescription {
 pub struct ConsumerDescription {
     pub id: ConsumerId,
     pub name: ConsumerName,
-    /// Whether the consumer has an open stream, or is a live worker that pulls.
+    /// Whether the consumer has an open stream, or is a live worker that fetches tasks with pull
+    /// requests.
     pub connected: bool,
     pub pulls: bool,
     pub in_flight: u64,

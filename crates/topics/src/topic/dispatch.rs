@@ -56,8 +56,8 @@ pub(super) trait Dispatch: Send {
         false
     }
 
-    /// Handles the results of the reads that follow a load. Unlike `advance`, it lets no lease
-    /// expire, because the renewal may be in the mailbox.
+    /// Handles the log reads with which a newly loaded topic rebuilds its tasks' state. Unlike
+    /// `advance`, it lets no lease expire, because a renewal may be waiting in the actor's mailbox.
     fn advance_reload(&mut self, _now: Tick) {}
 
     /// Returns a counter that grows by one with each message, also where offsets jump.
@@ -147,8 +147,8 @@ pub(super) trait Dispatch: Send {
     /// Handles a task request. `name` maps a consumer id to its display name.
     fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String);
 
-    /// Releases what the tokens that `view` has revoked still hold. `consumers` have attached with
-    /// such tokens.
+    /// Releases the leases and other resources that were acquired with tokens that the catalog
+    /// `view` has revoked. `consumers` have attached with such tokens.
     fn release_revoked(
         &mut self,
         now: Tick,
@@ -156,7 +156,8 @@ pub(super) trait Dispatch: Send {
         consumers: &HashSet<ConsumerId>,
     );
 
-    /// Ends the key filters of `revoked` consumers where they stall other consumers.
+    /// Removes the routing key filters of consumers whose tokens are revoked, if those filters
+    /// stall delivery to other consumers.
     fn end_stalling_filters(&mut self, _now: Tick, _revoked: &[ConsumerId]) {}
 
     /// Drops what is kept of a revoked consumer. Returns `false`, and changes nothing, while it is
@@ -208,8 +209,8 @@ pub(super) trait Dispatch: Send {
     /// Updates the subscriptions' gauges and returns their totals.
     fn measure(&mut self, now: Tick) -> SubscriptionTotals;
 
-    /// Returns a snapshot of each subscription, with only those consumers that pull; see
-    /// [`Dispatch::consumer`].
+    /// Returns a snapshot of each subscription. It lists only the consumers that use pull requests;
+    /// for those with streams, see [`Dispatch::consumer`].
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription>;
 
     /// Returns whether a consumer has an open stream, and its number of in-flight messages.

@@ -34,7 +34,8 @@ impl FeatureMark {
     /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {
         match self {
-            // The key `[3; 16]` is already taken by `ResultsMark`.
+            // `Expiry` cannot use its discriminant as its storage key, because `ResultsMark` is
+            // stored under `[3; 16]`.
             FeatureMark::Expiry => KeyHash([8; 16]),
             _ => KeyHash([self as u8; 16]),
         }

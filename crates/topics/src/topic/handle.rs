@@ -406,8 +406,8 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::Attach { request, record, reply }).await
     }
 
-    /// Opens the stream of an attached consumer, ending its previous stream if it has one. What the
-    /// consumer holds belongs to `token` from now on.
+    /// Opens the stream of an attached consumer, ending its previous stream if it has one. From now
+    /// on, revoking `token` releases the consumer's leases and other resources.
     pub async fn open(
         &self,
         consumer: ConsumerId,

@@ -90,8 +90,8 @@ impl TopicHandle {
         Ok(found.and_then(|(_, stored)| Record::parse(stored).ok()))
     }
 
-    /// Returns the end of the task's step log if that log was rewritten, in which case a retry may
-    /// have added salts for idempotency keys.
+    /// Returns the position of the newest record of the task's step log, if that log was rewritten.
+    /// Only then can it contain a retry's salts for idempotency keys.
     fn rewritten_head(&self, subscription: &SubscriptionName, task: Offset) -> Option<LogHead> {
         let view = self.0.deps.catalog.view();
         let record = view.topic(&self.0.topic.name)?.subscriptions.get(subscription)?;

@@ -96,8 +96,8 @@ pub(super) fn name_bytes(log: &TopicLog) -> u64 {
     log.read_entries(SubscriptionId::NAMES, |names| names.len() * KEY_BYTES) as u64
 }
 
-/// Returns the memory that a backlog needs if all its tasks are delayed. Reading them cannot be
-/// refused, so they count from the start.
+/// Returns the memory that a backlog needs if all its tasks are delayed. It is charged in advance,
+/// because a subscription cannot refuse to read tasks that are already published.
 pub(super) fn delayed_bytes(backlog: u64) -> u64 {
     backlog.min(DELAYED_TASKS) * DELAYED_BYTES
 }

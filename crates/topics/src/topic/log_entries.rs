@@ -15,8 +15,8 @@ use danube_wire::task_log::{StoredStep, kind};
 use danube_wire::unary::Message;
 use std::collections::BTreeMap;
 
-/// Builds the disposition with which the principal `by` records a step. The caller must have
-/// authorized its spawn and checked the messages.
+/// Builds the settlement with which the principal `by` records a step. If the step spawns tasks,
+/// the caller must have authorized that and checked their messages.
 pub fn record(step: Step, by: &str) -> ClientDisposition {
     let Step {
         index,
@@ -89,8 +89,8 @@ pub fn emit(output: Output) -> ClientDisposition {
     ClientDisposition::Emit(Box::new(output))
 }
 
-/// Builds the disposition that replaces a refused step or output entry. It keeps the rest of the
-/// request from affecting that entry's task.
+/// Builds the settlement that stands in for a refused step or output entry. It keeps the request's
+/// other settlements, such as an ack, from affecting the same task.
 pub fn refuse(kind: RefusalKind, message: String) -> ClientDisposition {
     ClientDisposition::Refuse(Box::new(LogRefusal::new(kind, message)))
 }

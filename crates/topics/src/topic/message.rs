@@ -120,7 +120,7 @@ pub struct Subscribe {
     pub pattern: Option<TopicPattern>,
     /// The caller whose memory share is charged for the messages that wait for the consumer.
     pub holder: Holder,
-    /// The token whose revocation releases what the consumer holds.
+    /// The consumer's access token. Revoking it releases the consumer's leases and other resources.
     pub token: Option<TokenRef>,
 }
 

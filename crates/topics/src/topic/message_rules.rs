@@ -26,8 +26,8 @@ pub enum Candidate<'a> {
     /// A replayed dead letter with a new payload. Only that payload is checked, because the broker
     /// has added to the attributes since they were admitted.
     EditedCopy(&'a Record),
-    /// A deferred task. Its size and schema were checked when its parent deferred it, and could
-    /// still handle a refusal.
+    /// A task that was deferred until its parent's end. Its size and schema were already checked
+    /// when it was deferred, while the parent could still handle a refusal.
     Deferred(&'a StreamMessage),
 }
 

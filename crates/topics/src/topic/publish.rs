@@ -46,8 +46,8 @@ impl TopicHandle {
             .map_err(Fault::from)
     }
 
-    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result is the
-    /// topic's answer.
+    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result says
+    /// whether the topic has accepted the batch.
     pub(super) async fn publish_from(
         &self,
         holder: &Holder,
@@ -258,9 +258,9 @@ impl TopicHandle {
         // write.
         let write = shared.topic.writes.token();
         let level = shared.topic.persistence();
-        // Decide this before the storage check, because the upload lag grows in between. A publish
-        // could otherwise be admitted just below the limit, and then wait for an upload that has
-        // stopped.
+        // Decide whether to wait for the upload before checking the limit on its lag, which keeps
+        // growing. In the other order, a publish could be admitted just below the limit, and then
+        // wait for an upload that has stopped.
         let waits_for_upload = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         // If the topic is closed, the producer must look it up again instead of waiting for remote
         // storage to recover.

@@ -47,8 +47,8 @@ pub(crate) struct PullCall {
     pub(super) demand: PullDemand,
     /// Whether the response must wait for a message.
     pub(super) waits: bool,
-    /// Gets `None` if there is no message. A pull of 0 messages gets an empty batch if there is
-    /// one.
+    /// Receives the leased messages, or `None` if none is available. A request for 0 messages gets
+    /// an empty batch if any is available.
     pub(super) reply: Reply<Option<PulledBatch>>,
     /// Shows other threads whether `reply` is still awaited.
     pub(super) caller: Weak<()>,

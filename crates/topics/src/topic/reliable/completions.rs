@@ -27,7 +27,8 @@ pub(super) enum Completion {
         from: Offset,
         result: Result<ReadBatch, ReadError>,
     },
-    /// Messages of tasks that had started before the topic was loaded were read.
+    /// The result of re-reading the messages of the tasks that had started before the topic was
+    /// loaded.
     Reloaded {
         subscription: SubscriptionId,
         result: Result<ReadBatch, ReadError>,

@@ -60,8 +60,8 @@ impl PendingDeadLetter {
     /// Returns the head of the step log that a retry would continue.
     pub(super) fn steps(&self) -> Option<LogHead> {
         let head = self.log.as_ref()?.heads().steps;
-        // If the message is itself a dead letter, the steps that its consumer has recorded are not
-        // the original task's.
+        // If the failed message is itself a dead letter, ignore its step log: the consumer of the
+        // dead-letter topic has recorded those steps, not the original task.
         head.filter(|_| self.body.attribute(header::POISON_POLICY).is_none())
     }
 
@@ -242,7 +242,8 @@ impl PendingDeadLetter {
             let task = format!("{}@{}", topic.name, self.offset);
             attributes.insert(header::REPLAYED_AS.to_owned(), task);
         } else {
-            // A message that an SQS move task has published is its own origin.
+            // A message that an SQS move task has republished counts as an original, not as a
+            // replay.
             attributes.remove(header::REPLAYED_AS);
         }
         let failure = [

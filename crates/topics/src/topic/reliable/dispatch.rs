@@ -217,7 +217,8 @@ impl Dispatch for ReliableTopic {
             self.sync_outcome_records(now);
             let previous = self.purged_to();
             self.with_each(now, |sub, turn| sub.purge(turn, previous, to));
-            // One record has the purge and the cursors, so that it is atomic across a crash.
+            // The purge and the subscriptions' new cursors go into one journal write, so that they
+            // are atomic across a crash.
             let step = ProgressStep::Moved { cursor: to };
             self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
         }

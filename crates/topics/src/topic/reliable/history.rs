@@ -39,8 +39,8 @@ const BRIEF_EVENT_BYTES: usize = 256;
 pub(super) enum Need {
     /// The event is dropped.
     Optional,
-    /// The event waits in memory, and the queue goes on. It has the location of a task's logs, so
-    /// the limit on saved state bounds the number of such events.
+    /// The event waits in memory without blocking the queue. Such an event holds the location of a
+    /// task's step log or output, so the limit on saved task state bounds how many there are.
     Kept,
     /// The queue's progress is not journaled until the event can be written with it.
     Required,
@@ -89,7 +89,8 @@ impl ReliableTopic {
     }
 }
 
-/// Returns whether this is an ack or a nack that need not have a result or an error.
+/// Returns whether the settlement is an ack or a nack that can end a task without carrying a result
+/// or an error.
 fn may_end_task(disposition: &ClientDisposition) -> bool {
     matches!(
         disposition,
@@ -172,8 +173,8 @@ struct Unwritten {
 }
 
 impl Unwritten {
-    /// Forgets the events with these numbers. Unless they `are_written`, those that are not
-    /// optional are queued again.
+    /// Completes the write of the history events with these numbers. If it has failed, those that
+    /// are not optional are queued again; the rest are forgotten.
     fn finish(&mut self, numbers: Vec<u64>, are_written: bool) {
         for number in numbers {
             let is_needed = |event: &PendingEvent| event.need != Need::Optional;

@@ -145,8 +145,8 @@ impl ReliableTopic {
     /// Passes the subscriptions and the retention settings to the log, so that it keeps
     /// unacknowledged messages.
     fn sync_log_subscriptions(&self) {
-        // Update retention before and after the subscriptions: it must change before the last
-        // subscription leaves, and after the first arrives.
+        // Update the log's retention both before and after its list of subscriptions: retention
+        // must change before the last subscription is removed, but only after the first is added.
         self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
@@ -307,8 +307,9 @@ impl ReliableTopic {
         }
     }
 
-    /// Returns whether a publish may journal a lease. A stopped actor could not end it, and a
-    /// rewrite of the progress would erase it.
+    /// Returns whether a publish may journal a waiting worker's lease along with its message. It
+    /// may not while the actor is stopping and could not end the lease, or while a pending rewrite
+    /// of all progress would erase it.
     fn may_offer_lease(&self) -> bool {
         self.progress.is_in_sync() && self.signals.stopping().is_none()
     }
@@ -367,8 +368,9 @@ impl ReliableTopic {
             self.history.admit(&link, subscription, settlements, needs_history, &mut staged, done);
         let Some((settlements, done)) = admitted else { return };
         if !recorded_acks {
-            // Journal a new `ResultsMark` explicitly. A stale result sets it too, but produces no
-            // progress with which it would be written.
+            // If this request has the queue's first task result, journal the `ResultsMark`
+            // explicitly. A result from a stale delivery sets the mark too, but causes no other
+            // write that would carry it.
             self.progress.steps.extend(self.history.unwritten_mark(&self.log));
         }
         // First record which deliveries the clients have received, since a settlement refers to one

@@ -42,7 +42,8 @@ pub(super) struct ProgressJournal {
     /// Responses to send once `steps` are durable.
     pub(super) waiting: Few<JournalWaiter>,
     journaled: ProgressJournalState,
-    /// Can be upgraded until the log has completed the latest write of a rewrite of all progress.
+    /// Tracks the rewrite of all progress that follows a failed write. The reference is alive while
+    /// a write of that rewrite is in flight.
     rewrite: Weak<()>,
 }
 
@@ -109,12 +110,13 @@ impl ProgressJournal {
         self.steps.is_empty() && self.waiting.is_empty() && self.is_in_sync()
     }
 
-    /// Returns whether no rewrite is pending.
+    /// Returns whether the stored progress is up to date, with no failed write left to make up for.
     pub(super) fn is_in_sync(&self) -> bool {
         matches!(self.journaled, ProgressJournalState::InSync)
     }
 
-    /// Fails if the log is damaged, or a rewrite is pending, which further progress would put off.
+    /// Fails if the log is damaged, or if the progress must be rewritten after a failed write.
+    /// Further changes would delay that rewrite.
     pub(super) fn check_in_sync(&self, topic: &TopicIdentity, log: &TopicLog) -> Result<(), Fault> {
         check_undamaged(topic, log)?;
         match self.journaled {

@@ -1,4 +1,5 @@
-//! The checks on parks and answers that need the whole topic.
+//! Topic-wide checks on the requests that park a task, for example for an approval, or resume it
+//! with an answer.
 
 use super::ReliableTopic;
 use crate::topic::{ClientDisposition, ClientSettlement};
@@ -7,9 +8,9 @@ use danube_core::task::answer;
 use danube_core::{Fault, SubscriptionName};
 
 impl ReliableTopic {
-    /// Refuses an answer or a default answer to a yes-or-no question that is neither yes nor no.
-    /// Also refuses any answer for a task that is held, or that waits for a signal, its children or
-    /// a time.
+    /// Checks the answer or default answer for a parked task. A yes-or-no question takes only yes
+    /// or no. A task takes no answer while it is on hold because its code has changed, or waits for
+    /// a signal, its children or a time.
     pub(super) fn check_answer(
         &self,
         subscription: &SubscriptionName,
@@ -37,7 +38,8 @@ impl ReliableTopic {
                     "task `{task}` is held, and takes no answer; see danube ctl tasks get {task}"
                 )));
             }
-            // The libraries send JSON's `null` if they are given no answer.
+            // JSON's `null` counts as no answer: the client libraries send it when a task is
+            // resumed without one.
             ClientDisposition::Resume { answer: given, .. }
                 if sub.engine.is_waiting(offset) && !matches!(&**given, b"" | b"null") =>
             {

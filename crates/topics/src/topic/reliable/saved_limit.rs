@@ -32,8 +32,8 @@ fn allows_large_state(deps: &TopicDeps) -> bool {
     deps.catalog.view().accepts_level(WORKFLOWS_LEVEL)
 }
 
-/// Returns `EngineConfig::many_waits`: the number of waiting tasks from which a restart does not
-/// read their messages first. It is `None` until the cluster's format level allows that.
+/// Returns `EngineConfig::many_waits`: with at least this many waiting tasks, a restart does not
+/// begin by reading their messages. It is `None` until the cluster's format level allows that.
 pub(super) fn many_waits(deps: &TopicDeps) -> Option<u32> {
     allows_large_state(deps).then_some(MANY_WAITS)
 }

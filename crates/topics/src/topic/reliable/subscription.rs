@@ -370,8 +370,8 @@ impl ReliableSubscription {
         if let Some(expiry) = &mut self.expiry {
             expiry.on_seek();
         }
-        // Drop the summaries of finished tasks now, so that the history event of a task that ends
-        // again does not depend on when they were last pruned.
+        // A seek can make a finished task run and end again. Drop the summaries of finished tasks
+        // now, so that its new history event does not depend on when they were last pruned.
         if let Some(summaries) = self.summaries.allocated_mut() {
             summaries.prune(self.engine.progress());
         }

@@ -35,7 +35,7 @@ impl Delivery {
     }
 }
 
-/// Why a request has no effect on a delivery.
+/// Why a settlement request is ignored for one delivery of a task.
 pub(super) enum Exclusion {
     Stale,
     Refused(LogRefusal),
@@ -60,7 +60,8 @@ impl Exclusion {
     }
 }
 
-/// What has become of the entries of a settlement request so far.
+/// The uncommitted step and output entries of a settlement request, and the deliveries whose
+/// entries were stale or refused.
 #[derive(Default)]
 pub(in crate::topic::reliable) struct StagedEntries {
     pub(super) drafts: Vec<Draft>,
@@ -68,7 +69,8 @@ pub(in crate::topic::reliable) struct StagedEntries {
 }
 
 impl StagedEntries {
-    /// Applies a settlement to those of its messages that are not excluded.
+    /// Applies a settlement to its messages, except those whose step or output entries were stale
+    /// or refused.
     fn settle(
         &self,
         sub: &mut ReliableSubscription,
@@ -199,13 +201,14 @@ impl ReliableTopic {
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
         let outcome = outcome.unwrap_or(EventOutcome::Stale);
-        // The task has ended during the write. End its pending spawn anyway, because the supervisor
-        // of its children does not confirm a spawn twice.
+        // The parent task has ended while the confirmation that its children are published was
+        // being written. Clear the pending spawn anyway, because that confirmation is not sent
+        // twice.
         if let Some(id) = confirmed.filter(|_| outcome == EventOutcome::Stale) {
             let progress = self.progress_of(subscription);
             match progress.and_then(|progress| progress.tasks().logs.spawn(id).copied()) {
                 Some(spawn) if spawn.task == task => self.end_spawn(now, subscription, id),
-                // A retry has taken the spawn over.
+                // The pending spawn of children now belongs to a retry of the parent task.
                 Some(_) => return EventOutcome::Unchanged,
                 None => {}
             }
@@ -213,7 +216,8 @@ impl ReliableTopic {
         outcome
     }
 
-    /// Ends a pending spawn whose task has no log that could confirm it.
+    /// Clears a pending spawn of child tasks whose parent has no step log in which to record their
+    /// publish.
     pub(super) fn end_spawn(&mut self, now: Tick, subscription: SubscriptionId, id: SpawnId) {
         self.with_id(now, subscription, |sub, turn| sub.step(turn, EngineEvent::SpawnEnded(id)));
     }

@@ -16,9 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// How many entries with deferred tasks are queued for publishing in one iteration of the actor,
 /// which bounds its journal frame.
 const NUMBERED_PER_TURN: usize = 1_024;
-/// The bit that gives deferred tasks a different producer id than children. A spawn that is being
-/// written already has its sequence numbers, and its producer must not publish later ones before
-/// it.
+/// The bit that gives deferred tasks a different producer id than child tasks. With a shared id,
+/// they could be published before children that have already reserved lower sequence numbers.
 const DEFERRED_PRODUCER: u64 = 1 << 43;
 
 /// Newly registered deferred tasks, until their journal frame is known to be durable.

@@ -35,12 +35,13 @@ pub(super) struct Handovers {
     forwarding: Option<Predecessor>,
     /// The subscriptions have been given the initial step logs of all tasks below this offset.
     adopted_below: Offset,
-    /// The last errors of the jobs that keep failing.
+    /// The last error of each finished task whose handover of its successor and signals keeps
+    /// failing.
     obstacles: BTreeMap<Predecessor, String>,
     warned_until: Option<Tick>,
 }
 
-/// The result of the job of one handover.
+/// The result of publishing a finished task's successor and passing on its unconsumed signals.
 pub(in crate::topic::reliable) struct HandoverResult {
     of: Predecessor,
     head: LogHead,
@@ -115,7 +116,8 @@ impl ReliableTopic {
         Some(PendingHandover { continues, obstacle: obstacle.cloned() })
     }
 
-    /// Starts the jobs of the pending handovers, oldest first.
+    /// Starts a background job for each finished task that has a successor to publish or signals to
+    /// pass on, oldest first.
     #[inline]
     pub(in crate::topic::reliable) fn start_handovers(&mut self) {
         let subscriptions = self.subscriptions.all().iter();
@@ -136,8 +138,8 @@ impl ReliableTopic {
             return;
         }
         let Some(tasks) = self.progress_of(subscription).map(|found| found.tasks()) else { return };
-        // Select at most one duplicate task. Its job may wait for the handover of a later task,
-        // which must be able to start.
+        // Start at most one handover that forwards the signals of a deduplicated task. It may wait
+        // for the handover of a later task, which must still be able to start.
         let mut has_duplicate = false;
         let oldest: Vec<_> = tasks
             .logs
@@ -200,8 +202,8 @@ impl ReliableTopic {
     }
 
     fn end_handover(&mut self, now: Tick, of: Predecessor, head: LogHead, record: HandoverRecord) {
-        // Apply the successor's initial step log now. If the successor has already finished, that
-        // log is ignored once this handover is over.
+        // Give the successor its initial step log before its predecessor's handover is recorded as
+        // complete. Afterwards that log would be ignored if the successor has already finished.
         self.adopt_first_logs(now);
         let Predecessor { subscription, task } = of;
         if subscription == SubscriptionId::SIGNALS {
@@ -215,8 +217,8 @@ impl ReliableTopic {
         }
         self.metrics.untaken_signals(record.untaken_signals.values().sum());
         if record.successor.is_some() {
-            // Without recorded acks, a task with a successor would look like a plain success once
-            // its history has expired.
+            // Record every ack in the history from now on. Otherwise a task with a successor would
+            // look like a plain success once its history event has expired.
             self.history.begin_recording_acks(&self.deps, &self.topic);
         }
         if record.successor.is_some() || !record.untaken_signals.is_empty() {

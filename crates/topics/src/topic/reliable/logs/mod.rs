@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 /// Maximum size of the requests that wait for a batch of a queue to be written, in bytes.
 const STAGED_BYTES_MAX: usize = 32 << 20;
-/// The size of its records at which a batch takes no further request, in bytes.
+/// The size in bytes at which a batch of step and output records is full.
 const BATCH_BYTES: usize = 4 << 20;
 
 enum Request {
@@ -87,7 +87,8 @@ struct Batch {
     record_bytes: usize,
     /// How many bytes this batch adds to the topic's saved task state.
     state_bytes: usize,
-    /// The offset of the first record, by [`LogKind`], once their write has ended.
+    /// The result of writing the batch's records, by [`LogKind`]: the offset of the first record,
+    /// or the error.
     written: [Option<Result<Offset, Fault>>; 2],
     writes_in_flight: usize,
 }
@@ -96,13 +97,15 @@ struct Batch {
 /// a log.
 #[derive(Default)]
 pub(super) struct LogStaging {
-    /// The requests behind the batch, each with its size.
+    /// The requests that wait until the current batch of step and output records is committed, each
+    /// with its size.
     waiting: VecDeque<(Request, usize)>,
     waiting_bytes: usize,
     batch: Option<Batch>,
     /// The id of the next spawn, once this actor has seen one.
     next_spawn: Option<SpawnId>,
-    /// The progress of [`SubscriptionId::SIGNALS`].
+    /// The signals sent to tasks while the topic had no subscription, stored as the progress of
+    /// [`SubscriptionId::SIGNALS`].
     unclaimed: Progress,
     has_had_unclaimed: bool,
     /// Records below this offset are to be deleted, and may no longer be committed to a task's log.
@@ -206,8 +209,8 @@ impl ReliableTopic {
     /// Commits the batch once it is written, and begins the next. Returns whether it has committed
     /// any.
     pub(super) fn advance_logs(&mut self, now: Tick) -> bool {
-        // A stopping actor will not see the end of a write. The entries are refused, so that the
-        // other settlements still count.
+        // A stopping actor cannot wait for writes to complete. It refuses the step and output
+        // entries, so that the requests' other settlements still take effect.
         let is_stopping = self.signals.stopping().is_some();
         let mut has_committed = false;
         while let Some(staging) = &mut self.logs {
@@ -217,8 +220,8 @@ impl ReliableTopic {
                 has_committed = true;
             } else if staging.batch.is_some()
                 || staging.waiting.is_empty()
-                // A request that waits for the history topic may have uncommitted entries, to which
-                // the next batch would have to link.
+                // Start no batch while a request waits for the history topic: the new records might
+                // have to link to that request's uncommitted step or output records.
                 || self.history.has_deferred()
             {
                 break;

@@ -202,7 +202,8 @@ impl ReliableTopic {
         let stores_logs = self.stores_logs();
         let mut entries =
             Vec::from_iter(request.settlements.iter_mut().filter(|one| one.uses_logs()));
-        // Spawns must be numbered in the order of their commits, which is that of their deliveries.
+        // Sort by task and attempt, the order in which the entries are committed, because spawns
+        // must get their sequence numbers in that order.
         entries.sort_by_key(|settlement| Delivery::of(settlement));
         for settlement in entries {
             let delivery = Delivery::of(settlement);

@@ -18,7 +18,8 @@ fn record(step: ProgressStep) -> ProgressRecord {
 }
 
 impl super::LogStaging {
-    /// Returns the unclaimed signals for a rewrite of all progress, if there have been any.
+    /// Returns the signals that await the topic's first subscription, for a rewrite of all stored
+    /// progress. Returns `None` if there have never been any.
     pub(in crate::topic::reliable) fn restate(&self) -> Option<(SubscriptionId, Progress)> {
         self.has_had_unclaimed.then(|| (SubscriptionId::SIGNALS, self.unclaimed.clone()))
     }

@@ -14,7 +14,8 @@ use danube_core::{ConsumerId, Fault, Offset, WallMs};
 use danube_wire::record::Record;
 use danube_wire::stream::Delivered;
 
-/// The capacity that the buffer of effects keeps after a step that has ended very many tasks.
+/// The capacity to which the buffer of the delivery engine's effects shrinks after one event has
+/// ended very many tasks.
 const RETAINED_EFFECTS: usize = 65_536;
 
 impl ReliableSubscription {
@@ -131,8 +132,8 @@ impl ReliableSubscription {
         }
         let continued = body.is_retry().then(|| {
             let continued = body.continued_in(&self.name, saved);
-            // Report one step for a retry that has yet to inherit its steps. The worker then reads
-            // the step log, and that read copies them.
+            // If a retry has yet to inherit the failed task's step log, report a step count of 1.
+            // That makes the worker read the step log, and the read triggers the copy.
             let awaits_steps = inherited_log(body, turn.topic.original_id, &self.name).is_some()
                 && self.engine.task_log(offset).is_none_or(TaskLog::may_inherit);
             if awaits_steps { continued.with_steps(1) } else { continued }

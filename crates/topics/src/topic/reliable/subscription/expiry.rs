@@ -23,7 +23,7 @@ pub(super) struct Expiry {
     age_ms: u64,
     state: ExpiryState,
     is_searching: bool,
-    /// Whether the subscription waits for the search in progress.
+    /// Whether delivery is paused until the running search for expired messages completes.
     is_holding: bool,
     /// The first offset and the length of a fetch that waits for the search for expired messages.
     held_fetch: Option<(Offset, u32)>,
@@ -60,7 +60,8 @@ impl Expiry {
         self.is_older_than(2, now)
     }
 
-    /// Returns whether the fetch must wait. It is then made after the next search.
+    /// Returns whether a read from the log must wait for the next search for expired messages. If
+    /// so, it is made after that search.
     pub(super) fn holds_fetch(&mut self, now: Tick, from: Offset, max: u32) -> bool {
         self.held_fetch = self.is_outdated(now).then_some((from, max));
         self.held_fetch.is_some()
@@ -92,7 +93,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Returns whether pulls, timeouts and dead letters must wait for the search in progress.
+    /// Returns whether pull requests, timeouts and dead letters must wait for the running search
+    /// for expired messages.
     pub(in crate::topic::reliable) fn awaits_expiry(&self) -> bool {
         self.expiry.as_ref().is_some_and(|expiry| expiry.is_holding)
     }
@@ -105,7 +107,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Starts a search if one is due, and resumes what no longer has to wait.
+    /// Starts a search for expired messages if one is due, and resumes the work that has waited for
+    /// an up-to-date result.
     pub(super) fn check_expiry(&mut self, turn: &Turn<'_>, wall: WallMs) {
         let Some(expiry) = self.expiry.as_deref_mut() else { return };
         if self.engine.progress().backlog(turn.log.end()) == 0 {
