@@ -24,14 +24,15 @@ fn read(dir: &Path) -> Option<NodeId> {
     (text == encode(node)).then_some(node)
 }
 
-/// The id is written twice, so that damage cannot turn it into another one.
+/// Encodes the broker id twice, so that a corrupt file cannot name a different broker.
 fn encode(node: NodeId) -> String {
     format!("{node} {node}\n")
 }
 
-/// Records that the log in `dir` belongs to `node`. Call it once the catalog records the start,
-/// or the log of a first start that is interrupted would pass for that of an earlier member. A
-/// failure, such as on a full disk, is only logged, and the next start tries again.
+/// Records that the log in `dir` belongs to `node`. Call it only after the catalog has recorded
+/// this broker start; otherwise an interrupted first start would leave a log that looks like an
+/// earlier member's. A failure, such as on a full disk, is only logged, and the next start tries
+/// again.
 pub(crate) fn record(dir: &Path, node: NodeId) {
     if read(dir) == Some(node) {
         return;
@@ -59,8 +60,8 @@ pub(crate) fn check(dir: &Path, meta: &Meta) -> Result<(), StartError> {
     if recorded_start.0 > 0 {
         return if owner == node { Ok(()) } else { Err(foreign(dir, owner, node)) };
     }
-    // Check the start marker before setting the log aside. If the catalog has never seen the log's
-    // last start, the catalog may be wrong instead of the log.
+    // Check the start marker before setting the log aside. If the catalog does not know the broker
+    // start that last opened the log, the catalog may be the one that is wrong.
     started::check(dir, marker, view.incarnation(), recorded_start)?;
     let kept = started::while_locked(&OsDisk, dir, || set_aside(dir))?
         .map_err(|error| StartError::LogDir { path: dir.to_owned(), error })?;

@@ -64,10 +64,11 @@ pub enum RestoreFailed {
     /// A backup was selected in a location that has none.
     #[error("{0} holds no backups, so --restore-backup does not apply")]
     NoBackups(String),
-    /// Unique ids were requested for a takeover, which continues the numbering of the remote log.
+    /// `--restore-unique-ids` was given for a restore that takes over the remote log, and therefore
+    /// continues that log's ids.
     #[error("--restore-unique-ids applies only to a backup, or with `--restore-owner stays`")]
     UniqueIdsInTakeover,
-    /// The system clock cannot be right, and the ids to skip are derived from it.
+    /// The system clock is implausible. A restore needs it to choose ids that were never used.
     #[error("{0}")]
     Clock(Fault),
     /// The backup cannot be read.
@@ -128,7 +129,7 @@ pub enum RestoreFailed {
 /// What the operator has chosen for a restore.
 #[derive(Clone, Copy)]
 pub struct RestoreOptions<'a> {
-    /// How to treat the broker that wrote the log, and damage.
+    /// How the restore treats the broker that wrote the log, and whether it accepts a damaged log.
     pub mode: RestoreMode,
     /// Overrides the URL of the write buffer. The value `none` discards its writes.
     pub buffer: Option<&'a str>,

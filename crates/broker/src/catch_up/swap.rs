@@ -16,7 +16,7 @@ pub(super) const RESTORING_DIR: &str = "restoring";
 const READY_DIR: &str = "restoring-ready";
 /// The name of the rebuilt log's directory while the new files move in.
 const INSTALLING_DIR: &str = "restoring-installing";
-/// The incarnation in the marker of a log that is being replaced.
+/// The incarnation (broker start number) that marks a log as outdated while it is being replaced.
 const OUTDATED: Incarnation = Incarnation(0);
 
 /// Marks the log in `dir` as outdated, and replaces its files with those in [`RESTORING_DIR`].

@@ -1,4 +1,5 @@
-//! Fetches the frames that the replicas stored during a local sync that never completed.
+//! Fetches the last frames of this broker's log from its replicas, if they stored frames whose
+//! local fsync never completed.
 
 use super::{RemoteLog, SURVEY_TIMEOUT};
 use crate::error::StartError;
@@ -36,8 +37,8 @@ impl RemoteLog {
             return Ok(Event::NoTail { end });
         };
         close();
-        // Forget the recorded end before appending, so that a crash cannot make the fetched frames
-        // look like writes of this start.
+        // Clear the record of where the local log ended at startup. After a crash, the appended
+        // frames would otherwise look like new local writes.
         danube_tier::forget_local_end(&self.location, dir)
             .map_err(|error| StartError::Options(error.to_string()))?;
         tail.append_to(dir)?;

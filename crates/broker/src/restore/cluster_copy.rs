@@ -143,7 +143,8 @@ async fn import_all(
     for (name, topic) in topics {
         let sync = topic.wal_sync_mode();
         let Topic { id, epoch, branch_of, .. } = topic;
-        // A branch that its log does not have yet gets its messages when it is first loaded.
+        // Skip a branched topic that is not in the downloaded log yet. It gets its source topic's
+        // messages when it is first loaded.
         if branch_of.is_some() && !source.has_topic(id) {
             continue;
         }
