@@ -63,7 +63,8 @@ pub struct UnreplicatedSuffix {
     /// level 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestoredEnd>,
-    /// Earlier messages that the successor lacks. Needs format level 20.
+    /// Older messages that the topic's new owner also lacks, because their segments were lost from
+    /// the remote log. Needs format level 20.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostOffsets>,
 }

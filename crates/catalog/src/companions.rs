@@ -19,7 +19,8 @@ pub const RESULTS_LEVEL: u32 = 18;
 pub const TASK_EVENTS_LEVEL: u32 = 20;
 /// The format level of durable steps and task output.
 pub const STEPS_LEVEL: u32 = 20;
-/// The format level from which tasks can be held, can defer tasks, and can be workflows.
+/// The format level from which a task can be a workflow, be put on hold because its code has
+/// changed, and defer other tasks until it ends.
 pub const WORKFLOWS_LEVEL: u32 = 21;
 /// How long the history of a queue without `keep_finished` is kept.
 pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
@@ -97,8 +98,8 @@ impl Companion {
             Companion::Output => policy.keep_output_ms.max(KEPT_MS_MIN),
             // No time limit: the owning broker applies the retention of the dead-letter topics.
             Companion::DeadSteps => 0,
-            // These records serve parent tasks, whose queues are not known, so the default
-            // retention of dead letters applies.
+            // The records of a child task's retries are kept for its parent, whose queue is not
+            // known here. They therefore get the default retention of dead letters.
             Companion::Retries => DEAD_LETTERS_KEPT_MS,
         };
         TopicOverrides {

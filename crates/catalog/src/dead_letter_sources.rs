@@ -108,8 +108,9 @@ impl Catalog {
         named.chain(own).filter(|target| target.id != topic.id)
     }
 
-    /// Returns the topics that a pattern may select differently than in `before`: those that have
-    /// changed, and their dead-letter topics. Returns `None` if that can be any topic.
+    /// Returns the topics that wildcard patterns must be matched against again: those that have
+    /// changed since `before`, and their dead-letter topics. Returns `None` if any topic may be
+    /// affected.
     pub fn reselected_since(&self, before: &Catalog) -> Option<BTreeSet<TopicId>> {
         if !self.templates.ptr_eq(&before.templates) {
             return None;

@@ -133,8 +133,8 @@ impl DeletedQueues {
 }
 
 impl Topic {
-    /// Returns the offset at which the topic's log begins. A branch begins with the messages of its
-    /// source, whatever its name was used for.
+    /// Returns the offset at which the topic's log begins. For a branch that is 0, even if it
+    /// reuses a deleted queue's name, because it begins with its source topic's messages.
     pub fn log_start(&self) -> Offset {
         if self.branch_of.is_some() { Offset(0) } else { self.ids_from }
     }

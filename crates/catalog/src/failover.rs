@@ -147,7 +147,8 @@ impl Catalog {
         })
     }
 
-    /// Returns whether a pending failover can stay as it is.
+    /// Returns whether a pending failover needs no new plan: its successor still accepts topics,
+    /// and it already accepts data loss if `selection` does.
     fn is_settled(&self, successor: NodeId, accepts_loss: bool, selection: Selection<'_>) -> bool {
         self.broker(successor).is_some_and(Broker::accepts_topics)
             && accepts_loss >= selection.accepts_loss()

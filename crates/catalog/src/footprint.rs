@@ -12,7 +12,8 @@ pub(crate) const SUBSCRIPTION_BYTES: u64 = 4_096;
 const CONSUMER_BYTES: u64 = 512;
 /// The estimated memory of a key filter, without its text.
 const KEY_FILTER_BYTES: u64 = 32;
-/// The catalog, the topic's actor and the subscription's engine each keep a key filter.
+/// The number of copies of a consumer's key filter in memory: one each in the catalog, the topic's
+/// actor and the delivery engine.
 const KEY_FILTER_COPIES: u64 = 3;
 /// The estimated memory of a schedule and its creator, without their texts.
 const SCHEDULE_BYTES: u64 = 512;
@@ -116,8 +117,8 @@ impl Topic {
         key_filters: &[String],
     ) -> u64 {
         let bytes = consumer_bytes(key_filters);
-        // The catalog does not store a subscription for replies, so count the subscription's memory
-        // too.
+        // A subscription that only receives replies is not stored in the catalog, so its memory has
+        // not been counted yet.
         let Some(subscription) = self.subscriptions.get(subscription) else {
             return SUBSCRIPTION_BYTES + bytes;
         };

@@ -341,7 +341,8 @@ impl Catalog {
         affected
     }
 
-    /// Returns the IDs that were assigned since the catalog `before` and have no topic any more.
+    /// Returns the topic IDs that were assigned since the catalog `before`, and whose topics are
+    /// already deleted.
     fn short_lived_since(&self, before: &Catalog) -> impl Iterator<Item = TopicId> {
         // Accepting a lost log skips a million topic IDs. Do not enumerate them: the broker is
         // starting and has loaded none.

@@ -1,4 +1,4 @@
-//! An index of the topics by owner, and by the move or failover that they are in or need. It is
+//! An index of the topics by owner, and by their pending or required move or failover. It is
 //! derived from the topics and never stored.
 //!
 //! The index is updated only at the end of each catalog command, so a change must read it before

@@ -5,8 +5,8 @@
 use danube_core::ids::TopicId;
 use std::sync::Arc;
 
-/// Number of deletions per list; two lists are kept. A reader that is further behind checks every
-/// ID that was assigned meanwhile.
+/// Number of deleted topic IDs in each of the two lists that are kept. A reader that has missed
+/// more deletions checks every topic ID that was assigned meanwhile.
 const LIST_LEN_MAX: usize = 1_024;
 
 /// The IDs of recently deleted topics, newest first.

@@ -231,7 +231,8 @@ impl Catalog {
         if after.is_incomplete && after.epoch > before.epoch && self.is_declared_dead(owner) {
             self.record_accepted_loss(owner, after.epoch);
         } else if before.is_incomplete && !after.is_incomplete {
-            // The owner has uploaded its whole log again.
+            // The owner has uploaded its whole log again, so the replicas no longer lack any of its
+            // writes.
             self.replication_mut().accepted_losses.remove(&owner);
         }
         self.replication_mut().sets.insert(owner, after);

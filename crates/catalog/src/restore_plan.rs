@@ -141,9 +141,9 @@ impl RestorePlan {
     /// `Invalid` if the new name is too long for a partition.
     pub fn logs(&self, current: &Catalog, now: WallMs) -> Result<Vec<PlannedLog>, Fault> {
         let mut logs = self.logs_from(current.reserved_topic_ids().start)?;
-        // A queue's internal companion topics continue at the same offset as the queue, whose end
-        // the catalog remembers by name. A second restore therefore repeats none of their offsets
-        // either.
+        // Give the queue and its internal companion topics the same first offset. The catalog
+        // remembers the queue's end offset by name, which then also keeps a second restore from
+        // reusing the companions' offsets.
         let reached = logs
             .iter()
             .flat_map(|log| [log.stored.reached_offset(), current.reached_under_name(&log.name)]);

@@ -179,12 +179,14 @@ impl Topic {
         self.subscriptions.iter().filter(|(name, _)| !name.is_export())
     }
 
-    /// Returns the one subscription that runs the tasks of a queue with sessions.
+    /// Returns the only subscription that may run the queue's tasks, if the queue has sessions
+    /// (named or continued tasks).
     pub fn runner(&self) -> Option<(&SubscriptionName, &Subscription)> {
         self.runners().next().filter(|_| self.has_names)
     }
 
-    /// Fails if the queue `topic` has sessions, and a subscription other than `name` runs them.
+    /// Fails if the queue `topic` has named or continued tasks, and a subscription other than
+    /// `name` already runs them.
     pub fn check_second_runner(
         &self,
         topic: &TopicName,
@@ -202,8 +204,8 @@ impl Topic {
     }
 
     /// Returns the lowest offset at which the new subscription `name` may start. In a queue with
-    /// named tasks, the tasks of a deleted subscription have ended, and other tasks may have their
-    /// names by now.
+    /// named tasks, it must skip the tasks that ended with a deleted subscription, because their
+    /// names may have been reused.
     pub fn lowest_start(&self, name: &SubscriptionName) -> Offset {
         let will_run_names = self.has_names && !self.is_subscribed() && !name.is_export();
         if will_run_names { self.unsubscribed_from } else { Offset(0) }

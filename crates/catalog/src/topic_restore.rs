@@ -80,8 +80,9 @@ impl Topic {
 }
 
 impl Catalog {
-    /// Returns the ids by which descendants may know a task that was restored under another name.
-    /// An id that still names a task is left out, because the descendants are that task's.
+    /// Returns the ids that `task` had before its queue was restored under a new name, which its
+    /// descendants may still refer to. An id that still identifies a task of the original queue is
+    /// left out, because the descendants belong to that task.
     pub fn former_ids(&self, task: &TaskId) -> Vec<TaskId> {
         let Some(topic) = self.topic(&task.topic) else { return Vec::new() };
         let names = topic.restored_from.iter().flat_map(|former| former.names.keys());
@@ -91,8 +92,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Returns whether a restore has taken `task` back to before the failure whose dead letter is
-    /// at `offset` of `dlq`.
+    /// Returns whether a restore has rolled `task` back to a state before it failed and was
+    /// dead-lettered at `offset` of `dlq`.
     pub fn is_failure_undone(&self, task: &TaskId, dlq: &TopicName, offset: Offset) -> bool {
         let Some((queue, dlq)) = self.topic(&task.topic).zip(self.topic(dlq)) else { return false };
         queue.restored_from.iter().flat_map(|former| &former.undone).any(|undone| {

@@ -72,7 +72,8 @@ impl Catalog {
     /// # Errors
     /// `Precondition` for a companion, and `Denied` for an audit log.
     pub fn check_publishable(&self, name: &TopicName) -> Result<(), Fault> {
-        // This runs for every publish, so other names are accepted without a lookup.
+        // This check runs for every publish, so accept names outside the system namespace without a
+        // lookup.
         if !name.is_in(crate::SYSTEM_NAMESPACE) {
             return Ok(());
         }
@@ -147,9 +148,9 @@ impl Catalog {
     }
 }
 
-/// Returns whether the broker created `topic` because another topic named it as its dead-letter
-/// topic. Only then does an event stream with a custom name block on poison messages. Setting an
-/// intent replaces these settings, and so ends the role.
+/// Returns whether the broker created `topic` automatically as a dead-letter topic. Its settings
+/// show that: no other event stream with a custom name blocks on poison messages. Setting an intent
+/// replaces these settings, and so ends the role.
 fn was_created_for_dead_letters(name: &TopicName, topic: &Topic) -> bool {
     let has_settings = topic.settings.as_ref().is_some_and(|settings| {
         settings.intent == Intent::EventStream && settings.poison_policy == PoisonPolicy::Block

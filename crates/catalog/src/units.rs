@@ -61,8 +61,9 @@ impl Catalog {
         }
     }
 
-    /// Returns whether a topic that was created since `before` has joined a move, a failover or a
-    /// split group. Brokers must act on that, unlike on other new topics.
+    /// Returns whether a topic that was created since `before` belongs to a placement group that is
+    /// moving, failing over or split across brokers. Unlike other new topics, it requires brokers
+    /// to act.
     pub fn has_regrouped_since(&self, before: &Catalog) -> bool {
         self.moves_groups()
             && self.topics_from(before.next_topic).any(|(id, _)| {

@@ -43,7 +43,8 @@ pub struct Webhook {
 #[serde(deny_unknown_fields)]
 pub struct WebhookOrigin {
     pub at: WallMs,
-    /// A random number that sets its message ids apart from those of all other webhooks.
+    /// A random number that makes this webhook's message ids differ from those of all other
+    /// webhooks.
     pub seed: u64,
 }
 

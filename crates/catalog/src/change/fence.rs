@@ -21,7 +21,7 @@ pub struct Fence {
     /// The [last incarnation](Catalog::incarnation) that the catalog has granted to any broker. A
     /// newer one invalidates the command.
     pub incarnation: Incarnation,
-    /// A topic that the proposer has found empty, and that must be unchanged.
+    /// A topic that the proposer has found empty. The command applies only if it is unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unused: Option<UnusedTopic>,
 }

@@ -20,8 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// Starts failover of topics that would otherwise wait for their owner's disk, after an operator
 /// accepts the data loss. They resume from remote storage, or empty.
 ///
-/// One change covers a limited number of topics, so it must be proposed again until none is left,
-/// like [`LoseBroker`](super::LoseBroker).
+/// One change moves a limited number of topics, so it must be proposed again until no topic is left
+/// to move, like [`LoseBroker`](super::LoseBroker).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForceMove {

@@ -174,8 +174,8 @@ impl Catalog {
         growth
     }
 
-    /// Returns the catalog usage that a cancellation adds. The tombstones that it evicts are
-    /// deducted, because nothing else evicts any.
+    /// Returns the catalog usage that a cancellation adds. The old tombstones that it evicts are
+    /// deducted, because only a new cancellation ever frees them.
     fn growth_of_cancellation(&self, cancel: &CancelTree, now: WallMs) -> Growth {
         let mut added = Footprint::default();
         for name in self.partitions(&cancel.topic) {

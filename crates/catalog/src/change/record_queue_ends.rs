@@ -36,8 +36,9 @@ impl RecordQueueEnds {
 }
 
 impl Catalog {
-    /// Raises the format level of a command that ends a queue, so that the queue's end offset is
-    /// recorded. A cluster whose upgrade is not finalized records no end offsets.
+    /// Raises the format level of a command that deletes a queue or accepts a lost log, so that the
+    /// queue's end offset is recorded. A cluster whose upgrade is not finalized records no end
+    /// offsets.
     #[must_use]
     pub fn with_queue_ends(&self, mut command: Command) -> Command {
         // Only a standalone broker raises its format level here. A cluster stays at the level that

@@ -73,8 +73,9 @@ impl ReleaseTopics {
         // and may not have reached this one.
         let is_target_dead = !catalog.brokers.is_empty() && catalog.is_declared_dead(self.to);
         if is_target_dead || !is_whole {
-            // The target could return, or the group become complete. Cancel or reschedule the move,
-            // so that a delayed duplicate of this release cannot apply.
+            // Cancel or reschedule the move. Otherwise a delayed duplicate of this release could
+            // apply once the target is back, or once its list of topics matches the placement
+            // group.
             let to = if is_target_dead { stamp.node } else { self.to };
             for id in ids {
                 catalog.update_unit(id, |member| member.schedule_move(to, stamp.at));

@@ -151,8 +151,9 @@ impl UpdateQueue {
         let found = catalog
             .topic_by_id(id)
             .filter(|(name, queue)| !queue.is_stateless() && !is_companion_topic(name));
-        // A restored queue's new companion topics begin at its first unused offset, because dead
-        // letters that are newer than the backup refer to offsets in the lost companion topics.
+        // A restored queue's new internal companion topics begin at its first unused offset. Lower
+        // offsets must not be reused, because dead letters that are newer than the backup still
+        // refer to them.
         let restored = found.map(|(_, queue)| queue).filter(|queue| queue.restored_from.is_some());
         let first_unused = restored.map(|queue| queue.first_offset);
         let (name, owner) = found

@@ -127,7 +127,8 @@ pub struct TopicSettings {
     pub pause: Option<Box<Pause>>,
     /// Whether retention limits are suspended while the topic has no subscription.
     waits_for_subscription: bool,
-    /// Whether the topic is a broker's audit log, in which a hole would look like tampering.
+    /// Whether the topic is a broker's audit log, in which missing messages would look like
+    /// tampering.
     is_audit_log: bool,
     limits: [Setting<u32>; LIMITS.len()],
 }

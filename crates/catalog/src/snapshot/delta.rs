@@ -179,7 +179,7 @@ pub(super) fn apply_records<'a>(
     mut snapshot: Snapshot,
     records: impl Iterator<Item = &'a [u8]>,
 ) -> Result<Snapshot, String> {
-    // A snapshot without a number precedes all numbered states.
+    // A snapshot that records no state number counts as state 0, which precedes every delta.
     let mut current = 0;
     let mut has_gap = false;
     for record in records {
@@ -215,7 +215,7 @@ impl Catalog {
         let mut position = records.next()?.len();
         let mut current = 0;
         for record in records {
-            // Decoding reports a corrupt record.
+            // A corrupt record needs no error here, because `Catalog::decode` reports it.
             let Record { number, packed } = serde_json::from_slice(record).ok()?;
             if packed.is_some() && number.saturating_sub(current) > 1 {
                 return Some(bytes.split_at(position));

@@ -36,7 +36,8 @@ impl Catalog {
         let mut topics = Vec::new();
         for (name, topic) in self.topics.iter_from_id(TopicId(0)) {
             let Topic { id, owner, epoch, next_subscription, .. } = *topic;
-            // A topic that is still with its first owner has never been served from another log.
+            // Omit other brokers' topics that have never changed owner: this broker's log cannot
+            // contain them.
             if (owner == node || epoch > Epoch(1)) && !topic.is_stateless() {
                 topics.push(Row(name.clone(), id, owner, epoch, next_subscription));
             }
