@@ -130,7 +130,8 @@ impl Backups {
         let begin = UpdateBackups::Begin { number, after, location, is_scheduled: false };
         if self.catalog.commit(begin).await.is_ok() {
             let why = text::message(&fault.message);
-            // If this fails for lack of a quorum, the backup is recorded later as abandoned.
+            // If there is no quorum to record the failure now, the backup is recorded later as
+            // abandoned.
             let _ = self.catalog.commit(UpdateBackups::Fail { number, why }).await;
         }
     }

@@ -235,8 +235,8 @@ impl RemoteTopics for Peers {
         let bytes = copies.records.iter().map(Bytes::len).sum();
         let published = self.call_with_messages(owner, bytes, |mut peer| async move {
             match peer.publish(copies).await {
-                // Pass this refusal on as final. A retry would not help, for example if another
-                // task already has the name of the copied task.
+                // Return a failed precondition without retrying the publish. It would fail again,
+                // for example because the copied task's name is already taken.
                 Err(status) if status.code() == tonic::Code::FailedPrecondition => {
                     Ok(Response::new(Err(danube_wire::status::from_status(&status))))
                 }

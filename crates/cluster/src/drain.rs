@@ -115,8 +115,8 @@ pub async fn move_topics(
     if !wait_limit.is_zero()
         && timeout(wait_limit, drive(catalog, PacedMoves::new(moves, pace))).await.is_err()
     {
-        // Catch up with the catalog before reporting: this broker may have been frozen while its
-        // topics failed over.
+        // Catch up with the catalog before reporting the unmoved topics: this process may have been
+        // suspended while they failed over.
         let _ = timeout(CATCH_UP_TIMEOUT, catalog.current_view()).await;
     }
     let view = catalog.view();

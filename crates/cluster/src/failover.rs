@@ -105,7 +105,8 @@ impl RemoteContent {
 /// A dead broker's log, restored from remote storage.
 struct RestoredLog {
     log: Store,
-    /// The branches that cannot get their source's messages, each with the reason.
+    /// The branched topics whose source topic's messages could not be restored, each with the
+    /// reason.
     incomplete_branches: BTreeMap<TopicId, Fault>,
     content: RemoteContent,
     catalog: Option<Catalog>,

@@ -85,8 +85,8 @@ pub enum TopicRoute {
 /// Returns whether a forwarded call may be retried: it reached the wrong broker, or the transport
 /// failed.
 fn is_retryable(status: &Status) -> bool {
-    // Only a status that arose in this broker's transport has a source. Its code depends on how the
-    // connection ended: tonic reports even an orderly `GOAWAY` as `INTERNAL`.
+    // A gRPC status has an error `source` only if this broker's own transport failed. Its code is
+    // no guide: tonic reports even an orderly `GOAWAY` as `INTERNAL`.
     was_not_here(status.metadata()) || status.source().is_some()
 }
 

@@ -95,7 +95,7 @@ impl Partitions {
         self.call_each(topic, Operation::ApplyCancellation(root)).await
     }
 
-    /// Waits until the committed pauses of a topic are in effect.
+    /// Waits until each partition of a topic has paused or resumed delivery as the catalog says.
     pub async fn apply_pause(&self, topic: &TopicName) -> PerPartition<()> {
         self.call_each(topic, Operation::ApplyPause(Empty {})).await
     }

@@ -103,8 +103,8 @@ impl SuffixRecovery {
 
     /// Recovers the topics in batches. A topic that fails does not hold up the others.
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-        // One read is enough: the recorded end of confirmed uploads does not advance while the
-        // recovery of a topic depends on it.
+        // Read the position up to which uploads were confirmed once for all topics. It does not
+        // advance while a topic's recovery depends on it.
         let confirmed_end = self.confirmed_end().await?;
         let lost_logs = self.lost_logs(progress, confirmed_end);
         let mut topics: Vec<_> = progress.iter_mut().collect();
@@ -244,8 +244,8 @@ impl SuffixRecovery {
                 |records| Copies { topic, records, waits_for_upload: true, ..Copies::default() };
             let mut records = Vec::new();
             for stored @ (offset, record) in &batch.records {
-                // Skip a task that a later one in this log has replaced or continued, because it
-                // has finished.
+                // Skip a task if a later one has taken its name or continued it, which proves that
+                // it has finished.
                 if latest_of(&left.log, *offset, record).is_some_and(|latest| latest > *offset) {
                     continue;
                 }
@@ -280,7 +280,7 @@ struct LeftMessages<'a> {
     name: &'a TopicName,
     key_seed: KeySeed,
     log: TopicLog,
-    /// The messages before this offset have been dealt with.
+    /// The first offset that recovery has yet to process.
     next: &'a mut Offset,
     /// Whether to recover messages that an edge broker forwarded, because it may have deleted its
     /// own copies. Otherwise the edge sends them again, in order.

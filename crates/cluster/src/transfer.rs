@@ -139,7 +139,8 @@ impl Transfers {
             tokio::task::yield_now().await;
             let due = queue.next_due(now()).map(|due| began + Duration::from_millis(due.0));
             tokio::select! {
-                // A job ends early only if the runtime shuts down.
+                // Join errors can be ignored: a spawned move or segment adoption ends early only if
+                // the runtime shuts down.
                 Some(Ok(job)) = jobs.join_next() => queue.finish(job, now(), measure),
                 () = self.has_scheduled.notified() => {}
                 () = sleep_until(due.unwrap_or(began)), if due.is_some() => {}
@@ -148,7 +149,8 @@ impl Transfers {
     }
 
     async fn run_job(self: Arc<Self>, mut job: Job) -> Job {
-        // After a panic the job must still return to the queue, or its topics could never move.
+        // Catch panics, because the queue of moves must get `job` back, or its topics could never
+        // move again.
         match &mut job {
             Job::Adopt(adoption) => {
                 let offered = AssertUnwindSafe(self.offer_segments(adoption)).catch_unwind().await;

@@ -124,8 +124,8 @@ impl Coordinator<'_> {
                 if let Failure::Interrupted(fault) | Failure::Final(fault) = &failure {
                     tracing::warn!(number, location, %fault, "the backup failed");
                     let why = text::message(&fault.message);
-                    // If this fails for lack of a quorum, the backup is recorded later as
-                    // abandoned.
+                    // If there is no quorum to record the failure now, the backup is recorded later
+                    // as abandoned.
                     let _ = self.record(UpdateBackups::Fail { number, why }).await;
                 }
                 return Err(failure);
@@ -134,7 +134,8 @@ impl Coordinator<'_> {
         let schedule = self.request.new_schedule.clone();
         let recorded = self.record(UpdateBackups::Succeed { number, size, schedule }).await;
         self.catalog.catch_up().await;
-        // A proposal that timed out may have been applied, and its repetition refused.
+        // Trust the catalog over the proposal's result: a proposal that timed out may have been
+        // applied, and its retry then refused.
         let last_good = self.catalog.view().backups().last_good.as_ref().map(|good| good.number);
         if last_good != Some(number) {
             recorded.map_err(Failure::Final)?;
@@ -168,9 +169,9 @@ impl Coordinator<'_> {
         let kept_before = previous.as_ref().map(|manifest| manifest.keep.max(1));
         let keep = target.keep.or(kept_before).unwrap_or(BACKUPS_KEPT_BY_DEFAULT);
         let mut previous_writer = previous.map(|manifest| manifest.writer).unwrap_or_default();
-        // The only sign that a clone of this deployment's disks writes here too is a backup that
-        // this catalog has not begun. Beginning this attempt erases that sign, so it is stored in
-        // the location for the next attempt.
+        // A backup number that this catalog has not issued is the only sign that a clone of this
+        // deployment writes to the same location. Beginning a backup raises the catalog's number
+        // and hides that sign, so record the conflict in the location first.
         if newest > current_catalog(self.catalog).await?.backups().last_number {
             check_location(&target.storage, store.dispute(newest)).await?;
         }
@@ -203,8 +204,8 @@ impl Coordinator<'_> {
             return Err(Failure::NotBegun);
         }
         let after = view.backups().last_number;
-        // Check now as well: a running backup that causes this one to be refused may end before the
-        // catalog is read again.
+        // Note before proposing whether a backup is already running. It would cause a refusal, but
+        // might end before the catalog is read again.
         let was_running = view.backups().running.is_some();
         let number = after.max(newest).saturating_add(1);
         let location = location.to_owned();
@@ -273,8 +274,8 @@ impl Coordinator<'_> {
             warnings.push(EXPIRY_SUSPENDED.to_owned());
             return Ok(Stored { store, size, garbage: BackupGarbage::default(), warnings });
         }
-        // A cluster member that took no part in this backup may return with files of earlier
-        // backups.
+        // Keep the backed-up files of brokers that missed this backup: when they return, their next
+        // backup may reuse those files.
         let is_absent = |broker| view.broker(broker).is_some() && !brokers.contains(&broker);
         let garbage = store.find_garbage(keep, is_absent).await.map_err(failed_at(storage));
         let garbage = garbage.unwrap_or_else(|fault| {

@@ -46,7 +46,7 @@ pub struct LocalLogBackup {
     job: Mutex<Option<Job>>,
 }
 
-/// The task that owns the latest snapshot.
+/// The background task that holds this broker's latest log snapshot, and uploads it on request.
 struct Job {
     id: AttemptId,
     /// Starts the upload. `None` once it has started.

@@ -184,8 +184,8 @@ impl Restore {
         let view = self.restorer.catalog.view();
         let mut is_used = false;
         for partition in view.partitions(name) {
-            // Do not call an owner that is down: replacing a topic is one way to give up its lost
-            // broker.
+            // If the partition's owner is down, assume that it has messages instead of asking. An
+            // operator must be able to replace a topic whose broker is lost.
             is_used |= (self.request.replaces && owner_down(&view, &partition).is_some())
                 || self.restorer.partitions.prepare_replacement(&partition).await?;
         }
@@ -223,8 +223,8 @@ impl Restore {
         let backup = self.manifest.number;
         tracing::info!(topic = %self.request.target, backup, "restored a topic from a backup");
         notes.extend(self.notes(&before, &after));
-        // The clean-up tasks that the replaced tasks had deferred are dropped. Publishing them
-        // would undo the steps of tasks that continue from the backup.
+        // Warn that the clean-up tasks deferred by tasks of the replaced queue are dropped. Running
+        // them would undo the steps of tasks that now continue from the backup.
         if deferring > 0 {
             let note = format!(
                 "replaced tasks with deferred tasks: {deferring}. What they have deferred after \

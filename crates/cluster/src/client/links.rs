@@ -138,7 +138,7 @@ impl PeerConnections {
         self.with_cached(address, |cached| cached.channel.clone())
     }
 
-    /// Returns the streams on the [cached](Self::cached) channel to `address`.
+    /// Returns the replication streams on the [cached](Self::cached) channel to `address`.
     pub(crate) fn replica_streams(&self, address: &str) -> Option<Arc<ReplicaStreams>> {
         self.with_cached(address, |cached| Arc::clone(&cached.replica_streams))
     }

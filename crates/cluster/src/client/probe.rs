@@ -10,9 +10,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
-/// Tests one network path with pings. A ping stays in flight after a wait for it times out, because
-/// a new connection must not answer in place of a dead one, and a slow connection needs more than
-/// one wait to open.
+/// Tests one network path with pings. A ping that times out stays in flight instead of being sent
+/// again on a new connection, which would hide a dead connection and never give a slow one time to
+/// open.
 pub(super) struct Probe {
     pub path: Arc<Path>,
     dialer: Arc<Dialer>,

@@ -17,7 +17,7 @@ pub(crate) const REPLICA_STREAM_LEVEL: u32 = 20;
 /// The number of idle streams that are kept open to one broker.
 const IDLE_STREAMS_KEPT: usize = 4;
 
-/// The streams on one channel.
+/// The reusable streams for replica requests on one gRPC channel.
 pub(crate) struct ReplicaStreams {
     channel: Channel,
     idle: Mutex<Vec<ReplicaStream>>,

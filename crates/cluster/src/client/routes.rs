@@ -32,7 +32,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a path that has missed a probe is kept if no other one is found.
 const MISSED_PATH_KEPT: Duration = Duration::from_secs(9);
-/// The shortest time between two searches of all members for the same address.
+/// The shortest time between two path searches for one address that try every broker as a relay.
 const FULL_SEARCH_INTERVAL: Duration = Duration::from_secs(4);
 /// Consecutive probes that the direct link must answer before a relay is given up.
 const PROBES_BEFORE_RETURN: u32 = 10;

@@ -115,7 +115,8 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Records that a call is about to be sent. Returns `false` if its caller has left.
+    /// Records that a forwarded RPC is about to be sent. Returns `false` if its caller no longer
+    /// waits for the response.
     fn mark_sent(&self, number: u64) -> bool {
         self.pending.lock().get_mut(&number).map(|call| call.is_sent = true).is_some()
     }

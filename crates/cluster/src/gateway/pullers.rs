@@ -1,7 +1,8 @@
 //! Tells the other brokers which workers pull tasks through this broker.
 //!
-//! A worker of a pattern or a partitioned topic stops calling while all its slots are taken. Only
-//! the brokers that hold its leases then know that it is alive, but it is a consumer everywhere.
+//! A worker of a pattern or a partitioned topic sends no pull requests while it is fully busy. Only
+//! the brokers that hold its leases then know that it is alive, yet the others must count it as a
+//! consumer too.
 
 use super::Gateway;
 use danube_broker_access::pull_source::PullSource;

@@ -115,7 +115,8 @@ pub fn relay(
         let next = relay.next().await?;
         Some((next.map(Sent::Relayed), relay))
     });
-    // The request is complete, so dropping the responses resets the stream.
+    // Dropping the responses is enough to reset the HTTP/2 stream, because its request has been
+    // sent in full.
     let close = |messages| async move { drop(messages) };
     Some(RoutedMessages::Relayed(pump::start(gateway, caller, Box::pin(messages), close)))
 }

@@ -105,7 +105,7 @@ enum Attempt {
     Done(Routed),
     /// The topic has another owner, which can be tried at once.
     Superseded,
-    /// The call must wait, for this reason.
+    /// The RPC must wait until its topic's owner can serve it. The text gives the reason.
     Wait(String),
 }
 

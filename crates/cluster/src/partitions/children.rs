@@ -84,8 +84,9 @@ impl Partitions {
         calls.boxed().try_collect().await
     }
 
-    /// Counts the unfinished tasks that have deferred tasks, in a topic or in one of its
-    /// subscriptions. A partition whose broker is down is left out.
+    /// Counts the unfinished tasks that have deferred other tasks, such as clean-ups, until their
+    /// own end. It covers a topic or one of its subscriptions, except partitions whose broker is
+    /// down.
     pub async fn count_deferring(
         &self,
         topic: &TopicName,

@@ -186,8 +186,8 @@ impl Partitions {
                 }
             }
         }
-        // Report a failure only if nothing was found. Otherwise the caller searches again, and
-        // learns of the failure then.
+        // Report a failed scan only if no descendant was found. A caller that gets descendants
+        // searches again, and learns of the failure then.
         match failure {
             Some(fault) if search.found.is_empty() => Err(fault),
             _ => Ok(Descendants { tasks: search.found, is_partial: search.is_partial }),

@@ -1,5 +1,5 @@
-//! Recovers the named and continued tasks, and the signals, that a failover has left on this
-//! broker. What cannot go back into its session is set aside in a file.
+//! Recovers the named and continued tasks, and the signals, that only this broker has after a
+//! failover. Those that cannot rejoin their workflow on the new owner are saved to a file.
 
 use super::unconfirmed::{json_line, readable};
 use super::{LeftMessages, SuffixRecovery};

@@ -1,6 +1,6 @@
-//! Handles the messages that a failover has left of topics whose publishes wait for their upload.
-//! Records how far uploads were confirmed, which shows whether such messages were acknowledged, and
-//! saves to a file those that seem not to be.
+//! Handles the messages that only this broker has after a failover, for topics that acknowledge a
+//! publish only once it is uploaded. Records how far uploads were confirmed, which shows whether
+//! such messages were acknowledged, and saves to a file those that apparently were not.
 
 use super::{END, LeftMessages, SuffixRecovery};
 use crate::background::blocking;

@@ -32,7 +32,8 @@ use tokio::time::{Instant, sleep};
 /// How long the owner waits for its remote checkpoint before it copies the messages instead. A
 /// stopping broker must have time left for that.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long either side waits for its upload to start, as after the last step of a rolling restart.
+/// How long either broker in a move waits for the upload of its own log to start, for example at
+/// the end of a rolling restart.
 const UPLOAD_START_TIMEOUT: Duration = Duration::from_secs(3);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The adoption's timeout assumes that a copy within remote storage is this many times faster than
@@ -120,7 +121,7 @@ impl Transfers {
     async fn seal_journal(&self) -> Result<(), Fault> {
         let store = Arc::clone(&self.store);
         blocking(move || store.rotate_and_wait()).await?.map_err(retry)?;
-        // A journal file is sealed only once it is uploaded.
+        // Wait for the upload first, because a journal file cannot be sealed until it is uploaded.
         wait_until_uploaded(&self.store).await?;
         let store = Arc::clone(&self.store);
         blocking(move || store.seal()).await?.map_err(retry)
@@ -163,8 +164,8 @@ impl Transfers {
                 logs.push(write.log);
             }
         }
-        // A separate task marks the writes as finished even if the RPC times out. The move waits
-        // for that.
+        // Adopt the segments in a spawned task, so that `end_write` runs even if the RPC times out.
+        // The topic move cannot continue until it has.
         let adoption = tokio::spawn(async move {
             let adopted = self.stopping.run_until_cancelled(self.adopt(&offer, logs)).await;
             let adopted = adopted.unwrap_or_else(|| Err(Fault::retry("the broker is stopping")));

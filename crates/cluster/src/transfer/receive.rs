@@ -99,7 +99,7 @@ impl Transfers {
         let completes_copy = parts.iter().any(|part| part.is_last);
         let incoming = Arc::clone(&self.incoming);
         let store = Arc::clone(&self.store);
-        // The closure itself marks the writes as finished, because it continues even if the RPC is
+        // Call `end_write` inside the blocking closure, which keeps running even if the RPC is
         // cancelled.
         let results = blocking(move || {
             let admitted = writes.iter().zip(&parts).filter_map(|(write, part)| {
@@ -190,8 +190,8 @@ impl Transfers {
             // Existing branches share this log's data, so complete them first.
             self.topics.finish_branches_of(id).await?;
         }
-        // Also discard an incoming copy that has written nothing yet. Otherwise it would continue,
-        // and its data would stay on this broker.
+        // Also cancel an incoming transfer of the topic that has written nothing yet. Otherwise it
+        // would continue, and leave its data on this broker.
         let mut incoming = self.incoming.lock();
         if incoming.discard_if_foreign(id, &self.catalog.view()) {
             self.store.delete_topic(id);

@@ -127,8 +127,8 @@ impl Sender<'_> {
             logs.push((self.logs[&topic.id].clone(), sync.unwrap_or(WalSyncMode::Async)));
         }
         let states = topics.into_iter().zip(read_states(logs).await?).collect();
-        // If a large state is split into parts, each is marked as the last, so that no later
-        // attempt resumes a copy with partial state.
+        // If a topic's state is sent in several parts, all of them have `is_last` set. This keeps a
+        // later attempt from resuming a copy that has only part of the state.
         Ok(Event::StateSent(self.send_frames(states, true).await?))
     }
 
@@ -182,8 +182,8 @@ impl Sender<'_> {
         Some(name_of(&self.transfers.catalog.view(), first.id()))
     }
 
-    /// Waits until the records that the topics' state refers to would survive the loss of this
-    /// broker.
+    /// Waits until records that the moving topics refer to in other topics, such as dead letters
+    /// and child tasks, would survive the loss of this broker.
     async fn wait_for_related_records(&self) -> Result<(), Fault> {
         let Transfers { catalog, storage, store, .. } = self.transfers;
         let is_unneeded = |view: &_| !self.attempt.needs_upload(storage.phase(), view);

@@ -45,8 +45,8 @@ impl<'a> StoppedTopics<'a> {
         StoppedTopics { transfers, topics: Mutex::default(), _webhooks: webhooks }
     }
 
-    /// Stops the topics' actors and waits for their last writes. Returns the groups that it has not
-    /// waited for.
+    /// Stops the topics' actors and waits for their last writes. Returns the placement groups that
+    /// did not stop in time.
     pub(super) async fn stop(&self, attempt: &OutgoingMove, waits_for_all: bool) -> Vec<TopicId> {
         let mut running: BTreeSet<TopicId> = attempt.moving().map(MovingGroup::id).collect();
         let mut stops: FuturesUnordered<_> =

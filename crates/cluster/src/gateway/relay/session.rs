@@ -21,7 +21,7 @@ const PATH: &str = "/danube.stream.v1.Stream/Session";
 /// How long the other broker may take to accept a session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A client's call that opens a session.
+/// A client's RPC that opens a session of the native streaming protocol.
 pub struct ClientCall(pub CallContext);
 
 impl ClientCall {
@@ -76,8 +76,9 @@ impl ClientCall {
 
 /// Ends a session's requests, and discards its replies until the other broker has ended it.
 ///
-/// Dropping the replies would not do. The HTTP library resets a stream only after it has sent the
-/// requests, and the other broker reads no requests while its replies wait.
+/// Merely dropping the reply stream could leave the session open: the HTTP library resets a stream
+/// only after sending its queued requests, and the other broker reads no requests while its replies
+/// are unread.
 async fn close_session(
     mut replies: Fuse<Streaming<BrokerFrame>>,
     closing: CancellationToken,
