@@ -21,8 +21,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Heading in `--help` of the flags that select a broker.
 pub const HEADING: &str = "Connection";
 
-/// Returns `prefix` with a random suffix. A second client with the same name would replace the
-/// first.
+/// Returns `prefix` with a random suffix, because a client would displace any other that has the
+/// same name.
 pub fn unique_client_name(prefix: &str) -> String {
     // `RandomState` is seeded by the operating system.
     format!("{prefix}-{:016x}", RandomState::new().hash_one(prefix))

@@ -12,7 +12,7 @@ pub fn run(command: &mut Command, limit: Duration) -> io::Result<Output> {
     let child = command.stdin(Stdio::null()).spawn()?;
     let pid = Pid::from_child(&child);
     within(limit, move || child.wait_with_output()).inspect_err(|_| {
-        // This fails only if the process has just exited.
+        // The kill fails only if the process has just exited, so its error is ignored.
         let _ = kill_process(pid, Signal::KILL);
     })
 }

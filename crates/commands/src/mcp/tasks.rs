@@ -62,7 +62,8 @@ fn state_of(outcome: &Value) -> TaskState {
     TaskState::from_name(outcome["state"].as_str().unwrap_or_default())
 }
 
-/// Returns whether the task waits for an answer, or for a signal whose name is known.
+/// Returns whether the task is parked until a client answers it, or sends it a signal whose name is
+/// known.
 fn takes_input(outcome: &Value) -> bool {
     state_of(outcome) == TaskState::Parked
         && (outcome["awaits"].is_null() || !signals(outcome).is_empty())

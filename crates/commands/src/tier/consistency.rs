@@ -122,12 +122,14 @@ impl OpenBackup {
         if stored.log.is_recorded() || stored.has_skipped_offsets() || topic.branch_of.is_some() {
             return false;
         }
-        // A completed move always writes the topic's state.
+        // A topic that has moved must be in its new owner's log, because a move always writes the
+        // topic's state there.
         let has_moved =
             topic.assigned_at.is_some() && topic.moving_to.is_none() && topic.epoch.0 > 1;
         has_moved
             || self.logs.iter().any(|(broker, store)| {
-                // A failover that was cancelled can leave a copy of an empty topic.
+                // An empty copy on a different broker proves nothing, because a cancelled failover
+                // can leave one.
                 topic.moving_to != Some(*broker)
                     && store.has_topic(topic.id)
                     && store.topic(topic.id, topic.epoch).count() > 0

@@ -13,7 +13,8 @@ use danube_core::{Fault, Offset, SubscriptionId};
 use danube_wire::record::Record;
 use std::collections::BTreeSet;
 
-/// Offsets that a forced failover or a restore skips at least. Other failovers skip far fewer.
+/// The minimum number of offsets that a forced failover or a restore skips. Ordinary failovers skip
+/// far fewer.
 const SKIPPED_WITH_LOSS: u64 = 1 << 40;
 
 impl StoredTopic<'_> {
