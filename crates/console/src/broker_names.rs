@@ -30,7 +30,8 @@ impl BrokerNames {
                 return BrokerNames(names.collect());
             }
         }
-        // A replaced broker may have left its address to its successor.
+        // Even the full addresses are ambiguous, as when a new broker reuses that of the one it
+        // replaced, so append the IDs.
         let with_id = |broker: &BrokerAddresses| {
             let name = format!("{} ({})", authority(&broker.broker_addr), broker.broker_id);
             (broker.broker_id.clone(), name)

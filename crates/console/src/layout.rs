@@ -99,7 +99,8 @@ pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
     let is_missing = problem.status == StatusCode::NOT_FOUND;
     html! {
         div.notice.bad role="alert" {
-            // `samp` keeps the ID of a missing task from becoming a link to this error.
+            // Task IDs inside `samp` do not become links. A link to a missing task would only lead
+            // back to this error.
             p { strong { @if is_missing { samp { (message) } } @else { (message) } } }
             @if let Some(remedy) = &problem.remedy { p { (sentence(remedy)) } }
         }

@@ -153,7 +153,8 @@ fn pretty_print_part(json: &str, part: Range<usize>) -> String {
     };
     let mut is_skipped = true;
     while let Some((at, character)) = chars.next_if(|(at, _)| *at < part.end) {
-        // The characters before the part only determine its depth, and whether it is in a string.
+        // Discard the output for the text before `part`. That text is scanned only to track the
+        // nesting depth and open strings.
         if is_skipped {
             out.clear();
         }

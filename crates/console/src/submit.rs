@@ -138,8 +138,8 @@ fn qualify_names(shared: &ConsoleState, arguments: &mut Map<String, Value>) {
 fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
     const CONTENT: [&str; 7] =
         ["message", "payload", "key", "attribute", "answer", "default", "value"];
-    // For a signal, the argument `start` is a payload and must be omitted. For a subscription, it
-    // is only a position.
+    // The argument `start` is a payload when a task is signalled, and must then be redacted. For a
+    // subscription, it is only the start position.
     let is_for_task = arguments.contains_key("task");
     let is_content = |name: &str| CONTENT.contains(&name) || (is_for_task && name == "start");
     let mut arguments = arguments.clone();

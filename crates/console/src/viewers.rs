@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 /// Decides whether one more page may update live.
 pub trait ViewerLimit: Debug + Send + Sync {
-    /// Returns a value that counts the page until it is dropped. `principal` is `None` for a user
-    /// who may manage the cluster.
+    /// Returns a guard that counts a live page against the viewer limit until it is dropped.
+    /// `principal` is `None` for a user who may manage the cluster.
     ///
     /// # Errors
     /// The reason for a refusal.

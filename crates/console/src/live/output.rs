@@ -1,4 +1,5 @@
-//! Streams the output of a task to its page, as changes to the text of each part.
+//! Streams a task's output to its console page, as changes to the text of each named part of that
+//! output.
 
 use super::{admit, respond};
 use crate::display::sentence;

@@ -107,7 +107,7 @@ impl Task {
         danube_ops::tasks::needs_input(self.state(), self.awaits.as_deref())
     }
 
-    /// Returns whether the task is parked with a question.
+    /// Returns whether the task is parked until someone answers it, for example with an approval.
     pub(crate) fn needs_answer(&self) -> bool {
         self.needs_input() && self.awaits.is_none()
     }
@@ -116,8 +116,8 @@ impl Task {
         self.needs_input() && self.awaits.is_some()
     }
 
-    /// Returns why the task is held, if it is parked because its workflow's code does not match its
-    /// step log.
+    /// Returns the details of the mismatch, if the task is on hold because its workflow's code does
+    /// not match its step log.
     pub(crate) fn hold_reason(&self) -> Option<&str> {
         self.detail.as_deref().filter(|_| self.awaits.as_deref() == Some("code"))
     }

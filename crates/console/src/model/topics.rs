@@ -155,7 +155,8 @@ impl Partition {
         (0..count).fold(end, step).max(self.start_offset)
     }
 
-    /// Returns the first offset from `offset` on that is in no gap.
+    /// Returns `offset`, or the next offset in use if it falls into a gap in the partition's
+    /// offsets.
     pub(crate) fn after_gap(&self, offset: u64) -> u64 {
         let skip_gap = |offset, [first, end]: &[u64; 2]| {
             if (*first..*end).contains(&offset) { *end } else { offset }

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 const SPANS_MS: [u64; 4] = [300_000, 600_000, 1_200_000, 3_600_000];
 /// Interval at which the broker samples its metrics.
 const SAMPLE_INTERVAL_MS: u64 = 10_000;
-/// The histogram whose count is the number of ended attempts.
+/// The histogram of task run times. Its sample count is the number of attempts that have ended.
 const RUN_TIME: &str = "danube_task_run_seconds";
 
 /// Describes one chart: title, unit, current value (`None` uses the last sample) and metric name.

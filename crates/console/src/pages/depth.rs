@@ -60,7 +60,8 @@ pub(super) fn held_notice(topic: &str, figures: &TopicStats) -> Markup {
     }
 }
 
-/// Returns the address of the list of a queue's held tasks.
+/// Returns the URL that lists a queue's tasks that are on hold because their workflow's code has
+/// changed.
 pub(super) fn held_path(queue: &str) -> String {
     with_query("/tasks", &[("state", StateFilter::Held.as_str()), ("queue", queue)])
 }

@@ -120,7 +120,8 @@ fn dead_letter_topic_name(subscription: &Subscription) -> String {
     named.unwrap_or_else(|| format!("{}-dlq", base_topic(&subscription.topic)))
 }
 
-/// Returns the code of the status to show. The advice for busy consumers does not fit a webhook.
+/// Returns the code of the subscription's status. A busy webhook gets its own code, because the
+/// advice shown for busy consumers does not apply to it.
 fn status_code(subscription: &Subscription) -> &str {
     match subscription.why_code.as_str() {
         "consumers_full" | "awaiting_ack" if has_only_webhook(subscription) => "webhook_busy",

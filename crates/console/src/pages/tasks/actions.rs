@@ -100,8 +100,8 @@ pub(super) fn signal_link(task: &Task, here: &str) -> Markup {
 
 /// Renders the form that sends one of the signals that a task waits for.
 pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
-    // The signal's id is derived from this wait, so that a second click, or a second person, cannot
-    // answer the task's next wait.
+    // Derive the signal's id from the time at which the task was parked. A second click, or a
+    // second person, then sends a duplicate instead of resuming the task again later.
     let id = format!("parked-{}", task.since.unwrap_or_default());
     html! {
         form.search method="post" action=(form::path(expect_op(("tasks", "signal")))) {

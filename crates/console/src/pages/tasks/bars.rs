@@ -81,7 +81,8 @@ impl Axis {
             ),
             _ => "No times".to_owned(),
         };
-        // Draw the waits first, so that none of them covers a short attempt.
+        // Draw the bars for waiting time first, so that none of them covers the bar of a short
+        // attempt.
         let (waits, others): (Vec<&TaskSpan>, Vec<&TaskSpan>) = spans.iter().partition(|span| {
             matches!(SpanKind::from_name(&span.kind), Some(SpanKind::Delayed | SpanKind::Waiting))
         });

@@ -35,7 +35,8 @@ pub(super) async fn read(shared: &ConsoleState, topic: Option<&str>) -> TabCount
     counts
 }
 
-/// Counts the tasks that a search by key has found.
+/// Counts, for each tab, the tasks that a search by fairness, routing or deduplication key has
+/// found.
 pub(super) fn of_search(found: &Tasks) -> TabCounts {
     let count = |tab: StateFilter| {
         let counts =
@@ -43,8 +44,8 @@ pub(super) fn of_search(found: &Tasks) -> TabCounts {
         text(counts.map(|(_, count)| *count).sum(), !found.gaps.is_empty())
     };
     let counts = LISTS.into_iter().filter_map(|(_, list)| match list {
-        // These tabs get no count: a search reports held tasks and tasks that need input only as
-        // parked.
+        // These tabs get no count: a search reports a task only as parked, whether it needs input
+        // or is on hold after a code change.
         List::NeedsInput | List::State(StateFilter::Held) => None,
         List::State(state) => Some((list, count(state))),
     });

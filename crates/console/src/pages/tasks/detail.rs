@@ -52,8 +52,8 @@ pub(super) async fn show(
         }
     };
     let queue = base_topic(first.topic());
-    // A page that was opened by task name follows the name to each task that continues the previous
-    // one.
+    // A page that was opened by task name keeps that name as its title, because it goes on to show
+    // each task that continues the current one.
     let is_name = matches!(id.parse(), Ok(TaskRef::Name(_)));
     let page = ConsolePage {
         title: if is_name { id.to_owned() } else { first.id.clone() },

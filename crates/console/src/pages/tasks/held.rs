@@ -1,4 +1,5 @@
-//! The reasons for which tasks are held, and the buttons that accept a change of their code.
+//! Shows why tasks are on hold after a change to their workflow's code, with the buttons that
+//! accept the change.
 
 use crate::admin::expect_op;
 use crate::display::count;
@@ -30,16 +31,17 @@ pub(super) fn advice() -> Markup {
     }
 }
 
-/// Renders the button that accepts the code change for all tasks of a queue that are held for
-/// `reason`.
+/// Renders the button that accepts changed workflow code for all tasks of a queue that it has put
+/// on hold with this `reason`.
 pub(super) fn accept_all(shared: &ConsoleState, queue: &str, reason: &str, here: &str) -> Markup {
     let fields = [("topic", queue), ("reason", reason)];
     let label = "Accept all with this reason …";
     button(shared, expect_op(("tasks", "accept")), &fields, here, label)
 }
 
-/// Renders one notice for each reason for which listed tasks are held. A code change is accepted in
-/// one queue at a time, so without a selected `queue` a notice links to the queues of its tasks.
+/// Renders one notice for each workflow code mismatch that has put listed tasks on hold. A code
+/// change is accepted in one queue at a time, so without a selected `queue` a notice links to the
+/// queues of its tasks.
 pub(super) fn groups(
     shared: &ConsoleState,
     list: &Tasks,

@@ -1,4 +1,5 @@
-//! The table of the tasks in one state, with one key, or that wait for input.
+//! The table of tasks, filtered by state, by fairness, routing or deduplication key, or by whether
+//! they wait for input.
 
 use super::counts::{self, TabCounts};
 use super::navigation::{List, SECTION, Scope, key_path, list_path, tabs, tree_path};
@@ -23,7 +24,7 @@ use serde_json::json;
 
 /// Number of topics considered as suggestions when a search names no queue.
 const SUGGESTIONS: u32 = 20;
-/// Number of bytes of a key or a name that a row shows.
+/// Number of bytes of a task's name, or of its fairness or routing key, that a row shows.
 const SHOWN_KEY_LEN: usize = 48;
 
 pub(super) async fn show(
@@ -69,8 +70,8 @@ pub(super) async fn show(
     name_brokers(shared, &mut data.gaps).await;
     let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let rows = html! {
-        // A search by key gets no buttons that accept all held tasks, because they would affect
-        // more tasks than it lists.
+        // With the `key` filter, omit the buttons that accept changed workflow code for a whole
+        // queue, because they would also affect tasks that are not listed.
         @if key.is_none() { (held::groups(shared, &data, single_queue, &paging.path())) }
         (table(shared, &data, &paging.path()))
         (paging.footer(&data))
@@ -87,7 +88,8 @@ pub(super) async fn show(
             }
         };
         if needs_input || paging.has_cursor() {
-            // Show no tab counts, because this response covers only some of the key's tasks.
+            // Show no tab counts, because this response has only some of the tasks that match the
+            // `key` filter.
             return Ok(ConsolePage { body, ..page });
         }
         let tabs = tabs(&path, scope, &counts::of_search(&data));

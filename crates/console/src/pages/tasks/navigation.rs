@@ -99,7 +99,7 @@ pub(super) fn tree_path(root: &str) -> String {
 /// filters in `scope`.
 pub(super) fn tabs(here: &str, scope: Scope<'_>, counts: &TabCounts) -> Vec<Tab> {
     let lists = LISTS.into_iter().map(|(name, list)| {
-        // A search by key includes finished tasks.
+        // With the `key` filter, this tab also lists finished tasks, so it is labelled "All".
         let name = if list == List::ALL && scope.key.is_some() { "All" } else { name };
         (name, list_path(list, scope), counts.get(&list).cloned().unwrap_or_default())
     });

@@ -38,7 +38,8 @@ impl OutputQuery {
     }
 }
 
-/// Renders the output of `task`. For a live update it stays empty, and the script fills it.
+/// Renders the output section of `task`. In a live update of the page, the section is left empty
+/// for the browser's script to fill.
 pub(super) async fn render(shared: &ConsoleState, task: &Task, is_update: bool) -> Markup {
     let query =
         OutputQuery { task: task.id.clone(), subscription: task.subscription.clone(), after: None };

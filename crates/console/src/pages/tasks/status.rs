@@ -23,7 +23,8 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
     })
 }
 
-/// Renders the state of `task`. A task that sleeps or waits for its children needs no attention.
+/// Renders the state of `task` as a badge. A task that is parked only to sleep or to wait for its
+/// children is not shown as a warning.
 pub(super) fn task_chip(task: &Task) -> Markup {
     if task.hold_reason().is_some() {
         return chip(StatusLevel::Warn, "held");

@@ -85,7 +85,8 @@ pub(super) fn omitted(task: &Task, steps: u64) -> Markup {
     }
 }
 
-/// Returns whether the page of a value shows more than its preview, or formats it.
+/// Returns whether a step's value is worth opening on its own page, because its preview is
+/// truncated or is not plain text.
 fn has_more_to_show(value: &TaskResult) -> bool {
     value.is_truncated || !matches!(PayloadView::of_value(value), PayloadView::Text(_))
 }

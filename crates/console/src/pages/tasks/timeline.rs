@@ -15,7 +15,7 @@ struct Event {
 }
 
 pub(super) fn render(task: &Task) -> Markup {
-    // A retry keeps the publish time of the task that it continues.
+    // A retry keeps the publish time of the original task, so it is labelled "First submitted".
     let submitted = if task.retry_of.is_some() { "First submitted" } else { "Submitted" };
     let mut events =
         vec![Event { at: task.published, description: html! { strong { (submitted) } } }];
@@ -113,11 +113,11 @@ fn run_before(park: &TaskEvent) -> Option<Event> {
 }
 
 fn happened(task: &Task, event: &TaskEvent) -> Event {
-    // An answer without a principal or text comes from the broker itself, which has ended a wait
-    // for child tasks.
+    // An `answered` event without a principal or text means that the broker itself resumed a task
+    // that was waiting for its children.
     let is_woken = event.kind == "answered" && event.principal.is_none() && event.detail.is_none();
-    // The end of a sleep or of a step's backoff is shown as "resumed", because it is no failure. A
-    // wait that times out records that separately.
+    // A `timed_out` event that ends a sleep or a step's backoff is not a failure, so show it as
+    // "resumed". A real timeout is recorded separately.
     let is_due = event.kind == "timed_out" && event.detail.is_none() && task.steps.is_some();
     let name = if is_woken || is_due { "resumed" } else { &event.kind };
     let description = html! {

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 /// The stylesheet indents no task further than this many levels.
 const INDENTED_LEVELS: usize = 6;
-/// Number of tasks from which on a tree is too long to see its slowest ones at a glance.
+/// A tree with at least this many tasks gets a separate list of its longest runs.
 const LONG_TREE_LEN: usize = 20;
 const SLOWEST_LEN: usize = 3;
 
