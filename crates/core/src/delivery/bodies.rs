@@ -120,8 +120,8 @@ impl BodyCache {
         pending.map(|read| (read.requested_at, read.from)).min()
     }
 
-    /// Returns the index of the pending read that a response for `from` ends. Of several it is the
-    /// oldest, so that a read which has ended is never reported as overdue.
+    /// Returns the index of the pending log read that starts at `from`. If there are several, it
+    /// picks the oldest, so that a completed read is never reported as overdue.
     fn pending_read_at(&self, from: Offset) -> Option<usize> {
         let reads = self.reads.iter().enumerate();
         let pending = reads.filter(|(_, read)| read.from == from && read.retry.is_none());
@@ -140,8 +140,8 @@ impl DeliveryEngine {
         self.bodies.is_memory_short
     }
 
-    /// Returns whether the size of the consumer's send queue keeps further messages back. The
-    /// broker must then send `Drained` without delay.
+    /// Returns whether the consumer's send queue has reached its byte limit. The broker must then
+    /// report sent messages with `Drained` without delay.
     pub fn is_send_queue_full_of_bytes(&self, consumer: ConsumerId) -> bool {
         self.streams.of(consumer).is_some_and(ConsumerStream::is_full_of_bytes)
     }
@@ -153,8 +153,8 @@ impl DeliveryEngine {
             self.dispatcher.capacity_changed(number, stream.has_capacity());
         }
         if is_short {
-            // The bodies of dispatched messages would fill the smaller cache, and block log reads
-            // until those messages are acknowledged.
+            // The body cache shrinks while memory is short. Evict the dispatched messages, which
+            // would otherwise fill it and block log reads until they are acknowledged.
             self.evict_dispatched(out);
         }
     }

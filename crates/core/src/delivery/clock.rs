@@ -29,7 +29,8 @@ impl EngineClock {
         WallMs(self.wall.0.saturating_add(at.0).saturating_sub(self.read_at.0))
     }
 
-    /// Records the time of the engine's first step. Returns false for all later steps.
+    /// Records when the delivery engine first handles events. Returns false if that time is already
+    /// recorded.
     pub fn start(&mut self, now: Tick) -> bool {
         let is_first = self.started_at.is_none();
         self.started_at.get_or_insert(now);

@@ -4,9 +4,10 @@
 //! Windows are measured between publish times, so a backlog does not change what counts as a
 //! duplicate.
 //!
-//! Invariant: for each key, at most one message has started and at most one more waits for it,
-//! unless they are [deduplicated by time](TaskOptions::dedups_by_time).
-//! Evaluating a message again, after a restart or a refetch, gives the same result.
+//! Invariant: for each deduplication key, at most one message has started running and at most one
+//! more waits for it to finish, unless they are [deduplicated by
+//! time](TaskOptions::dedups_by_time). Evaluating a message again, after a restart or a refetch,
+//! gives the same result.
 
 use super::records::{DedupEntry, TaskStep};
 use super::{DeliveryEngine, EngineEffect, Progress};
@@ -103,13 +104,15 @@ impl DeliveryEngine {
         };
         let Some(existing) = existing else { return Some(entry) };
         if task.dedups_by_time {
-            // The window extends in both directions, because a message that is republished after a
-            // failover can be much older than the first message with its key.
+            // The deduplication window also extends into the past, because a message that is
+            // republished after a failover can be much older than the first one seen with its
+            // deduplication key.
             let first = existing.until.0.saturating_sub(window_ms);
             return (published.0.abs_diff(first) >= window_ms).then_some(entry);
         }
         let is_finished = self.progress.is_finished(existing.offset);
-        // A job that failed permanently, or was cancelled or discarded, may be resubmitted at once.
+        // A task that failed permanently, or was cancelled or discarded, frees its deduplication
+        // key at once.
         let is_done = self.progress.tasks().end_reason(existing.offset).is_none();
         entry.after = existing.after.filter(|after| !self.progress.is_finished(*after));
         match task.keep.unwrap_or(policy.dedup_keep) {
@@ -118,7 +121,8 @@ impl DeliveryEngine {
             _ if entry.after.is_none() && self.has_started(existing.offset) => {
                 entry.after = Some(existing.offset)
             }
-            // A retry comes last in the log, but must not replace a later version of its job.
+            // A retry has the highest offset, but must not replace a task with the same
+            // deduplication key that was submitted after the original.
             Keep::Latest if task.is_retry && entry.until < existing.until => return None,
             Keep::Latest => self.finish_duplicate(existing.offset, offset, out),
             Keep::First | Keep::OnceMore => return None,

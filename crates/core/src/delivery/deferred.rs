@@ -45,7 +45,8 @@ pub(super) struct DeferredMessages {
     pub followers: BTreeMap<Offset, Offset>,
     /// Offsets of deferred messages that have become due and are being reread from the log.
     pub recalled: BTreeSet<Offset>,
-    /// When each task became ready again, for tasks that had no in-memory slot to hold that time.
+    /// When each task became ready for delivery again, for tasks that were not in memory at that
+    /// time.
     pub ready_since: BTreeMap<Offset, WallMs>,
     /// When to check again for deferred messages that have become due. `None` if no timer is
     /// needed, for example because no consumer is connected.
@@ -85,7 +86,8 @@ impl DeferredMessages {
         self.defer_until(WallMs(0), offset);
     }
 
-    /// Forgets what the messages wait for, before the log is read again.
+    /// Clears all state of the deferred messages except `ready_since`, before the topic's log is
+    /// read again.
     pub fn forget_waits(&mut self) {
         let ready_since = std::mem::take(&mut self.ready_since);
         *self = DeferredMessages { ready_since, ..DeferredMessages::default() };
@@ -120,8 +122,8 @@ impl DeferredMessages {
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
             by_time.pop();
         }
-        // The heap entries of finished messages must not fill `DEFERRED_MAX` and so stop log reads.
-        // They are therefore removed sooner at that limit.
+        // Prune finished messages from the timer heap more eagerly once it reaches `DEFERRED_MAX`,
+        // because a full heap stops reads from the topic's log.
         let len = by_time.len();
         let live_min = if len < DEFERRED_MAX { len / 2 } else { len - len / 16 };
         if live_min as u64 > progress.backlog(tail) {
@@ -223,7 +225,8 @@ impl DeliveryEngine {
         })
     }
 
-    /// Begins to read a message again. Returns false if it is not deferred, or is being read.
+    /// Requests a deferred message from the topic's log again. Returns false if it is not deferred,
+    /// or is already being read.
     pub(super) fn start_recall(&mut self, offset: Offset) -> bool {
         let starts = self.is_deferred(offset) && self.deferred.recalled.insert(offset);
         if starts {

@@ -51,8 +51,8 @@ pub struct Depth {
 }
 
 impl Depth {
-    /// Estimates the depth below `end` from the journal alone. A message counts as ready unless it
-    /// is known to wait for its delivery time or its step log.
+    /// Estimates the depth below the offset `end` from the journal alone. A message counts as ready
+    /// unless it is known to be delayed, or to be waiting in a workflow step.
     pub fn estimate(progress: &Progress, end: Offset, now: WallMs) -> Depth {
         let waiting = WaitingTasks::count(progress, &Survey::default(), now).depth;
         let ready = progress.backlog(end).saturating_sub(waiting.total());
@@ -345,7 +345,8 @@ impl Tally<'_> {
     fn add_surveyed(&mut self, task: &SurveyedTask) {
         let is_live = self.wall < task.expires_at;
         let is_due = task.ready_at <= self.wall;
-        // Most tasks need no lookup in the engine, which may have a million slots.
+        // Classify most tasks by their cached times alone, to avoid a lookup among up to a million
+        // messages in the engine.
         let is_younger = task.ready_at.0 >= self.wall.0 - self.count.depth.oldest_ready_ms;
         if (is_live && is_due && is_younger) || self.is_touched(task.offset) {
             return;

@@ -303,8 +303,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether a message of the same key between `earlier` and `later` belongs to another
-    /// delivery. A batch must then end at `earlier`.
+    /// Returns whether a message with the same routing key between `earlier` and `later` was
+    /// dispatched separately. A batch must then end at `earlier`.
     pub fn has_out_between(&self, slots: &Slots, earlier: SlotId, later: SlotId) -> bool {
         match self {
             Dispatcher::InOrder(_) | Dispatcher::Fair(_) => false,
@@ -312,8 +312,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that a message is the last of the latest delivery of its key. [`next`](Self::next)
-    /// does so for the message that it picks.
+    /// Records that a message ends the latest batch delivered for its routing key.
+    /// [`next`](Self::next) does so for the message that it picks.
     pub fn mark_sent(&mut self, slots: &Slots, id: SlotId) {
         if let Dispatcher::PerKey(dispatcher) = self {
             dispatcher.mark_sent(slots, id);

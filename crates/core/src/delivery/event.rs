@@ -106,8 +106,8 @@ pub enum EngineEvent {
     /// lease that it did not renew is for a delivery that never reached it, so that message is
     /// redelivered.
     LeasesReclaimed { consumer: ConsumerId },
-    /// A client without a stream asks for messages. It gets the `Deliver` effects of this step that
-    /// go to [`ConsumerId::PULL`], so a step may have only one such event.
+    /// A polling client, which has no stream, requests messages. It gets all resulting `Deliver`
+    /// effects for [`ConsumerId::PULL`], so a batch of events may contain only one such request.
     Pulled(super::PullDemand),
     /// The network connection has taken `count` messages from the front of a consumer's send queue,
     /// which frees their capacity.
@@ -138,13 +138,12 @@ pub enum EngineEvent {
     },
     /// Like `Acked`, but also valid for a pulled delivery that has failed, until the next delivery.
     AckedLatest { offset: Offset, attempt: AttemptId },
-    /// A client acknowledged a message with the receipt of any pull, even if the message has been
-    /// delivered again since. The ack ends the current delivery.
+    /// A polling client acknowledged a message with the receipt of any of its deliveries, even an
+    /// earlier one. The ack ends the current delivery.
     AckedAny { offset: Offset, attempt: AttemptId },
-    /// A client extended a lease. Unlike `Reported`, this is also valid for a pulled delivery that
-    /// has failed, until the message is delivered again; the failed delivery then gets its lease
-    /// back. In a standard SQS queue, the receipt of an earlier pull may extend the latest pull's
-    /// lease.
+    /// A client extended a lease. Unlike `Reported`, this also restores the lease of a failed
+    /// delivery to a polling client, until the message is delivered again. In a standard SQS queue,
+    /// the receipt of an earlier delivery may extend the latest one's lease.
     ExtendedLatest { offset: Offset, attempt: AttemptId, by_ms: u64 },
     /// A client acknowledged a message with a result, which belongs in the queue's history.
     Completed { offset: Offset, attempt: AttemptId },
@@ -217,29 +216,31 @@ pub enum EngineEvent {
     /// The records that replace a task's step log have been written, and can be committed. The
     /// outcomes are those of `Logged`.
     LogRewritten(Box<LogRewrite>),
-    /// A copy of a workflow's output is written. The outcome is `Stale` if the task has ended, and
-    /// `Unchanged` if it has emitted more.
+    /// A copy of a workflow's streamed output has been written, and can be committed. The outcome
+    /// is `Stale` if the task has ended, and `Unchanged` if it has emitted more output since.
     OutputCopied(Box<OutputCopy>),
     /// A task was sent signals before its topic had a subscription.
     LogInherited { offset: Offset, log: Box<TaskLog> },
-    /// A task was published with a step log. A repeat changes nothing while the task is unfinished.
+    /// A task was published with an initial step log. Repeating this event changes nothing while
+    /// the task is unfinished.
     FirstLog { offset: Offset, log: Box<FirstLog> },
-    /// A finished task's successor and unconsumed signals have been dealt with, so its step log,
-    /// which ends at `head`, is no longer needed for that handover.
+    /// The broker has published any task that continues a finished one, and has passed on or
+    /// reported the unconsumed signals. It no longer needs the finished task's step log, which ends
+    /// at `head`.
     HandedOver { offset: Offset, head: LogHead },
-    /// The child tasks of a spawn have been published, and their parent no longer has the step log
-    /// in which to confirm that.
+    /// A batch of spawned child tasks has been published, but their parent no longer has the step
+    /// log that would normally record the publish.
     SpawnEnded(SpawnId),
-    /// The step log entry of a spawn with unpublished children has been copied from the record
-    /// `from` to `to`. The outcome is `Unchanged` unless the spawn still points to `from`, and
-    /// belongs to no unfinished task's log.
+    /// The step log entry that describes spawned but unpublished child tasks has been copied from
+    /// offset `from` to `to`. The outcome is `Unchanged` if the spawn no longer points to `from`,
+    /// or belongs to an unfinished task's step log.
     SpawnCopied { id: SpawnId, from: Offset, to: Offset },
-    /// An entry that defers tasks, and is no longer in its parent's step log, has been copied from
-    /// the record `from` to `to`. The outcome is `Unchanged` unless the deferral still points to
-    /// `from`.
+    /// A record of tasks to publish when their parent ends, which is no longer part of the parent's
+    /// step log, has been copied from offset `from` to `to`. The outcome is `Unchanged` unless the
+    /// deferral still points to `from`.
     DeferralCopied { id: DeferralId, from: Offset, to: Offset },
-    /// The deferred tasks of a parent that has ended were given their producer sequence numbers,
-    /// and become a pending spawn that the broker publishes.
+    /// The tasks that a parent deferred until its end have been given producer sequence numbers.
+    /// The broker now publishes them like spawned child tasks.
     DeferralNumbered { id: DeferralId, spawn: SpawnId },
     /// The cancellation of a task has reached the queues of its children.
     CancellationPassedOn { offset: Offset },
@@ -286,8 +287,8 @@ pub enum EngineEvent {
     /// A message has been stored together with a [predicted lease](super::LeaseOffer) for its first
     /// delivery, and both are durable.
     OfferWritten(Box<TakenOffer>),
-    /// A publish may have journaled a predicted lease (`LeaseOffer`) for this offset. The engine
-    /// must end that lease instead of granting it.
+    /// A publish may have journaled a lease in advance (`LeaseOffer`) for the message at this
+    /// offset. The engine must end that lease instead of granting it to a worker.
     OfferEnded { offset: Offset },
     /// A delivery has not reached its consumer. It does not count as an attempt, and the task has
     /// not started.
@@ -314,7 +315,8 @@ pub enum EngineEvent {
     Outlived { to: Offset },
     /// The offsets `first..end` are in a gap of the log, and were not finished.
     Lost { first: Offset, end: Offset },
-    /// Messages below this offset were finished without an ack, and without a record of that.
+    /// Messages below this offset were finished without an ack, and there is no record of how they
+    /// ended.
     Forgotten { below: Offset },
     /// The subscription's cursor was moved by a seek.
     Seek {
@@ -324,8 +326,8 @@ pub enum EngineEvent {
     /// The time returned by [`next_deadline`](super::DeliveryEngine::next_deadline) has been
     /// reached.
     Deadline,
-    /// The broker has not run for [`PAUSE_MS_MIN`](super::PAUSE_MS_MIN) or longer, so it may not
-    /// have read its workers' renewals. It must precede the other events after the pause.
+    /// The broker's process was stalled for [`PAUSE_MS_MIN`](super::PAUSE_MS_MIN) or longer, so it
+    /// may not have read its workers' lease renewals. This must be the first event after the stall.
     BrokerPaused,
 }
 
@@ -365,13 +367,13 @@ pub struct ParkOptions {
     /// The value with which the task is resumed if its park timeout expires before a client resumes
     /// it.
     pub default: Arc<[u8]>,
-    /// Whether the [answer](crate::task::answer) must be yes or no.
+    /// Whether the [answer](crate::task::answer) that resumes the parked task must be yes or no.
     pub is_yes_or_no: bool,
-    /// Set if the task waits for a time, a signal or its children instead of an answer. Only the
-    /// task's worker can set it.
+    /// Set if the parked task is resumed by a timer, a signal or its child tasks, instead of by a
+    /// client's answer. Only the task's worker can set it.
     pub wait: Option<StepWait>,
-    /// Whether the task is held because its workflow code no longer fits its step log. That
-    /// requires `wait`, and the engine chooses the timeout.
+    /// Whether the task is put on hold because its workflow code no longer matches its step log. If
+    /// so, `wait` must be set, and the engine chooses the timeout.
     pub is_hold: bool,
 }
 

@@ -45,7 +45,8 @@ impl WaitingTasks {
         }
     }
 
-    /// Adds the tasks from `first` on that have no state but a delivery time in the future.
+    /// Counts as delayed the tasks from `first` on that are not due yet and have no attempts, lease
+    /// or saved state.
     fn add_delayed(&mut self, progress: &Progress, first: Offset, now: WallMs) {
         let tasks = progress.tasks();
         for (task, _) in tasks.due_times.range(first..).filter(|(_, at)| now < **at) {
