@@ -298,8 +298,8 @@ impl Topics {
         &self,
         id: TopicId,
     ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
-        // Read the suspension before the catalog, because a move lifts it only when the catalog's
-        // view has the new owner.
+        // Check whether the topic is suspended for a move before reading the catalog, because the
+        // suspension is lifted only once the catalog shows the new owner.
         let is_suspended = self.suspended.lock().contains(&id);
         let view = self.deps.catalog.view();
         let (name, topic) = view
@@ -435,8 +435,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Records that `found` has all new uninitialized branches in `view`, so that a topic which
-    /// leaves this broker need not search the catalog for its branches.
+    /// Remembers `found`, all the new branch topics in `view` whose logs are not yet initialized,
+    /// so that a topic which leaves this broker need not search the catalog for its branches.
     pub(crate) fn note_branches(&self, view: &catalog::Catalog, found: Vec<TopicId>) {
         let (next, candidates) = &mut *self.uninitialized_branches.lock();
         candidates.extend(found);
@@ -472,7 +472,8 @@ impl Topics {
             let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
                 return Ok(());
             };
-            // After a restore, the source can be a branch that the log does not have either.
+            // Initialize the source topic first: after a restore, it can itself be a branch that is
+            // missing from the log.
             self.branch(from).await?;
             if view.topic_by_id(from).is_none() {
                 tracing::warn!(

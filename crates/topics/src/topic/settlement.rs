@@ -71,8 +71,8 @@ pub enum ClientDisposition {
     Extend { by_ms: u64 },
     /// Gives back a message that the broker has leased for itself and has not passed on.
     Return,
-    /// An extension that is also valid after its pulled delivery has failed, until the next
-    /// delivery.
+    /// A lease extension that is accepted even after the pulled delivery has failed, until the
+    /// message is delivered again.
     ExtendLatest { by_ms: u64 },
     /// Reports the progress of a task that is still running.
     Report(Box<TaskHeartbeat>),
@@ -80,7 +80,8 @@ pub enum ClientDisposition {
     Record(Box<StoredStep>),
     /// Appends a record to the task's output. Build it with [`emit`](super::emit).
     Emit(Box<Output>),
-    /// Stands in for an entry that is refused. The rest of the request has no effect on the task.
+    /// Replaces a step or output entry that was refused. The rest of the request has no effect on
+    /// the task.
     Refuse(Box<LogRefusal>),
     /// Suspends the task until a person responds. `by` is the principal that the task's events
     /// show, as in `Resume` and `Unblock`.
@@ -134,8 +135,9 @@ pub fn park(request: Park, by: &str) -> ClientDisposition {
         let why = "a hold needs a `reason` and `seen`, and takes neither a timeout nor `outcomes`";
         return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
     }
-    // An operator's acceptance of the code change repeats the hold's reason, and the worker would
-    // not recognize a truncated one.
+    // Do not truncate the reason for putting a task on hold after a code change. An operator's
+    // acceptance of the change quotes that reason, and the worker would not recognize a truncated
+    // one.
     if request.is_hold && request.reason.len() > REASON_LEN_MAX {
         let why = format!("the reason of a hold may have at most {REASON_LEN_MAX} bytes");
         return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
@@ -168,7 +170,8 @@ pub struct SettlementOutcome {
     pub stale: Vec<Offset>,
     /// The shortest lease extension that was granted, in milliseconds.
     pub held_ms: Option<u64>,
-    /// Why the entries of one of its tasks were refused. The settlement had no effect on that task.
+    /// Why the steps or output that the settlement carried for a task were refused. The settlement
+    /// had no effect on that task.
     pub refusal: Option<Box<AppendRefusal>>,
 }
 
@@ -197,7 +200,8 @@ impl ClientSettlement {
         }
     }
 
-    /// Returns whether the settlement is an entry for a task's logs, or stands in for one.
+    /// Returns whether the settlement appends to a task's step log or output, or is the refusal of
+    /// such an append.
     pub(super) fn is_entry(&self) -> bool {
         matches!(
             self.disposition,
@@ -207,7 +211,8 @@ impl ClientSettlement {
         )
     }
 
-    /// Returns whether the settlement [is an entry](Self::is_entry), or waits for one.
+    /// Returns whether the settlement [appends a step or output](Self::is_entry), or parks its task
+    /// until a step log entry arrives.
     #[inline]
     pub(super) fn uses_logs(&self) -> bool {
         match &self.disposition {

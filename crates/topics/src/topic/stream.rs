@@ -147,7 +147,8 @@ pub(super) struct ActorSignals {
     wakes_on_append: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
     pub(super) ready_slot: ReadyQueueSlot,
-    /// The lease that the next publish may journal with its message.
+    /// A waiting worker's lease on the next message, which the publish may journal together with
+    /// that message.
     pub(super) offer: OfferSlot,
     /// Wakes the reads without a subscription when the log grows or the actor must stop.
     pub(super) followers: Notify,
@@ -305,7 +306,8 @@ struct QueueShared {
     listener: OnceLock<Listener>,
 }
 
-/// What a connection must learn even if its client has no flow control credit.
+/// An event of a consumer's stream that must reach the connection even if the client has no flow
+/// control credit.
 #[derive(Debug, Clone, Copy)]
 pub enum QueueNotice {
     /// A delivery was revoked.
@@ -775,8 +777,9 @@ impl QueueReader {
         self.shared.listener.get_or_init(|| listener);
     }
 
-    /// Returns whether the stream needs [`poll_take`](Self::poll_take) to go on, and otherwise
-    /// registers `waker`. A withdrawn delivery counts, because none follows until it is skipped.
+    /// Returns whether [`poll_take`](Self::poll_take) has a delivery or the stream's end to
+    /// process, and otherwise registers `waker`. A withdrawn delivery counts, because it blocks
+    /// later ones until it is skipped.
     pub fn needs_take(&self, waker: &Waker) -> bool {
         let mut queue = self.shared.queue.lock();
         let (last, _) = queue.next_terms();

@@ -26,7 +26,7 @@ pub(crate) struct SharedSurvey(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     survey: Survey,
-    /// What the survey's memory is charged to.
+    /// The memory reservation for the backlog index in `survey`.
     memory: Option<Permit>,
     /// This partition and the partitions of its tasks' ancestors, each with the cancellations that
     /// have been applied to the survey.
@@ -37,7 +37,8 @@ struct State {
     stored_at: Option<(Offset, WallMs)>,
 }
 
-/// A request to count the depth of a subscription, with a survey that covers it below `end`.
+/// A request to count the depth of a subscription, with an index of its backlog below the offset
+/// `end`.
 pub(crate) struct DepthCall {
     survey: SharedSurvey,
     end: Offset,
@@ -89,8 +90,8 @@ impl SharedSurvey {
         }
     }
 
-    /// Runs `act` with the survey locked. It may lock the log, but not the other way round, which
-    /// would make the log's writer wait for a count.
+    /// Runs `act` with the backlog index locked. `act` may lock the log, but the reverse lock order
+    /// is forbidden, because the log's writer would then wait for a depth count.
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Survey) -> T) -> T {
         act(&mut self.0.lock().survey)
     }
@@ -156,7 +157,8 @@ impl SharedSurvey {
         engine.depth(now, &mut self.0.lock().survey, end)
     }
 
-    /// Returns when the message at `offset` was stored, unless it must be read for that.
+    /// Returns when the message at `offset` was stored, if that is known without reading the
+    /// message.
     pub(crate) fn known_stored_at(&self, log: &TopicLog, offset: Offset) -> Option<WallMs> {
         let between = log.stored_between(offset);
         if between.start() == between.end() {
@@ -180,7 +182,8 @@ impl SharedSurvey {
 }
 
 impl TopicHandle {
-    /// Like [`FeatureMark::is_in`], but also true before the mark is journaled.
+    /// Returns whether the topic has the feature flag `mark`. Unlike [`FeatureMark::is_in`], it is
+    /// true even before the flag is journaled.
     pub(crate) fn has_mark(&self, mark: FeatureMark) -> bool {
         self.0.signals.has(mark)
     }

@@ -25,21 +25,22 @@ use danube_wire::task_log::{LogRecord, StoredStep, kind, tag};
 use danube_wire::unary::Message;
 use tokio::sync::oneshot;
 
-/// The tag of the signal with which an operator accepts the code change that holds a task.
+/// The tag of the signal with which an operator accepts a change to a workflow's code, for a task
+/// that the change has put on hold.
 const ACCEPTANCE_TAG: &str = "accept";
 /// The name of the signal that accepts a code change. A library that ignores the tag must not
 /// mistake it for an application's signal.
 const ACCEPTANCE_NAME: &str = "x-danube-accept";
 
-/// Entries that do not come from a task's worker.
+/// Step log entries that come from a client or the broker, and not from the task's worker.
 pub(crate) enum OutsideEntries {
     Signal {
         subscription: Option<SubscriptionName>,
         task: Offset,
         signal: Box<StoredStep>,
     },
-    /// An operator's acceptance of a code change. It is appended only if the task is still held for
-    /// the reason that is the value of `signal`.
+    /// An operator's acceptance of a code change that has put the task on hold. It is appended only
+    /// if the task is still on hold for the reason given in `signal`.
     Acceptance {
         subscription: SubscriptionId,
         task: Offset,
@@ -58,15 +59,16 @@ pub(crate) enum OutsideEntries {
     },
 }
 
-/// Identifies a pending spawn or deferred task whose entry is still needed, but is not in the step
-/// log of any unfinished task.
+/// Identifies a request to publish child or deferred tasks that is still pending, although its
+/// entry is no longer in the step log of any unfinished task.
 #[derive(Clone, Copy)]
 pub(crate) enum OrphanId {
     Spawn(SpawnId),
     Deferral(DeferralId),
 }
 
-/// A request to the actor. Its reply says whether the log has changed, once that is journaled.
+/// A request to the topic's actor about a task's step log or output. The reply says whether that
+/// has changed, once the change is journaled.
 pub(crate) enum LogCall {
     Append {
         entries: OutsideEntries,
@@ -168,8 +170,8 @@ pub(super) fn waits_for_outcomes(settlements: &mut [ClientSettlement]) -> bool {
 }
 
 impl TopicHandle {
-    /// Lets the principal `by` accept the change that holds a task. Returns false if the task is
-    /// not held for `reason`.
+    /// Lets the principal `by` accept the code change that has put a task on hold. Returns false if
+    /// the task is not on hold for `reason`.
     ///
     /// # Errors
     /// `Precondition` if the task's log is full.
@@ -192,8 +194,8 @@ impl TopicHandle {
         self.append_outside(OutsideEntries::Acceptance { subscription, task, signal }).await
     }
 
-    /// Ends a pending spawn whose children are published, and appends `spawned` to its task's log
-    /// unless the task has ended. A repeat does nothing.
+    /// Records that the child tasks of a pending spawn are published, and appends `spawned` to the
+    /// parent's step log unless the parent has ended. It is idempotent.
     pub async fn confirm_spawn(
         &self,
         subscription: SubscriptionId,
@@ -282,8 +284,9 @@ impl TopicHandle {
         Ok(last)
     }
 
-    /// Gives a pending spawn a record of its own for its `entry`, at the end of the steps topic.
-    /// Returns false if the spawn has changed, or is in the log of an unfinished task.
+    /// Copies `entry`, whose child tasks are still to be published, to its own record at the end of
+    /// the steps topic. Returns false if the pending spawn has changed, or is in the step log of an
+    /// unfinished task.
     pub(crate) async fn copy_spawn(
         &self,
         subscription: SubscriptionId,
@@ -329,8 +332,9 @@ impl TopicHandle {
         self.call_logs(call).await.map(drop)
     }
 
-    /// Makes the actor refuse new spawns as `Busy` for a time, in one subscription or in all. It
-    /// replaces an earlier time. Returns once the spawns that it has accepted are journaled.
+    /// Makes the actor refuse to spawn child tasks for `for_ms`, with `Busy`, in one subscription
+    /// or in all. This replaces any earlier such period. Returns once the spawns that it has
+    /// accepted are journaled.
     pub(crate) async fn refuse_spawns(
         &self,
         subscription: Option<SubscriptionId>,
@@ -376,7 +380,8 @@ impl TopicHandle {
         };
         let count = records.len();
         let len: usize = records.iter().map(Bytes::len).sum();
-        // Steps may pass the watermark, like results, because they let their tasks finish.
+        // Like task results, steps are accepted above the disk usage watermark, because they let
+        // their tasks finish.
         let admitted = deps.storage.check(self.0.topic.persistence()).and_then(|()| match kind {
             LogKind::Steps => deps.storage.space().admit_copy(len as u64),
             LogKind::Output => deps.storage.space().admit_publish(len as u64),
@@ -401,9 +406,9 @@ impl TopicHandle {
         submit_appends(appends);
     }
 
-    /// Adds to each park that waits for children the number of their outcomes that its worker has
-    /// seen. Entries never change their positions under a lease, so this need not happen in the
-    /// actor.
+    /// For each settlement that parks a task to wait for its children, fills in how many child
+    /// outcomes the worker has seen. This can run outside the actor, because step log entries keep
+    /// their positions while the task is leased.
     pub(super) async fn count_seen_outcomes(
         &self,
         subscription: &SubscriptionName,

@@ -110,7 +110,7 @@ pub struct InspectedTask {
 pub struct PendingHandover {
     /// Whether the finished task gets a successor.
     pub continues: bool,
-    /// Why the last try of the handover has failed, if one has.
+    /// Why the last attempt to hand over to the session's next task failed, if it did.
     pub obstacle: Option<String>,
 }
 

@@ -1,5 +1,6 @@
-//! Finds the expired ones among inspected tasks that no subscription has read: on a queue without
-//! subscriptions, or far back in a backlog. They are reported as they will end once they are read.
+//! Finds out which inspected tasks have expired before any subscription has read them: on a queue
+//! without subscriptions, or far back in a backlog. They are reported in the state that they will
+//! get once they are read.
 
 use super::TopicHandle;
 use super::tasks::{InspectedTask, TaskInspection};

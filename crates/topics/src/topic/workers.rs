@@ -28,9 +28,11 @@ impl TopicHandle {
         self.call(|reply| message(WorkerCall::CountRunning(reply))).await
     }
 
-    /// Has the actor release what revoked tokens hold.
+    /// Has the topic's actor release the leases and messages of clients whose access tokens are
+    /// revoked.
     pub(crate) async fn release_revoked(&self) {
-        // If the actor has stopped, the next one checks when it is loaded.
+        // If the actor has stopped, its replacement checks for revoked tokens when the topic is
+        // loaded.
         let _ = self.0.enqueue(TopicMessage::TokensRevoked).await;
     }
 
@@ -38,7 +40,8 @@ impl TopicHandle {
     /// this is how a topic learns of a busy worker after a restart, a move or a failover.
     pub async fn report_renewals(&self, worker: PullingClient, offsets: Vec<Offset>) {
         let call = WorkerCall::Renewed { worker: Box::new(worker), offsets };
-        // If the actor has stopped, the next one learns it from the next renewal.
+        // If the actor has stopped, its replacement learns of the worker from the next lease
+        // renewal.
         let _ = self.send(message(call)).await;
     }
 }

@@ -17,8 +17,9 @@ use danube_wire::record::Record;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Copies that must wait for their upload are refused while it lags by more than this. Their call
-/// could time out after the write, and each retry would store them again.
+/// Copied messages that must be uploaded before they are confirmed are refused while the log's
+/// upload lags by more than this. The request could otherwise time out after the write, and each
+/// retry would store them again.
 const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 
 impl Topics {
@@ -82,8 +83,8 @@ impl Topics {
             }
             if let Some(copy) = of_session {
                 self.publish_session_copy(&handle, &holder, &copy, CopyKind::Recovery).await?;
-                // The record is published, so the append below only syncs the log. The former owner
-                // discards its message next.
+                // The message has just been published, so the append below only syncs the log. That
+                // must happen before the topic's former owner discards its copy.
                 copies.records.clear();
             }
             handle.append_copies(copies).await?;

@@ -31,8 +31,8 @@ use tokio::time::{Instant, timeout_at};
 const CONCURRENT_PARTITIONS: usize = 8;
 /// How long one call reads logs. The next call continues where it has stopped.
 const READ_TIME: Duration = Duration::from_secs(1);
-/// How long after [`READ_TIME`] a call ends, with estimates for what it has not counted. The sum
-/// is less than the time for which another broker waits for the answer.
+/// How long a depth query may continue after [`READ_TIME`], before it estimates what it has not
+/// counted. Together they are less than the timeout of a broker that has requested the depth.
 const COUNT_TIME: Duration = Duration::from_secs(1);
 /// A count that visits more tasks than this is reused, because it holds up the topic's actor.
 const COSTLY_TASKS: usize = 20_000;
@@ -150,8 +150,8 @@ impl Topics {
         self.recent_depths(view, partitions, only, partitions.len())
     }
 
-    /// Like [`depths`](Self::depths), but only the first `current` partitions need a new count.
-    /// That of the others may be some seconds old.
+    /// Like [`depths`](Self::depths), but only the first `current` partitions need a fresh count.
+    /// The others may reuse one that is a few seconds old.
     pub fn recent_depths<'a>(
         &'a self,
         view: &'a Catalog,
@@ -200,7 +200,8 @@ impl Query<'_> {
         }
         let log = topics.log_of(name, topic)?;
         if let Some(damage) = log.damage() {
-            // The progress may be incomplete, and none of the messages can be delivered.
+            // Report no depth for a damaged log: its subscription progress may be incomplete, and
+            // none of its messages can be delivered.
             return Err(ReadError::Damaged(damage).into());
         }
         let end = log.end();
@@ -270,7 +271,7 @@ fn readers<'a>(
     readers
 }
 
-/// The count of one subscription that has a backlog.
+/// A depth measurement in progress, for one subscription that has a backlog.
 struct Measurement<'a> {
     query: &'a Query<'a>,
     name: &'a TopicName,

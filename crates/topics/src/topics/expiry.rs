@@ -4,8 +4,9 @@
 //! Idle time starts when the topic's actor ends. During the check the topic is held: requests wait,
 //! and then continue with the same topic or recreate it.
 //!
-//! Invariant: nothing can be published between the check and the deletion, even if its outcome is
-//! unknown for a time, and the catalog deletes a topic only in the state that was checked.
+//! Invariant: nothing can be published between a topic's expiry check and its deletion, even while
+//! the deletion's outcome is unknown. The catalog deletes a topic only in the state that was
+//! checked.
 
 mod spread;
 
@@ -98,8 +99,9 @@ impl Topics {
         for name in names {
             let topic = UnusedTopic::of(&view, &name);
             let Some(held) = HeldTopic::take(&self.table, &topic) else {
-                // The idle timer of a loaded topic restarts when its actor ends. An unloaded topic
-                // is still held by an earlier attempt to delete it, so restart its timer here.
+                // The topic is either loaded, or still locked by an earlier attempt to delete it. A
+                // loaded topic's idle timer restarts when its actor ends. In the other case,
+                // restart it here.
                 if topic.partitions.iter().all(|one| self.if_loaded(one.topic).is_none()) {
                     checked.push(name);
                 }
@@ -175,8 +177,8 @@ impl Topics {
                 return false;
             }
             for (kind, companion) in view.companions(queue.id) {
-                // The steps topic needs no check, because a task's last step is followed by an
-                // event in the history.
+                // Skip the steps topic: a task's last step is always followed by an event in the
+                // history topic, which is checked.
                 if kind == Companion::Steps || companion.owner != self.deps.catalog.node() {
                     continue;
                 }

@@ -42,8 +42,8 @@ impl Topics {
         self.search_events(queue, Companion::History, search, budget).await
     }
 
-    /// Like [`search_history`](Self::search_history), and also finds the archived retries and
-    /// ends of children once the history has expired.
+    /// Like [`search_history`](Self::search_history), but for tasks whose history has expired, also
+    /// searches the archived retries and outcomes of child tasks.
     pub async fn search_history_and_retries(
         &self,
         queue: TopicId,
@@ -90,7 +90,8 @@ impl Topics {
                 Some(run) => run,
                 None if reads >= GUARANTEED_READS && Instant::now() >= deadline => return Ok(None),
                 None => {
-                    // Only whole blocks stay in the index.
+                    // Count only reads of whole blocks as progress, because the history index does
+                    // not keep partial ones.
                     reads += usize::from(end.is_multiple_of(BLOCK_LEN));
                     let block = (end - 1) / BLOCK_LEN * BLOCK_LEN..end;
                     let (start, events) = read_last_run(&log, block, &index, budget).await?;
@@ -145,7 +146,8 @@ impl Topics {
                 }
             };
         }
-        // A history that has failed over while it was empty begins after a gap, and lacks nothing.
+        // A history topic that failed over while it was empty starts after an offset gap, which
+        // must not be mistaken for deleted events.
         let mut first_record = log.bounds().start;
         for gap in gaps.iter().rev() {
             if gap.start < first_record && first_record <= gap.end {

@@ -35,7 +35,8 @@ impl Topics {
             if !current.is_some_and(|current| copy.follow(current)) {
                 break;
             }
-            // Records that are not durable yet would look lost.
+            // Wait until the task's latest output is durable, or the copy would take those records
+            // for lost.
             queue.barrier().await?;
             while copy.position() < copy.source().len {
                 self.copy_page(queue, &target, &mut copy).await?;

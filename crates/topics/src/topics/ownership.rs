@@ -13,7 +13,8 @@ use futures::future::select_ok;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a read waits for the leader, and how long if this broker has just heard from one.
+/// How long a read waits for the Raft leader to confirm that this broker owns the topic. The longer
+/// timeout applies if this broker has just heard from a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT_WITH_LEASE: Duration = Duration::from_secs(5);
 /// How long a producer waits for the leader before the broker also tries to prove its ownership by
@@ -60,11 +61,12 @@ impl Topics {
         }
     }
 
-    /// Checks that a producer may continue from the sequence numbers that this broker has. If those
-    /// were outdated, it would reuse one, and the successor would drop its message as a repeat.
+    /// Checks that this broker still owns the topic, before a producer continues from the sequence
+    /// numbers stored here. If those were outdated, it would reuse one, and the new owner would
+    /// drop its message as a duplicate.
     ///
-    /// Publishing needs no leader, so an upload counts as proof too: a successor fences this
-    /// broker's log before it serves the topic.
+    /// Publishing must work without a Raft leader, so a successful upload of the log also proves
+    /// ownership: a new owner fences this broker's log before it serves the topic.
     ///
     /// # Errors
     /// As [`confirm_ownership`](Self::confirm_ownership).

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a deletion waits for spawns, and how long if one is known to be held up.
+/// How long the deletion of a queue waits for pending child tasks to be published. The shorter time
+/// applies if one is known to be stuck.
 const DRAIN_TIME: Duration = Duration::from_secs(8);
 const OBSTRUCTED_DRAIN_TIME: Duration = Duration::from_secs(1);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -23,7 +24,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// refusal.
 const REFUSAL_MS: u64 = 15_000;
 
-/// A pending spawn or a deferral whose entry is in the log of no unfinished task.
+/// A pending request to publish child or deferred tasks, whose entry is no longer in the step log
+/// of any unfinished task.
 pub(super) struct OrphanedSpawn {
     subscription: SubscriptionId,
     id: OrphanId,
@@ -50,8 +52,8 @@ pub(super) fn orphans_before(queue: &TopicLog, end: Offset) -> Vec<OrphanedSpawn
     found
 }
 
-/// Estimates what copying `orphans` would write. Their sizes are not stored, so each record counts
-/// as an average one of those from the first orphan to `end`.
+/// Estimates the bytes that copying the step log entries of `orphans` would write. Their sizes are
+/// not stored, so it uses the average record size between the first of them and `end`.
 pub(super) fn extent_of(
     orphans: &[OrphanedSpawn],
     steps: &TopicLog,
@@ -76,9 +78,9 @@ impl Topics {
         queue.copy_spawn(subscription, id, spawn, &paged.entry).await.map(drop)
     }
 
-    /// Returns the tasks whose children are still to be published or cancelled, in one subscription
-    /// or in all. They may have finished. The first task's spawns wait behind no others, so
-    /// cancelling that task drops them at once.
+    /// Returns the tasks, finished or not, whose children are still to be published or cancelled,
+    /// in one subscription or in all. The first task's children are next in line, so cancelling
+    /// that task drops them at once.
     pub(super) fn owing_tasks(&self, topic: &Topic, only: Option<SubscriptionId>) -> Vec<Offset> {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let mut tasks = Vec::new();
@@ -142,7 +144,8 @@ impl Topics {
             Some(subscription) => Some(topic.subscriptions.get(subscription)?.id),
             None => None,
         };
-        // The spawns of a damaged log are never published, and deleting it must stay possible.
+        // Do not wait if the queue's log is damaged: its pending child tasks are never published,
+        // and deleting the queue must stay possible.
         if !self.can_spawn(topic) {
             return None;
         }

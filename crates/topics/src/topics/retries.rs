@@ -1,5 +1,5 @@
-//! What makes a retry the same task: its idempotency key, its steps, and the link from the task
-//! that failed.
+//! Publishes retries of failed tasks. A retry keeps the failed task's idempotency key and recorded
+//! steps, and that task gets a link to it.
 
 use super::step_retries::Inheritance;
 use super::{CopyKind, Topics};
@@ -77,7 +77,8 @@ impl Topics {
                 ),
             }
             let failed = copy.retry_of();
-            // A link always leads to a later offset, so no chain of retries is a cycle.
+            // Link a failed task only to a retry at a later offset, so that a chain of retries
+            // cannot form a cycle.
             let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
             retries.extend(own.map(|task| (task, offset, copy)));
         }

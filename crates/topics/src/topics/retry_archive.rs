@@ -34,7 +34,7 @@ use danube_wire::proto::task::{HandoverRecord, TaskEvent};
 use danube_wire::record::Record;
 use danube_wire::task_event::{self, StoredEvent};
 
-/// Returns whether a task has a parent that may join it.
+/// Returns whether a task has a parent that may wait for its outcome.
 fn may_be_joined(view: &Catalog, task: &Record) -> bool {
     let parent = task.attribute(attribute::PARENT).and_then(|id| id.parse::<TaskId>().ok());
     let queue = parent.and_then(|parent| view.topic(&parent.topic));
@@ -91,7 +91,8 @@ fn ending(
     events
 }
 
-/// Returns a record that points from a task with successors to the last of them.
+/// Returns a history record that points from `task` to the last of the tasks that continue it, if
+/// there are any.
 fn last_handover(queue: &TopicLog, task: Offset, history: &TaskHistory) -> Option<HandoverRecord> {
     let recorded = history.handover.as_ref().filter(|record| record.successor.is_some());
     let first_task = recorded.map_or(task.0, |record| record.first_task);
@@ -120,7 +121,8 @@ impl Topics {
         self.archive(queue.id, marks).await
     }
 
-    /// Archives the link from a dead task to its `retry`, if it may be a child that is joined.
+    /// Archives the link from a dead-lettered task to its `retry`, if a parent task may wait for
+    /// its outcome.
     pub(super) async fn archive_link(
         &self,
         retry: &TaskId,
@@ -198,7 +200,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Purges the logs that are older than the queue's dead letters can be.
+    /// Purges the archived step logs of dead-lettered tasks once they are older than the retention
+    /// period of the queue's dead letters.
     async fn trim_dead_logs(
         &self,
         view: &Catalog,
@@ -260,11 +263,13 @@ impl Topics {
         queue: &DueQueue<'_>,
         mut tasks: Vec<TaskKey>,
     ) -> Result<usize, Fault> {
-        // A task can be awaited twice, and a search gives its history only once.
+        // Remove duplicates: a task can be listed twice, but the history search returns its events
+        // only once.
         tasks.sort_unstable();
         tasks.dedup();
         let id = queue.topic.id;
-        // An ack can be seen before the event in its frame can be read.
+        // Wait for pending journal writes, because a task can appear finished before its final
+        // history event is readable.
         if let Some(loaded) = self.if_loaded(id).filter(|_| !tasks.is_empty()) {
             loaded.barrier().await?;
         }

@@ -1,4 +1,5 @@
-//! Checks that a queue can keep its sessions: before a name is given, and before a deletion.
+//! Checks that protect a queue's sessions (named, long-lived workflows), before a named task is
+//! published and before a partition or subscription is deleted.
 
 use super::Topics;
 use crate::topic::TopicHandle;
@@ -34,7 +35,7 @@ impl Topics {
         }
         let view = self.deps.catalog.view();
         let topic = view.topic(partition).filter(|topic| !topic.is_stateless());
-        // The publish reports a topic that is gone or stores nothing.
+        // If the topic is gone or stores no messages, leave the error to the publish that follows.
         let Some(topic) = topic else { return Ok(()) };
         if UnsubscribedOutcome::of(&view, partition, topic) == Some(UnsubscribedOutcome::Skipped) {
             return Err(Fault::precondition(format!(

@@ -16,7 +16,7 @@ use danube_wire::record::header::{FIRST_TASK, RECOVERED_FROM, TASK_NAME};
 use danube_wire::record::{Record, encode_trusted};
 use danube_wire::retry_options::RetryOptions;
 
-/// What becomes of a copy that is not refused.
+/// How a retried or republished task relates to the session of its original.
 pub(super) enum Placement {
     /// The session is in another partition, so the copy becomes a plain task.
     Outside,
@@ -41,7 +41,8 @@ fn changed_hands() -> Fault {
     Fault::retry("the task's name or chain has just passed to another task; try again")
 }
 
-/// Returns the latest task of the name of `copy`, or else of its chain.
+/// Returns the latest task with the same name as `copy` or, if that has no name, the latest in its
+/// chain of successor tasks.
 async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>, Fault> {
     let name = name_of(copy);
     let first = copy.attribute(FIRST_TASK).and_then(|text| text.parse().ok()).map(Offset);
@@ -61,8 +62,8 @@ async fn holder(queue: &TopicHandle, copy: &Record) -> Result<Option<NameHolder>
             return Err(changed_hands());
         }
     }
-    // A chain without an entry in the name table is occupied by its first task only until that task
-    // ends.
+    // A chain of successor tasks that has no entry in the name table counts as free once its first
+    // task has ended.
     let is_free = is_finished && name.is_none() && first == Some(task);
     Ok((!is_free).then_some(NameHolder { task, is_finished, request }))
 }
@@ -108,7 +109,8 @@ impl Topics {
             return Ok(Placement::Outside);
         };
         let Some(holder) = holder(queue, copy).await? else { return Ok(Placement::After(None)) };
-        // After a failover or a restore, the table can be older than the copied task.
+        // After a failover or a restore, the name table can still point to a task from before the
+        // one being copied.
         let ask = Ask::Retry { failed: copied.min(holder.task) };
         if ask.decide(None, Some(holder)) == Decision::Start {
             return Ok(Placement::After(Some(holder)));

@@ -20,7 +20,7 @@ use danube_wire::record::Record;
 use danube_wire::retry_options::RetryOptions;
 use danube_wire::task_log::StoredStep;
 
-/// What has become of the steps that a message was to inherit.
+/// Whether a retry has inherited the recorded steps of the task that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inheritance {
     /// The task has inherited its steps, or there were none to inherit.
@@ -78,9 +78,9 @@ impl Topics {
         Ok(log.map(|log| cut.report(&log)))
     }
 
-    /// Gives a task the steps of the task that it retries, unless it has them. That normally
-    /// follows its publish, but a crash or a quick worker can come between. So call this before
-    /// reading a task's steps or signalling it.
+    /// Copies a failed task's recorded steps to its retry `task`, unless that has them. This
+    /// normally happens right after the retry is published, but a crash or a quick worker can come
+    /// first, so call it before reading a task's steps or signalling it.
     ///
     /// # Errors
     /// `Precondition` if a workflow's log has gone since its retry was planned, or the error of a
@@ -121,7 +121,8 @@ impl Topics {
         let Some(message) = found.and_then(|(_, stored)| Record::parse(stored).ok()) else {
             return Ok(None);
         };
-        // Only one subscription inherits, so any other passes the check above at every call.
+        // A retry inherits steps only in the subscription where the task failed. The check above is
+        // not enough, because any other subscription passes it every time.
         let is_due = topic.subscriptions.iter().any(|(name, subscription)| {
             inherited_log(&message, identity.original_id, name).is_some()
                 && may_inherit(&log, subscription, task)
@@ -147,7 +148,7 @@ impl Topics {
         let queue_log = self.log_of(&identity.name, topic)?;
         let is_due = || may_inherit(&queue_log, subscription, task);
         let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
-        // Another call may have made the copy while this one waited.
+        // A concurrent call may have copied the step log while this one waited for its permit.
         if !is_due() {
             if options.from_start {
                 return Ok(Inheritance::Complete);

@@ -44,7 +44,7 @@ impl Topics {
                 lacking_spawns(&progress.tasks().logs)
             });
             for (task, head) in lacking {
-                // A copy of a log makes its unconfirmed spawns pending.
+                // Rewriting a step log queues its unconfirmed child tasks for publishing again.
                 are_restored &= self.rewrite_steps(queue, subscription.id, task, head).await?;
             }
         }
@@ -55,7 +55,8 @@ impl Topics {
         }
     }
 
-    /// Writes a task's log anew. Returns false if it no longer ends at `head`.
+    /// Copies a task's step log to the end of the steps topic. Returns false if it no longer ends
+    /// at `head`.
     pub(super) async fn rewrite_steps(
         &self,
         queue: &TopicHandle,

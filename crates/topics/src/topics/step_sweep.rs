@@ -72,7 +72,7 @@ struct SweptQueue<'a> {
     kept_ms: u64,
 }
 
-/// A log of an unfinished task.
+/// The step log or the output of an unfinished task.
 struct HeldLog {
     subscription: SubscriptionId,
     task: Offset,
@@ -80,7 +80,8 @@ struct HeldLog {
 }
 
 impl SweptQueue<'_> {
-    /// Returns the lowest record that a task or a spawn needs, or else the end of the topic.
+    /// Returns the lowest offset in the steps or output topic that a task or an unpublished child
+    /// still needs, or else the topic's end.
     fn floor(&self) -> Offset {
         let mut floor = self.records.end();
         self.queue.visit_subscriptions(|_, progress| {
@@ -107,7 +108,8 @@ impl SweptQueue<'_> {
         Hold { start: self.records.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), marks }
     }
 
-    /// Adds up the logs that begin before `end`, for each subscription.
+    /// Sums, for each subscription, the sizes of the step logs or task outputs that begin before
+    /// the offset `end`.
     fn extents_before(&self, end: Offset) -> Vec<LogExtent> {
         let mut extents = Vec::new();
         self.queue.visit_subscriptions(|_, progress| {
@@ -118,7 +120,7 @@ impl SweptQueue<'_> {
         extents
     }
 
-    /// Returns the logs that begin before `end`, oldest first.
+    /// Returns the step logs or task outputs that begin before the offset `end`, oldest first.
     fn logs_before(&self, end: Offset) -> Vec<HeldLog> {
         let mut found = Vec::new();
         self.queue.visit_subscriptions(|subscription, progress| {

@@ -1,7 +1,8 @@
 //! Carries out the handover of a finished task: publishes the next task of its session, forwards
 //! the signals of a duplicate, and counts the signals that are left.
 //!
-//! Invariant: repeating a job publishes no second task and no second signal.
+//! Invariant: a handover is idempotent. Repeating it neither publishes the session's next task nor
+//! forwards a signal twice.
 
 use super::Topics;
 use crate::session_log::{LogSummary, NextTask, count_by_name};
@@ -32,7 +33,8 @@ fn log_lost() -> Fault {
     Fault::internal("records of the task's step log are missing")
 }
 
-/// One handover, whose log has been read.
+/// The handover from one finished task to the next task of its session, after the finished task's
+/// step log has been read.
 struct Job<'a> {
     topics: &'a Topics,
     queue: &'a TopicHandle,
@@ -42,7 +44,8 @@ struct Job<'a> {
 }
 
 impl Topics {
-    /// Does the work of a pending handover, and returns what the history should say of it.
+    /// Hands over from a finished task to the next task of its session, and returns the record of
+    /// that for the task history.
     pub(super) async fn run_handover(
         &self,
         queue: TopicId,
@@ -172,7 +175,8 @@ impl Job<'_> {
         is_whole.then_some(entries).ok_or_else(log_lost)
     }
 
-    /// Returns the offset of the next task, or `None` if a signal may not start one.
+    /// Publishes the session's next task, and returns its offset. Returns `None` if an unconsumed
+    /// signal asks for that task but is not allowed to start it.
     async fn publish(&self, next: NextTask) -> Result<Option<Offset>, Fault> {
         if self.handover.next.is_some() {
             return Ok(self.handover.next);
@@ -263,7 +267,8 @@ impl Job<'_> {
             if self.queue.try_signal(original, subscription.clone(), signal.clone()).await? {
                 return Ok(true);
             }
-            // The original may have been replaced just now.
+            // The task that should get the signal has ended, perhaps because deduplication has just
+            // replaced it. Wait for the journal, and look for a replacement again.
             self.queue.barrier().await?;
             if self.original_of(original).is_none() {
                 break;

@@ -120,8 +120,8 @@ impl Topics {
         position: u32,
         budget: &ReadBudget,
     ) -> Result<Option<Offset>, Fault> {
-        // A reader that follows the output can learn of its copy before the copy is durable,
-        // because a copy adds no entry.
+        // Wait for pending writes: `head` may point to a relocated copy of the output that is not
+        // durable yet. A streaming reader can see a copy that early because it adds no entry.
         queue.barrier().await?;
         let id = queue.identity().id;
         let epoch = self.companion_epoch(id, Companion::Output);

@@ -42,8 +42,9 @@ impl Topics {
         log.set_persistence(settings.persistence.value);
     }
 
-    /// Gives the log of a reliable topic its subscriptions and settings, and counts its state.
-    /// Returns false, and does nothing, if the topic is being loaded, served, unloaded or held.
+    /// Gives the log of a reliable topic its subscriptions and settings, and accounts for the
+    /// memory of its stored state. Returns false, and does nothing, if the topic is loading,
+    /// loaded, unloading or blocked from loading.
     pub(crate) fn register_log(&self, topic: &Topic) -> bool {
         self.table.while_unloaded(topic.id, || {
             // An actor may have come and gone since `topic` was read, and stored the progress of a

@@ -25,8 +25,9 @@ use std::sync::Arc;
 
 /// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
 pub(super) const INTERRUPTED_MAX: usize = 1_024;
-/// A count this high includes offsets that a failover has skipped. The log forgets such a gap with
-/// its messages, and an earlier release did not record it in the subscription.
+/// A task count this high is wrong: it includes offsets that a failover has skipped. The log
+/// forgets such a gap when its messages are deleted, and an earlier release did not record the gap
+/// in the subscription.
 const IMPLAUSIBLE_COUNT: u64 = 1 << 30;
 
 impl ReliableTopic {
@@ -392,7 +393,8 @@ impl ReliableTopic {
                 _ => empty + len + status_text.map_or(0, str::len),
             };
             added_bytes += growth;
-            // A park that waits for a signal or for children stores no default answer.
+            // A task that parks for a signal or for its children stores no default answer, unlike
+            // one that parks for a person's response.
             if len > 0 && !settlement.uses_logs() {
                 added_value_bytes += growth;
             }
@@ -422,7 +424,8 @@ impl ReliableTopic {
         kept.state.report(&self.deps.catalog.view(), self.topic.id, &self.topic.name, bytes);
     }
 
-    /// Admits `added_bytes` of saved state, beside `admitted_bytes` that are not applied yet.
+    /// Checks that `added_bytes` of saved task state fit within the limits, and reserves them.
+    /// `admitted_bytes` have passed this check but are not applied yet.
     pub(super) fn check_saved_room(
         &self,
         admitted_bytes: usize,

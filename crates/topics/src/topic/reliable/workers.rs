@@ -18,7 +18,8 @@ impl ReliableTopic {
                 let deps = Arc::clone(&self.deps);
                 self.with_subscription(now, worker.subscription(), |sub, turn| {
                     sub.adopt_leases(turn, deps.access.workers(), &worker, &offsets);
-                    // The renewal may have been admitted just before the revocation.
+                    // The lease renewal may have been authorized just before the worker's access
+                    // token was revoked.
                     if deps.check_token(worker.token()).is_err() {
                         sub.release_revoked_leases(turn);
                     }

@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 /// What the actor of a queue shares with the requests about its sessions.
 #[derive(Debug, Default)]
 pub(in crate::topic) struct SessionState {
-    /// The claimed keys, each with the lowest record of the steps topic that its write may need.
-    /// The requests in progress bound their number.
+    /// The locked keys of the task name table, each with the lowest offset in the steps topic that
+    /// its pending write may need. The requests in progress bound their number.
     claimed: Mutex<BTreeMap<KeyHash, Option<Offset>>>,
     released: Notify,
     /// Notified when the journal records that a finished task has handed over its signals and

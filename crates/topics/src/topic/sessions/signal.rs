@@ -1,4 +1,5 @@
-//! Appends a signal to the step log of a task, unless an earlier task of its session has taken it.
+//! Appends a signal to the step log of a task, unless an earlier task of its session has already
+//! consumed the same signal.
 
 use crate::task_logs::LogReader;
 use crate::topic::task_logs::OutsideEntries;
@@ -13,7 +14,7 @@ use danube_wire::session::signal_hash;
 use danube_wire::task_log::StoredStep;
 use danube_wire::unary::Message;
 
-/// A signal that is within the limits.
+/// A signal for a task, validated against the broker's limits.
 #[derive(Clone)]
 pub struct Signal(pub(crate) Box<StoredStep>);
 
@@ -24,7 +25,8 @@ impl Signal {
         Ok(Signal(Box::new(log_entries::signal(entry, allow_large)?)))
     }
 
-    /// Makes the signal publish `message` if its task succeeds without taking it.
+    /// Attaches `message`, which is published as a new task if the signalled task succeeds without
+    /// consuming this signal.
     ///
     /// # Errors
     /// `Invalid` if the message is too large.
@@ -73,8 +75,8 @@ impl TopicHandle {
         self.append_outside(OutsideEntries::Signal { subscription, task, signal: signal.0 }).await
     }
 
-    /// Returns the hashed ids of the signals that an unfinished task's predecessors have taken,
-    /// from its `origin` entry.
+    /// Returns the hashed ids of the signals that an unfinished task's predecessors have consumed,
+    /// from the `origin` entry of its step log.
     async fn inherited_ids(&self, task: Offset) -> Result<Vec<u64>, Fault> {
         let Some(queue) = &self.0.log else { return Ok(Vec::new()) };
         let mut first_record = None;

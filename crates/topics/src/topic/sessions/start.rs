@@ -41,14 +41,15 @@ pub enum Starter<'a> {
     Handover(Predecessor),
 }
 
-/// A task that has a name, or belongs to a chain. Its attributes say which.
+/// A request to publish a task that has a name, or that continues an earlier task. The message's
+/// attributes say which.
 pub struct Start<'a> {
     pub by: Starter<'a>,
     /// The task's message, which the topic's message rules must have admitted. Its reserved
     /// attributes are stored.
     pub message: StreamMessage,
-    /// The task to which the name must still point. The caller has seen that task finished, and has
-    /// then [awaited its handover](TopicHandle::await_handover) or is carrying it out.
+    /// The task that must still hold the new task's name. The caller has seen that task finished,
+    /// and has then [awaited its handover](TopicHandle::await_handover) or is carrying it out.
     pub replaces: Option<Offset>,
     /// A hash of the id of the request that has started the task or its chain, as in [`NameEntry`].
     pub request: Option<u64>,
@@ -81,8 +82,8 @@ impl TopicHandle {
         let name = message.attributes.get(TASK_NAME).map(|name| name_key(name));
         let chain = first_task(&message.attributes).map(chain_key);
         let keys: Vec<_> = name.into_iter().chain(chain).collect();
-        // Always create the steps topic, because the sweep that frees names visits the queues that
-        // have one.
+        // Always create the steps topic, because the background sweep that frees the names of
+        // finished tasks visits only queues that have one.
         let steps = self.0.deps.open_log_topic(topic.id, LogKind::Steps).await?;
         let claim = topic.sessions().claim(&keys, steps.0.log.as_ref().map(TopicLog::end));
         let claim = timeout(CLAIM_TIMEOUT, claim).await.map_err(|_| {

@@ -1,5 +1,6 @@
-//! Checks and completes the entry with which a worker continues its task, before it reaches the
-//! actor. The task's message may be deleted before its successor is published.
+//! Validates the step log entry with which a worker continues its task as a new one, its
+//! *successor*, before the entry reaches the actor. Also copies in what the successor inherits,
+//! because the task's message may be deleted before the successor is published.
 
 use crate::topic::settlement::{ClientDisposition, ClientSettlement};
 use crate::topic::{TopicHandle, refuse};
@@ -14,7 +15,8 @@ use danube_wire::unary::Message;
 use std::collections::BTreeSet;
 
 impl TopicHandle {
-    /// Completes the successors among `settlements`, or replaces them with refusals.
+    /// Fills in what each successor task requested in `settlements` inherits, or replaces its
+    /// settlement with a refusal.
     pub(in crate::topic) async fn prepare_successors(
         &self,
         subscription: &SubscriptionName,

@@ -44,13 +44,14 @@ pub fn latest_of(log: &TopicLog, offset: Offset, task: &Record) -> Option<Offset
     entry(log, task.attribute(TASK_NAME).map_or_else(chain, name_key)).map(|entry| entry.task)
 }
 
-/// Returns whether the table has any name or chain.
+/// Returns whether the queue's name table has an entry for any task name or chain of successor
+/// tasks.
 pub fn has_names(log: &TopicLog) -> bool {
     log.read_entries(SubscriptionId::NAMES, |all| !all.is_empty())
 }
 
-/// Returns the initial step logs of the tasks from `first` on that the subscriptions have not yet
-/// journaled as their own.
+/// Returns the step logs that were published together with the tasks from offset `first` on, and
+/// that the subscriptions have not yet copied into their progress.
 pub(crate) fn first_logs(log: &TopicLog, first: Offset) -> Vec<(Offset, FirstLog)> {
     log.read_logs(SubscriptionId::NAMES, |logs| {
         logs.first_logs(first).map(|(task, first)| (task, first.clone())).collect()
@@ -65,7 +66,8 @@ pub(crate) fn has_work(log: &TopicLog) -> bool {
     has_any
 }
 
-/// A change that applies only if the entry is still `before`.
+/// A change to an entry of the task name table, which applies only if the entry still equals
+/// `before`.
 pub(crate) struct EntryChange {
     pub(crate) key: KeyHash,
     pub(crate) before: NameEntry,
@@ -90,8 +92,8 @@ impl TopicHandle {
         Some((name.clone(), record.id))
     }
 
-    /// Refuses a second subscription without a catalog change. It logs that once, because the
-    /// consumer of a pattern only skips the queue.
+    /// Refuses a second subscription on a queue with sessions, without proposing a catalog change.
+    /// Logs the refusal once, because a consumer of a topic pattern just skips the queue.
     pub(crate) async fn check_second_runner(
         &self,
         subscription: &SubscriptionName,
@@ -129,8 +131,8 @@ impl TopicHandle {
         Ok(())
     }
 
-    /// Returns the journaled handover of a finished task. If several subscriptions have one, it
-    /// prefers one that publishes a successor.
+    /// Returns a finished task's pending handover to the next task of its session. If several
+    /// subscriptions have journaled one, prefers one that publishes a successor.
     pub fn pending_handover(&self, task: Offset) -> Option<Handover> {
         let mut found = Vec::new();
         self.0.log.as_ref()?.visit_subscriptions(|_, progress| {
@@ -143,8 +145,8 @@ impl TopicHandle {
     /// if the actor has not seen it yet.
     pub(crate) fn handover_of(&self, predecessor: Predecessor) -> Option<Handover> {
         let log = self.0.log.as_ref()?;
-        // Read the initial step logs first, because the actor concurrently moves the next task's
-        // offset from there into the handover.
+        // Look for the next task's offset among the initial step logs first, because the actor
+        // concurrently moves it from there into the predecessor's handover record.
         let unadopted = log.read_logs(SubscriptionId::NAMES, |logs| {
             let mut all = logs.first_logs(Offset(0));
             all.find(|(_, first)| first.predecessor == Some(predecessor)).map(|(task, _)| task)
@@ -154,7 +156,8 @@ impl TopicHandle {
         Some(Handover { next: found.next.or(unadopted), ..found })
     }
 
-    /// Waits until the end of a finished task is durable, and its handover, if any, is over.
+    /// Waits until a task's completion is durable, and it has handed over to the next task of its
+    /// session, if there is one.
     ///
     /// # Errors
     /// `Retry` if that takes too long.
@@ -179,7 +182,8 @@ impl TopicHandle {
         self.0.topic.sessions.get()?.oldest_record()
     }
 
-    /// Journals those of `changes` whose entries no other write has changed or is changing.
+    /// Journals `changes` to the task name table, skipping entries that a concurrent write has
+    /// changed or locked.
     pub(crate) async fn change_entries(&self, changes: Vec<EntryChange>) -> Result<(), Fault> {
         let Some(log) = &self.0.log else { return Ok(()) };
         let token = self.write_token()?;

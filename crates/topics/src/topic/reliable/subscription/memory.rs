@@ -1,10 +1,10 @@
 //! Charges the messages that a subscription holds in memory to a caller's share of the broker's
 //! memory.
 //!
-//! The consumer or pull that came last pays for the whole subscription. Once two thirds of its
-//! share are used, its subscriptions read and queue only a little at a time, so that slow consumers
-//! leave memory for the others. A read that does not fit at all is discarded, and the engine
-//! repeats it later.
+//! The client that last attached or pulled is charged for the whole subscription. Once two thirds
+//! of its memory share are used, its subscriptions read and queue only a little at a time, so that
+//! slow consumers leave memory for the others. A read that does not fit at all is discarded, and
+//! the engine repeats it later.
 
 use super::{ReliableSubscription, Turn};
 use danube_broker_access::shares::{Account, Permit};
@@ -18,7 +18,8 @@ pub(in crate::topic::reliable) struct MemoryCharge {
     /// The reserved memory. It grows with a read and shrinks about once a second, so a steady flow
     /// rarely locks the pool.
     permit: Permit,
-    /// The token with which the caller that is charged has last attached or pulled.
+    /// The access token with which the client that is charged for this memory last attached or
+    /// pulled.
     token: Option<TokenRef>,
     /// Why the last read was discarded.
     pub(super) refusal: Option<Box<Fault>>,
@@ -29,7 +30,8 @@ impl MemoryCharge {
         MemoryCharge { permit: account.empty_permit(), token: None, refusal: None }
     }
 
-    /// Lets `account` pay from now on, if its share allows that.
+    /// Charges the subscription's memory to `account` from now on, if it fits in that account's
+    /// share.
     pub(in crate::topic::reliable) fn transfer_to(
         &mut self,
         account: &Account,
@@ -87,8 +89,8 @@ impl ReliableSubscription {
         }
         self.memory = MemoryCharge::new(namespace);
         self.step(turn, EngineEvent::BodiesReclaimed);
-        // If the queued deliveries do not fit in the namespace's share, the next read is charged
-        // for them.
+        // If the queued deliveries do not fit in the namespace's memory share now, they are charged
+        // along with the next read from the log.
         if let Some(permit) = namespace.take_if_free(self.engine.held_bytes()) {
             self.memory.permit = permit;
         }

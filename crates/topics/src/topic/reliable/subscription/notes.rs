@@ -46,8 +46,8 @@ impl ReliableSubscription {
         let was_waiting = self.engine.is_waiting(offset);
         let hold_before = self.engine.hold(offset).cloned();
         let outcome = self.settle(turn, settlement);
-        // A held task is redelivered and parked again periodically. Recording that each time would
-        // displace all its other events.
+        // A task that is on hold because its code has changed is redelivered and parked again
+        // periodically. Recording that each time would displace all its other events.
         let is_still_held =
             hold_before.is_some() && hold_before.as_ref() == self.engine.hold(offset);
         if !outcome.stale.is_empty() || is_still_held {
@@ -58,11 +58,13 @@ impl ReliableSubscription {
         }
         let timeout = self.timeout_note(offset).filter(|_| note.kind == NoteKind::Parked);
         if let Some(timeout) = &timeout {
-            // The timeout counts from the start of the actor's iteration. Events are sorted by
-            // time, so the park must not be dated after its timeout.
+            // The park's timeout counts from the start of the actor's iteration, so it may already
+            // have passed. Events are sorted by time, and the park must not be dated after its
+            // timeout.
             note.at = note.at.min(timeout.at);
         }
-        // A wait is over at once if what it waits for has happened.
+        // A task does not stay parked if the signal or child outcome that it waits for has already
+        // arrived.
         let is_over = note.kind == NoteKind::Parked
             && self.engine.progress().tasks().parked(offset).is_none();
         let end = is_over.then(|| TaskNote {
@@ -119,8 +121,8 @@ impl ReliableSubscription {
     /// Returns the task's answer as text, or while it is parked its default answer.
     fn shown_answer(&self, offset: Offset) -> Arc<str> {
         let saved = self.engine.progress().tasks().saved.get(&offset);
-        // If the task is in a wait, such as for a signal, any stored answer belongs to an earlier
-        // park.
+        // If the task is parked for a signal or for its children, any stored answer, such as an
+        // approval, belongs to an earlier park.
         let saved = saved.filter(|_| !self.engine.is_waiting(offset));
         let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = &saved else {
             return Arc::default();

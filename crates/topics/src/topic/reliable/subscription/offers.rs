@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// A lease that was offered to the next publish, until the engine learns whether it was written.
 pub(super) struct PendingOffer {
     posted: Arc<PostedOffer>,
-    /// The first offset and the length of the fetch that waits until the offered lease is written
-    /// or withdrawn.
+    /// The first offset and the length of a log read that is postponed until a publish has
+    /// journaled the offered lease, or the offer is withdrawn.
     pub(super) held_fetch: Option<(Offset, u32)>,
 }
 
@@ -24,7 +24,8 @@ impl Drop for PendingOffer {
     }
 }
 
-/// Returns the token that is journaled with the leases of a pull.
+/// Returns the reference to the caller's access token that is journaled with the leases of a pull
+/// request.
 fn journaled_token(turn: &Turn<'_>, call: &PullCall) -> Option<LeaseToken> {
     let token = call.token.as_ref()?;
     turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL).then(|| token.to_lease_token())
@@ -51,8 +52,8 @@ impl ReliableSubscription {
         let Some(offer) = self.lease_offer(turn).filter(|offer| offer.offset == tail) else {
             return;
         };
-        // Offer no lease in `async` mode: a publish completes before its write there, and a lease
-        // does not wait for a write anyway.
+        // In `async` mode, do not let a publish journal the lease with its message: a publish
+        // completes before its write there, and a lease does not wait for a write anyway.
         if turn.topic.wal_sync_mode() == WalSyncMode::Async || turn.signals.offer.has_open_offer() {
             return;
         }
@@ -84,7 +85,8 @@ impl ReliableSubscription {
         let event = match state {
             OfferState::Open | OfferState::Writing if is_current => return false,
             OfferState::Open | OfferState::Closed => None,
-            // The frame has been rolled back, and a further write would probably fail too.
+            // The journal write with the message and its lease has been rolled back, and a further
+            // write would probably fail too.
             OfferState::Failed if turn.log.end() <= offer.offset => None,
             OfferState::Durable(since) if is_current => {
                 // The publish may have completed after the actor last read the log's end, so wait
@@ -106,8 +108,8 @@ impl ReliableSubscription {
         true
     }
 
-    /// Ends a lease that a publish has journaled in advance with another pull's token, before
-    /// `call` could receive it.
+    /// Ends a lease that a publish has journaled in advance, if it names a different access token
+    /// than the pull request `call`, which could otherwise receive it.
     pub(super) fn end_offer_of_other_token(&mut self, turn: &mut Turn<'_>, call: &PullCall) {
         if let Some(&LeaseOffer { offset, token, .. }) = self.engine.written_offer()
             && call.demand.messages > 0

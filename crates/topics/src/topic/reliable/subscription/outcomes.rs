@@ -1,4 +1,5 @@
-//! Gives a subscription's engine what it needs to record how its messages end.
+//! Gives a subscription's delivery engine what it needs to record the outcomes of messages, such as
+//! lost or purged.
 
 use super::{ReliableSubscription, Turn};
 use crate::topic::{TopicDeps, TopicIdentity};
@@ -7,7 +8,8 @@ use danube_core::Offset;
 use danube_core::delivery::{EngineEvent, OutcomeRecords, ProgressRecord, ProgressStep};
 use std::ops::Range;
 
-/// Returns how much the subscriptions of `topic` may now journal about how their messages end.
+/// Returns which message outcomes the subscriptions of `topic` may now journal: all, only the rare
+/// ones, or none.
 pub(in crate::topic::reliable) fn outcome_records(
     deps: &TopicDeps,
     topic: &TopicIdentity,
@@ -42,7 +44,8 @@ impl ReliableSubscription {
     pub(in crate::topic::reliable) fn journal_gaps(&self, turn: &mut Turn<'_>) {
         let from = self.engine.first_covered(self.start);
         for Range { start: first, end } in turn.log.unfinished_gaps(self.id, from) {
-            // A gap that has arisen since the engine was loaded is reported with the next message.
+            // An offset gap that has arisen since the delivery engine was loaded is skipped here,
+            // and reported to the engine with the next message.
             if self.engine.progress().is_finished(first) {
                 let step = ProgressStep::Finished { first, end };
                 turn.steps.push(ProgressRecord { subscription: self.id, step });

@@ -59,7 +59,8 @@ impl Pulls {
         self.waiting.iter().chain(&self.watching).any(|call| !call.reply.is_closed())
     }
 
-    /// Returns the pull that the next message will go to, unless a new one takes it first.
+    /// Returns the oldest waiting pull request. It gets the next message, unless a new request
+    /// takes that first.
     pub(super) fn oldest_waiting(&self) -> Option<&PullCall> {
         self.waiting.iter().find(|call| !call.reply.is_closed())
     }
@@ -219,8 +220,8 @@ impl ReliableSubscription {
                 };
                 let batch = PulledBatch { messages, release: Some(Box::new(release)) };
                 let response = JournalWaiter::Pulled(call.reply, Box::new(batch));
-                // If the pull has added no progress, its lease was journaled with the message, so
-                // respond at once.
+                // If serving this pull request left nothing to journal, the publish has already
+                // journaled the lease with its message, so respond at once.
                 if turn.steps.len() == steps_before {
                     response.complete(Ok(()));
                 } else {

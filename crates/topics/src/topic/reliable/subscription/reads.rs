@@ -57,7 +57,8 @@ impl ReliableSubscription {
         result: Result<ReadBatch, ReadError>,
     ) {
         self.awaits_replication = false;
-        // A read can pass a gap before the actor has seen the message after it.
+        // A read can cross a gap in the log's offsets before the actor has learned of that gap from
+        // the next published message.
         if result.as_ref().is_ok_and(|batch| batch.next > self.engine.tail()) {
             self.report_gaps(turn, self.engine.tail());
             self.adopt_ahead(turn);

@@ -1,5 +1,5 @@
-//! Reads again, after a topic is loaded, what the journal lacks of the tasks that have started:
-//! their ancestors, and their [summaries](super::summaries).
+//! After a topic is loaded, rereads the messages of the tasks that have started, because the
+//! journaled progress lacks their ancestors and their [summaries](super::summaries).
 //!
 //! A worker can settle such a task, and a client can cancel its parent, before any consumer makes
 //! the subscription read its log. If very many tasks wait, they are read in the background.
@@ -45,7 +45,8 @@ impl Reload {
         if self.leased.is_empty() { &mut self.others } else { &mut self.leased }
     }
 
-    /// Lists the next tasks once the previous ones have been read.
+    /// Lists the next batch of tasks whose messages must be reread, once the previous batch is
+    /// done.
     fn refill(&mut self, progress: &Progress) {
         while self.others.is_empty() && !self.unlisted.is_empty() {
             self.others.extend(progress.interrupted_in(self.unlisted.clone(), LISTED_TASKS));
@@ -82,7 +83,8 @@ impl ReliableSubscription {
         if others == 0 && tasks.leases.is_empty() {
             return;
         }
-        // The previous engine's reload may have a read in progress.
+        // Keep any existing reload state, because a read that began before the engine was replaced
+        // may still be in progress.
         let reload = self.reload.get_or_insert_with(|| {
             let leased = tasks.leases.keys().copied().collect();
             Box::new(Reload { leased, ..Reload::default() })
@@ -125,7 +127,8 @@ impl ReliableSubscription {
         });
     }
 
-    /// Handles the result of a read. Returns the cancellations that reach one of its tasks.
+    /// Handles a batch of reread task messages. Returns the cancellations that apply to any of
+    /// those tasks.
     pub(in crate::topic::reliable) fn reloaded(
         &mut self,
         turn: &mut Turn<'_>,
@@ -136,7 +139,8 @@ impl ReliableSubscription {
         reload.is_reading = false;
         let wanted = reload.current();
         match result {
-            // The next update of the gauges tries again. The segment may be in remote storage.
+            // The segment may be in remote storage. The read is retried at the next periodic update
+            // of the gauges.
             Err(ReadError::Busy | ReadError::Io { .. }) => return cancelled,
             // Skip these tasks. The delivery path reports a log that cannot be read.
             Err(_) => wanted.clear(),

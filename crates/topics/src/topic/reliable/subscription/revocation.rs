@@ -1,4 +1,5 @@
-//! Takes back what revoked tokens hold of a subscription.
+//! Releases the leases, pull requests and memory that clients with revoked access tokens hold in a
+//! subscription.
 //!
 //! The messages of a revoked token are released without counting an attempt, because no task has
 //! failed.
@@ -41,7 +42,8 @@ impl ReliableSubscription {
         offsets.extend(self.find_revoked_in_journal(view));
         let has_left = |id: &ConsumerId| consumers.contains(id) && !self.streams.contains_key(id);
         let tasks = self.engine.progress().tasks();
-        // A journaled token may be newer than the one that the catalog has for the consumer.
+        // Skip leases that were journaled with an access token: it may be newer than the revoked
+        // one that the catalog has for the consumer.
         let kept = tasks.leases.iter().filter(|(offset, lease)| {
             has_left(&lease.consumer) && !tasks.lease_tokens.contains_key(*offset)
         });
@@ -100,7 +102,8 @@ impl ReliableSubscription {
         self.release_leases(turn, offsets);
     }
 
-    /// Journals that `token` holds the pulled leases at `offsets`, for those that need it.
+    /// Journals `token` as the access token of the pulled leases at `offsets`, where the engine
+    /// requires such a record.
     pub(super) fn record_token(
         &mut self,
         turn: &mut Turn<'_>,
@@ -157,7 +160,8 @@ impl ReliableSubscription {
         offsets.sort_unstable();
         offsets.dedup();
         let release = |offset| EngineEvent::Extended { offset, attempt: None, by_ms: 0 };
-        // Newest first, because fair scheduling puts each one at the front of its key's queue.
+        // Release the newest lease first, because fair scheduling puts each released task at the
+        // front of its fairness key's queue.
         self.step_all(turn, offsets.into_iter().rev().map(release));
     }
 }

@@ -34,7 +34,8 @@ impl ReliableSubscription {
     /// Updates the subscription's gauges and returns its statistics.
     pub(in crate::topic::reliable) fn measure(&mut self, turn: &Turn<'_>) -> DeliveryStats {
         let mut stats = self.engine.stats(turn.now);
-        // A worker without a free slot does not pull, so the engine may have forgotten it.
+        // A fully busy worker sends no pull requests, so the engine may no longer count it as a
+        // consumer.
         let is_detached = self.pulls.as_ref().is_none_or(|pulls| pulls.detach_at.is_none());
         stats.consumers += u64::from(self.prune_lease_workers() && is_detached);
         self.metrics.measure(&stats);

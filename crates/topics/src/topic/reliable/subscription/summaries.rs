@@ -1,8 +1,8 @@
 //! Keeps a task's *summary*, the fields of its message that its history events need, while the
 //! message is not in memory.
 //!
-//! A message may be deleted as soon as its task has finished, so the event of that end is the last
-//! record of the task's parent, root and keys.
+//! A message may be deleted as soon as its task has finished, so the task's final history event is
+//! the last record of its parent, its root and its message keys.
 
 use super::{ReliableSubscription, Turn};
 use danube_core::Offset;
@@ -94,7 +94,8 @@ impl Summaries {
         self.pruned_at = progress.finished_count();
     }
 
-    /// Returns whether the summaries are few, or an eighth of them may be of finished tasks.
+    /// Returns whether to prune the task summaries now: either they are few enough to scan cheaply,
+    /// or an eighth of them may belong to finished tasks.
     fn is_worth_pruning(&self, progress: &Progress) -> bool {
         let len = self.by_task.len();
         len <= 2 * UNLEASED_SUMMARIES
@@ -102,7 +103,7 @@ impl Summaries {
     }
 }
 
-/// Returns whether a task was parked, or has a checkpoint or a log.
+/// Returns whether a task was parked, or has a checkpoint, a step log or output.
 pub(super) fn has_state(engine: &DeliveryEngine, offset: Offset) -> bool {
     let tasks = engine.progress().tasks();
     tasks.saved.contains_key(&offset) || tasks.logs.contains(offset)

@@ -79,7 +79,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Cancels the tasks in memory that `root` reaches. Returns the number of revoked deliveries.
+    /// Cancels the tasks in memory that belong to the task tree of `root`. Returns the number of
+    /// revoked deliveries.
     pub(in crate::topic::reliable) fn cancel_tree(
         &mut self,
         turn: &mut Turn<'_>,
@@ -107,13 +108,14 @@ impl ReliableSubscription {
             task.is_cancelled = view.cancellation(&turn.topic.name, task.lineage()).is_some();
         }
         if self.engine.config().outcome_records == OutcomeRecords::None {
-            // Ignore the expiry time: a broker of an earlier release has accepted the task, and
-            // could not read the record of its expiry.
+            // Ignore the task's expiry time during an upgrade: a broker of an earlier release has
+            // accepted the task, and could not read a journal record that says it has expired.
             task.expires_at = None;
         }
         if task.dedup_key.is_some() && record.attribute(SQS_FIFO).is_some() {
             task.dedups_by_time = true;
-            // A replayed dead letter would be a duplicate of itself.
+            // Ignore the deduplication key of a replayed dead letter, which would otherwise be
+            // dropped as a duplicate of its original.
             task.dedup_key = task.dedup_key.filter(|_| record.attribute(REPLAY_COUNT).is_none());
         }
         Some(task)
@@ -132,9 +134,9 @@ impl ReliableSubscription {
         }
     }
 
-    /// Puts the leases that wait for a worker's flow control credit on standby, so that losing the
-    /// worker costs their tasks no attempt. It is called with the gauges' updates, so that a task
-    /// which is sent at once costs nothing.
+    /// Puts the leases of tasks that still wait for a worker's flow control credit on standby,
+    /// where losing the worker costs them no attempt. It runs only with the periodic gauge updates,
+    /// so it adds no work for a task that is sent at once.
     pub(in crate::topic::reliable) fn protect_unsent(&mut self, turn: &mut Turn<'_>) {
         if self.engine.progress().tasks().leases.is_empty() {
             return;

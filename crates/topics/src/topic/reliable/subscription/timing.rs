@@ -31,7 +31,8 @@ impl ReliableSubscription {
         self.pulls.is_some()
     }
 
-    /// Returns the sums over the recent attempts, if they are timed.
+    /// Returns the summed wait times, run times and failures of recent task attempts, if the
+    /// subscription measures them.
     pub(in crate::topic::reliable) fn task_times(&mut self, now: Tick) -> Option<TaskTimes> {
         self.timer.as_mut()?.measure(now, self.engine.progress())
     }

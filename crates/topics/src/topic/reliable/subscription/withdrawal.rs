@@ -1,5 +1,5 @@
-//! Takes back what waits in the consumers' queues, when delivery is paused, the topic stops, or a
-//! task expires there.
+//! Withdraws unsent deliveries from the consumers' send queues, when delivery is paused, the topic
+//! stops, or a task expires while it is queued.
 
 use super::{ReliableSubscription, Turn};
 use danube_core::delivery::EngineEvent;

@@ -64,7 +64,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Records the token of `worker` for its renewed leases, and the worker for those without one.
+    /// Records the access token of `worker` on the leases that it has renewed, and makes it the
+    /// holder of those whose worker is unknown.
     pub(in crate::topic::reliable) fn adopt_leases(
         &mut self,
         turn: &mut Turn<'_>,
@@ -110,7 +111,7 @@ impl ReliableSubscription {
         self.lease_workers.is_some()
     }
 
-    /// Returns whether the subscription's consumers include one that stands for all pulls.
+    /// Returns whether the subscription has the virtual consumer that stands for all pull requests.
     pub(in crate::topic::reliable) fn has_pull_consumer(&self) -> bool {
         self.lease_workers.is_some()
             || self.pulls.as_ref().is_some_and(|pulls| pulls.detach_at.is_some())
@@ -162,7 +163,8 @@ impl ReliableSubscription {
                 },
             });
         }
-        // A worker without a free slot does not pull, so the engine has forgotten it.
+        // A fully busy worker sends no pull requests, so the engine wrongly reports that there is
+        // no consumer.
         if described.why_code == WaitReason::NoConsumer.code() && !workers.is_empty() {
             described.why = "every worker is busy, and pulls again when it has a free slot".into();
             described.why_code = WaitReason::ConsumersFull.code();
