@@ -39,7 +39,8 @@ pub struct Backend {
     pub catalog: CatalogReader,
     pub access: Arc<AccessControl>,
     pub node: NodeId,
-    /// When this broker began to serve. It runs no SQS move task from before that time.
+    /// When this broker began to serve. An SQS move task that it started before then is no longer
+    /// running.
     pub started_at: WallMs,
     /// The dead-letter queues for which this broker is starting an SQS move task.
     pub starting_moves: Mutex<BTreeSet<TopicName>>,

@@ -28,7 +28,8 @@ const RECONNECT: &str = "retry: 1000\n\n";
 pub(super) const KEEPALIVE: &str = ":\n\n";
 /// The memory to reserve for a full page: 2 MiB of messages in base64.
 const PAGE_LEN: usize = 3 << 20;
-/// After a page of this size, a stream is taken to have a backlog of full pages.
+/// After a page of this many bytes, an event stream assumes that it is behind, and that the next
+/// page will be full.
 const LARGE_PAGE_LEN: usize = 256 << 10;
 /// The delay before a read of events is retried, after it has failed or after this broker has
 /// dropped another broker's response to it for lack of memory.

@@ -22,8 +22,8 @@ const PULL_OPTIONS: &str = "x-danube-pull-options";
 /// The response header that says that every broker accepts the recorded steps and the streamed
 /// output of tasks.
 const KNOWS_STEPS: &str = "x-danube-steps";
-/// The response header that says that every broker supports workflows, held tasks and deferred
-/// tasks.
+/// The response header that says that every broker supports workflows, deferred tasks, and putting
+/// a task on hold when its code has changed.
 const KNOWS_WORKFLOWS: &str = "x-danube-knows-workflows";
 
 /// Handles the HTTP route `:pull`. The pull RPC must run in this future, which the server drops

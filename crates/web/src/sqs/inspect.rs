@@ -73,8 +73,8 @@ pub(super) async fn count(call: &Call<'_>, queue: &Queue) -> Result<Depth, SqsEr
     for partition in queue.view.partitions(&queue.topic) {
         let request = Count { topic: partition, subscription: SUBSCRIPTION.clone() };
         if may_consume {
-            // `FindReady` makes an idle subscription read its log, and so drop duplicate
-            // messages. If the call fails, those are counted as ready.
+            // Call `FindReady` before counting, so that an idle subscription reads its log and
+            // drops duplicate messages. If the call fails, the duplicates are counted as ready.
             let find = FindReadyRequest {
                 topics: vec![request.topic.to_string()],
                 subscription: request.subscription.to_string(),

@@ -195,7 +195,8 @@ impl Health {
         }
         match seen.signal {
             Signal::Up => self.enter(State::Healthy { window: RECOVERY_WINDOW, failures: 0 }),
-            // The delay stays short, because good messages may wait behind a run of bad ones.
+            // Do not lengthen the backoff after a server error. The message may be at fault, and
+            // good messages may wait behind a run of bad ones.
             Signal::Error => self.back_off(now, FIRST_PROBE_DELAY_MS, seen),
             _ => self.back_off(now, PROBE_DELAY_MS_MAX.min(2 * delay_ms), seen),
         }

@@ -1,4 +1,5 @@
-//! The subscription and partition whose messages one task posts, and the handles that it uses.
+//! The subscription and partition whose messages are posted to a webhook, and the broker services
+//! that their delivery uses.
 
 use super::client::WebhookClient;
 use super::endpoint::Endpoint;

@@ -101,7 +101,8 @@ pub(super) async fn start(call: &Call<'_>, mut params: Params) -> Result<Value, 
     let labels = task.store(source.labels());
     labels.check(source.labels())?;
     let handle = handle_of(&topic, &task);
-    // The task outlives the client's connection, so it must not keep that connection's slot.
+    // The move task outlives the client's connection, so it must not keep that connection counted
+    // against the connection limit.
     let credentials = CallContext::new(call.credentials.headers.clone(), None);
     let mover = Mover::new(Arc::clone(call.backend), credentials, topic, destination, task, memory);
     mover.start(call.credentials.clone(), guard).await?;

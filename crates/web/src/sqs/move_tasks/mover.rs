@@ -188,7 +188,8 @@ impl Mover {
             Ok(status) => self.task.send_modify(|task| task.status = status),
             Err(SqsError { code, message }) => {
                 tracing::warn!(queue = %self.source, error = message, "an SQS move task failed");
-                // Only the code is stored, because the message may name another tenant's queue.
+                // Store only the error code, because the error text may name another tenant's
+                // queue.
                 self.task.send_modify(|task| {
                     task.status = Status::Failed;
                     task.failure = Some(code.query_code());
@@ -398,9 +399,9 @@ impl Mover {
 fn copy_of(source: &Queue, lease: &Lease) -> Message {
     let mut copy = Message { publish_time: 0, ..lease.message.clone() };
     let published = WallMs(lease.message.publish_time);
-    // Only for the dead letters of earlier releases does the publish time decide whether the failed
-    // task's id was reused. The producer sets that time, and one from before the queue's creation
-    // would make the id look reused.
+    // Only earlier releases could reuse a failed task's id, so check for that only in their dead
+    // letters. The check relies on the publish time, which the producer sets: one from before the
+    // queue's creation would make the id look reused.
     let may_be_reused = published.0 > 0
         && retry::predates_unique_ids(|name| copy.attributes.get(name).map(String::as_str));
     retry::continue_task(
