@@ -39,8 +39,8 @@ pub const CLIENT_CONNECTION: &str = "x-danube-client-connection";
 /// Name of the header that carries the original client's `User-Agent` when one broker forwards a
 /// consumer's call to another.
 pub const CLIENT_AGENT: &str = "x-danube-client-agent";
-/// Name of the header that marks a call as made for clients although it belongs to no client
-/// connection, as when it combines the requests of several clients.
+/// Name of the header that marks a call between brokers as made on behalf of clients, although it
+/// belongs to no client connection, as when it combines several clients' requests.
 pub const FROM_CLIENT: &str = "x-danube-from-client";
 /// Name of the header that marks a call as coming from another broker. In a secured cluster, its
 /// value is the credential that authenticates that broker.

@@ -102,8 +102,9 @@ impl StoredStep {
         StoredStep { recent_signals, ..StoredStep::of(entry) }
     }
 
-    /// Converts an entry that defers tasks for use at `index` in the step log of the task's
-    /// successor. It is tagged `void`, so that no call of the handler matches it in a replay.
+    /// Converts a step log entry with deferred tasks for use at `index` in the step log of the
+    /// task's successor. It is tagged `void`, so that a replay does not match it to any step of the
+    /// successor's handler.
     #[must_use]
     pub fn inherited_at(self, index: u32) -> StoredStep {
         let tag = tag::VOID.to_owned();

@@ -147,8 +147,9 @@ async fn select_dead_letter<C: RetryCalls>(
     id: &TaskId,
     task: &Task,
 ) -> Result<Option<ReplayDeadLettersRequest>, C::Error> {
-    // A dead letter can outlive the record of its task's failure. That task has expired, or an
-    // earlier release reports it as `done`.
+    // Also search for the dead letter of an expired or `done` task. A dead letter can outlive the
+    // record of its task's failure, and the task is then reported as expired, or by an earlier
+    // release as `done`.
     if !task.is_expired && !matches!(task.state(), TaskState::DeadLettered | TaskState::Done) {
         return Ok(None);
     }

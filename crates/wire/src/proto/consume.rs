@@ -56,9 +56,10 @@ pub struct ConsumeResponse {
     pub ended: Option<Ended>,
 }
 
-/// The protobuf message `danube.stream.v1.Delivered`, with the fields that the `Consume` stream was
-/// released with, because programs for that release match all of them. The type
-/// [`stream::Delivered`](crate::stream::Delivered) also has the fields for workers.
+/// The protobuf message `danube.stream.v1.Delivered`, limited to the fields that it had when the
+/// `Consume` stream was released. A new field would break programs that match the struct
+/// exhaustively. The type [`stream::Delivered`](crate::stream::Delivered) also has the fields for
+/// workers.
 #[allow(missing_docs, reason = "the fields are documented in stream.proto")]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Delivered {

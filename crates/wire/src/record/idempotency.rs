@@ -1,10 +1,11 @@
 //! Derives the idempotency keys of tasks. See `docs/formats/idempotency-key.md`.
 //!
-//! A key is neither stored nor sent with a message. A worker gets its topic's [`KeySeed`] once, and
-//! computes a key only when a handler asks for it. The broker stores the key in the copies that it
-//! makes of a message, because they have another offset.
+//! An idempotency key is normally neither stored nor sent with its message. A worker gets its
+//! topic's [`KeySeed`] once, and computes a key only when a handler asks for it. The broker stores
+//! the key only in messages that it derives from another, such as dead letters, because their
+//! offsets differ.
 //!
-//! Invariant: the key of a stored message never changes, in any release.
+//! Invariant: the idempotency key of a stored message never changes, in any release.
 
 use super::Record;
 use super::header::{ORIGINAL_IDEMPOTENCY_KEY, POISON_POLICY};
@@ -17,8 +18,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySeed([u8; 12]);
 
-/// The parts of a message that its key depends on. They tell apart the messages that two copies of
-/// one cluster store at the same offset.
+/// The parts of a message that its idempotency key depends on. They tell apart the messages that
+/// two copies of one cluster store at the same offset.
 struct Content<'a> {
     publish_time: u64,
     producer_name: &'a str,
@@ -43,7 +44,7 @@ impl KeySeed {
         self.0.to_vec()
     }
 
-    /// Returns the key of the task at `offset`.
+    /// Returns the idempotency key of the task at `offset`.
     pub fn key_of_record(self, offset: Offset, record: &Record) -> String {
         let payload = record.payload();
         let content = Content {
@@ -65,8 +66,8 @@ impl KeySeed {
         inherited(attribute).unwrap_or_else(|| self.derive(offset, &content))
     }
 
-    /// Stores the key of the `original` at `offset` in the attributes of its copy, unless they
-    /// have one.
+    /// Stores the idempotency key of the `original` at `offset` in the attributes of its copy,
+    /// unless they have one.
     pub fn pass_on(self, offset: Offset, original: &Record, copy: &mut BTreeMap<String, String>) {
         let key = copy.entry(ORIGINAL_IDEMPOTENCY_KEY.to_owned());
         key.or_insert_with(|| self.key_of_record(offset, original));
