@@ -21,7 +21,8 @@ pub enum Error {
     #[error("{0}")]
     Refused(String),
     /// Another writer has changed the table, so a commit cannot be applied. The export drops its
-    /// buffered rows and resumes at the offsets stored in the table. An expiry is only postponed.
+    /// buffered rows and resumes at the offsets stored in the table. A commit that expires
+    /// snapshots is only postponed.
     #[error("another writer has changed the table")]
     Overtaken,
 }

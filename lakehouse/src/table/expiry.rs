@@ -25,7 +25,7 @@ pub type References = BTreeMap<String, SnapshotReference>;
 
 #[derive(Default)]
 pub struct Plan {
-    /// All branches and tags that the plan was made for.
+    /// All of the table's branches and tags at the time when the snapshot expiry was planned.
     references: References,
     expired_references: Vec<String>,
     /// The snapshots to expire, oldest first.
@@ -56,7 +56,8 @@ impl Plan {
             let Some(head) = table.snapshot_by_id(reference.snapshot_id) else { continue };
             let (SnapshotRetention::Branch { max_ref_age_ms, .. }
             | SnapshotRetention::Tag { max_ref_age_ms }) = reference.retention;
-            // A negative setting, which the specification forbids, turns into no limit.
+            // The cast turns a negative maximum age, which the Iceberg specification forbids, into
+            // no limit.
             let age_ms = max_ref_age_ms.map(i64::cast_unsigned).or(default_reference_age_ms);
             if name != MAIN_BRANCH && age_ms.is_some_and(|age| head.timestamp_ms() < cutoff(age)) {
                 expired_references.push(name.clone());
@@ -119,7 +120,8 @@ impl Plan {
             if table.partition_statistics_for_snapshot(snapshot_id).is_some() {
                 updates.push(TableUpdate::RemovePartitionStatistics { snapshot_id });
             }
-            // Catalogs on older versions of Iceberg's Java library take one id in each update.
+            // Catalogs on older versions of Iceberg's Java library accept only one snapshot id in
+            // each update.
             updates.push(TableUpdate::RemoveSnapshots { snapshot_ids: vec![snapshot_id] });
         }
         updates

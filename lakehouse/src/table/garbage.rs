@@ -16,7 +16,8 @@ const PATHS_MAX: usize = 200;
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Garbage {
-    /// The table's UUID. A record that was copied to another table with the properties is ignored.
+    /// The table's UUID, so that this list of files to delete is ignored if the table's properties
+    /// are copied to another table.
     table: String,
     /// The highest sequence number among the snapshots of `lists`.
     sequence: i64,
@@ -42,9 +43,10 @@ impl Garbage {
         serde_json::to_string(self).expect("strings and numbers can be encoded")
     }
 
-    /// Records the snapshots that are about to expire, and removes from `snapshots` those that do
-    /// not fit the record. Returns the manifest lists that need no record: a snapshot made by an
-    /// exporter keeps all manifests of its parent, so that parent leaves only its list to delete.
+    /// Records the files of the snapshots that are about to expire, and removes from `snapshots`
+    /// those beyond the limit on recorded paths. Returns the manifest lists that need no record: an
+    /// exporter's snapshot keeps all manifests of its parent, so only that parent's manifest list
+    /// has to be deleted.
     pub fn add(&mut self, table: &TableMetadata, snapshots: &mut Vec<SnapshotRef>) -> Vec<String> {
         let exports = table.snapshots().filter(|snapshot| is_export(snapshot));
         let parents: HashSet<i64> = exports.filter_map(|of| of.parent_snapshot_id()).collect();
@@ -79,10 +81,9 @@ impl Garbage {
         before - self.len()
     }
 
-    /// Returns the retained snapshots that must be read to find every recorded file that is still
-    /// needed, oldest first. That leaves out each later snapshot that an exporter has made from a
-    /// retained parent: it has only its parent's files, and files that did not exist when the
-    /// expired snapshots were made.
+    /// Returns the retained snapshots to read, oldest first, to learn which candidates for deletion
+    /// are still in use. Skips each later snapshot that an exporter has made from a retained
+    /// parent: it has only its parent's files, and files that are newer than the expired snapshots.
     pub fn snapshots_to_check<'a>(&self, table: &'a TableMetadata) -> Vec<&'a SnapshotRef> {
         let is_implied = |snapshot: &SnapshotRef| {
             let parent = snapshot.parent_snapshot_id().and_then(|id| table.snapshot_by_id(id));
