@@ -24,7 +24,7 @@ use serde_json::json;
 
 /// Number of topics considered as suggestions when a search names no queue.
 const SUGGESTIONS: u32 = 20;
-/// Number of bytes of a task's name, or of its fairness or routing key, that a row shows.
+/// Number of bytes that a row shows of a task's name, or fairness, routing or deduplication key.
 const SHOWN_KEY_LEN: usize = 48;
 
 pub(super) async fn show(
