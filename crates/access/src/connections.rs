@@ -276,8 +276,8 @@ struct ConnectionSetup {
 }
 
 impl AcceptedConnection {
-    /// Ends the timeouts of a new connection after an accepted CONNECT, which can be shorter than
-    /// the HTTP/2 preface.
+    /// Cancels a new connection's setup timeouts once its MQTT CONNECT is accepted. That packet can
+    /// be shorter than the HTTP/2 preface for which the listener otherwise waits.
     pub fn establish_mqtt(&mut self, client_id: &str) {
         self.setup = None;
         self.registration.peer.observe_mqtt(client_id);

@@ -13,7 +13,8 @@ use tokio::time::sleep;
 /// How long a connection outlives the revocation of its token, so that its calls can report why
 /// they end.
 const REVOCATION_GRACE: Duration = Duration::from_millis(400);
-/// The grace period is slept in this many parts, so that a stall of the broker uses up only one.
+/// The grace period after a revocation is split into this many sleeps, so that a stall of the
+/// broker uses up only one of them.
 const GRACE_STEPS: u32 = 8;
 /// How long all large responses of an HTTP/2 connection may wait for flow-control credit.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);

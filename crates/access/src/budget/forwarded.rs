@@ -1,5 +1,6 @@
 //! Reserves memory for another broker's response to a forwarded call, as soon as the response
-//! announces its length and before its body is received. A long poll thus holds none.
+//! announces its length and before its body is received. A long poll holds no response memory while
+//! it waits.
 //!
 //! The reservation cannot wait, because HTTP/2 would go on buffering the body meanwhile.
 

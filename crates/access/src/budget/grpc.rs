@@ -38,7 +38,7 @@ enum CallKind {
     Consume,
     /// A health check or a watch of the health, which needs no token.
     Health,
-    /// Streams in both directions, which need no token.
+    /// gRPC reflection, which streams in both directions and needs no token.
     Reflection,
     /// A call between brokers, which its service authenticates before it reads.
     Peer,
@@ -86,8 +86,8 @@ async fn serve(access: &AccessControl, request: Request, next: Next) -> Result<R
         return Ok(next.run(request).await);
     }
     let (mut head, body) = request.into_parts();
-    // No broker forwards to a standalone one, so drop a header that claims otherwise. With
-    // authentication, a call with that header is refused later.
+    // A standalone broker gets no forwarded calls, so drop the header that marks a call as
+    // forwarded. With authentication, a call with that header is refused later.
     if access.security().tokens.is_none() && !access.is_in_cluster() {
         head.headers.remove(FORWARDED);
     }
@@ -175,7 +175,8 @@ async fn serve_one_request(
         Err(BodyError::Refused(fault)) => return Err(fault),
     };
     check_request_entries(body.bytes.get(GRPC_PREFIX_LEN..).unwrap_or_default())?;
-    // `body` goes on counting the request, which the handler keeps in decoded form.
+    // Take only the bytes. `body` keeps their memory charged, because the handler holds the request
+    // in decoded form.
     let bytes = std::mem::take(&mut body.bytes);
     let request = Request::from_parts(head, bytes.into());
     if kind == CallKind::Deliveries {

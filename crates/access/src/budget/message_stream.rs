@@ -4,8 +4,9 @@
 //! The stream waits for memory instead of failing. A message is reserved whole, so streams cannot
 //! deadlock on partial reservations. Chunks of whole messages take no lock and set no timer.
 //!
-//! A waiting stream keeps up to a stream's window of its connection's flow-control window, which
-//! the other streams need to finish their messages. Only a few may therefore wait for long.
+//! While a stream waits for memory, its unread data takes up to one stream window of the
+//! connection's flow-control window, which the other streams need to finish their messages. Only a
+//! few streams may therefore wait for long.
 
 use super::request::{
     BODY_TIMEOUT, GRPC_PREFIX_LEN, PROGRESS_LEN, grpc_message_len, stalled_message,
@@ -71,8 +72,8 @@ impl Framing {
 /// The memory of the incomplete message.
 enum Memory {
     None,
-    /// The stream waits for memory. The wait is a spawned task, so that it does not block the
-    /// caller's other waits while this stream is not polled.
+    /// The stream waits for memory. A spawned task does the waiting, so that a stream that is not
+    /// polled cannot block the caller's other requests for memory.
     Awaited(AbortOnDropHandle<Result<Permit, Fault>>),
     Held {
         _charge: Charge,
@@ -100,7 +101,8 @@ pub(super) struct MessageStream {
     is_complete: bool,
     /// The timer that detects a stalled client. It is reset only when it expires.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The bytes since the timer was set. A completed message counts as `PROGRESS_LEN`.
+    /// The bytes received since the stall timer was set. A completed message counts as
+    /// `PROGRESS_LEN`.
     progress: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Counts the connections and calls of other brokers against one budget.
 //!
-//! A call counts at the largest size that it has had, so a stream that is in use takes no lock of
-//! the pool.
+//! A call's memory charge never shrinks, so a busy stream does not take the pool's lock for each
+//! message.
 //!
 //! Invariant: clients cannot use up the memory that Raft needs. The peer calls that they cause
 //! count against the share of a broker or a namespace, and only the Raft port may use the reserved
@@ -65,8 +65,8 @@ impl PeerAccount {
         self.account.try_take((CALL_LEN + len) as u64)
     }
 
-    /// Counts the call's buffers against `holder`, for whom the other broker has made it. One
-    /// client call can cause many such calls, which would otherwise fill that broker's share.
+    /// Charges the call's buffers to `holder`, on whose behalf the calling broker acts. One client
+    /// call can cause many peer calls, which would otherwise fill that broker's share of memory.
     ///
     /// # Errors
     /// `Exhausted` if `holder` has its share.

@@ -223,7 +223,8 @@ impl<'a> BodyReader<'a> {
         }
     }
 
-    /// Reserves the whole expected length, so that a body is refused before it is sent.
+    /// Reserves memory for the whole expected length, so that a body that does not fit is refused
+    /// before the client has sent it.
     fn reserve(&mut self) -> Result<(), BodyError> {
         if self.expected_len > self.len_max {
             let start = self.bytes.iter().chain(&self.chunk[..]).take(GRPC_PREFIX_LEN);

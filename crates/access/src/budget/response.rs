@@ -34,7 +34,7 @@ pub fn is_dropped_response(fault: &Fault) -> bool {
 /// budget until the last piece is dropped.
 pub struct Unread {
     rest: Bytes,
-    /// The connection, if the watchdog needs to know its progress.
+    /// The response's connection, if the watchdog must check that the client keeps reading.
     watched: Option<Peer>,
 }
 

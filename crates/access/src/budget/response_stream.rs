@@ -23,7 +23,8 @@ use tokio_util::task::AbortOnDropHandle;
 const COUNTED_LEN_MIN: usize = 16 << 10;
 /// What HTTP/2 needs to queue a chunk, apart from its bytes.
 const QUEUE_ENTRY_LEN: u64 = 512;
-/// A stream keeps the buffer in which it has encoded a chunk, unless the chunk has this size.
+/// The chunk size from which a stream frees its encoding buffer. After a smaller chunk, it keeps
+/// the buffer.
 const RELEASED_LEN: u64 = 128 << 10;
 
 impl CallBudget {
@@ -61,8 +62,8 @@ pub(super) fn count_chunks(
 /// Holds back a stream's deliveries while unread responses fill its caller's share of memory.
 pub struct DeliveryGate {
     account: Account,
-    /// Completes once the caller is below its share again. It is a task, so that it does not block
-    /// the caller's other waits while the stream is not polled.
+    /// Completes once the caller is below its share of memory again. It is a spawned task, so that
+    /// a stream that is not polled cannot block the caller's other requests for memory.
     waiting: Option<AbortOnDropHandle<()>>,
 }
 
@@ -114,7 +115,7 @@ impl ResponseStream {
     fn count(&mut self, bytes: Bytes) -> Result<Bytes, Fault> {
         let len = bytes.len() as u64;
         if len < RELEASED_LEN {
-            // The buffer doubles when it grows.
+            // Charge twice the size, because the encoding buffer doubles when it grows.
             self.buffers.try_grow_to(2 * len.next_power_of_two())?;
         }
         if bytes.len() < COUNTED_LEN_MIN {

@@ -37,7 +37,8 @@ impl Buffers {
 
     /// Records a read into `free_len` bytes. Returns the size of all buffers if it has grown.
     pub(super) fn on_read(&mut self, free_len: usize, is_http2: bool) -> Option<u64> {
-        // At least half of a buffer is free when it has just grown.
+        // Estimate the read buffer as twice its free space, because at least half of it is free
+        // when it has just grown.
         let read_len = 2 * (free_len as u64).next_multiple_of(READ_STEP_LEN);
         let len = self.fixed_len + read_len + if is_http2 { HTTP2_LEN } else { 0 };
         if len <= self.len {

@@ -354,7 +354,7 @@ pub fn may_forward(
     claims.is_ok_and(|claims| claims.is_none_or(may))
 }
 
-/// Returns a second permission that also admits the call of the rule `access`, if there is one.
+/// Returns a permission that is accepted in place of the one that `access` requires, if any.
 pub fn alternative_permission(access: &Access) -> Option<Permission> {
     STEP_READS.iter().any(|read| read.call == access.call).then_some(Permission::ReadPayload)
 }

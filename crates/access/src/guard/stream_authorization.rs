@@ -33,7 +33,8 @@ struct Decisions {
     granted: BTreeMap<(Permission, TopicName), bool>,
     /// The number of decisions that the last pruning has left.
     kept: usize,
-    /// The catalog's count of security changes at which all decisions were last known to hold.
+    /// The catalog's count of security changes when the cached authorization decisions were last
+    /// known to be valid.
     valid_at: Option<u64>,
     has_forgotten: bool,
 }

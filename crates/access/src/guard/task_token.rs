@@ -148,10 +148,11 @@ pub struct OutputReader {
 }
 
 impl AccessControl {
-    /// Denies an admitted `call` whose task is no successor of the token's, and audits that.
+    /// Denies and audits a `call` about a task that is neither the task token's own nor one of its
+    /// successors.
     pub fn deny_task(&self, caller: Caller, call: &'static str, scope: &TaskScope) -> Fault {
         let fault = not_for_this_task(scope);
-        // Each cancellation with a task token is audited with its outcome.
+        // Do not audit twice: a cancellation with a task token is always audited with its outcome.
         if call == CANCEL.call {
             return fault;
         }

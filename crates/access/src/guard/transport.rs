@@ -123,8 +123,8 @@ impl AccessControl {
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
         match CALLS.iter().find(|access| access.call == head.call) {
             Some(access) if access.resource == Resource::Caller => Ok(()),
-            // Do not require `Lookup` here, because edge brokers make such calls without that
-            // permission.
+            // For an RPC that normally requires `Lookup`, accept any permission here, because edge
+            // brokers call such RPCs without it.
             Some(access) if access.permission != Permission::Lookup => {
                 self.authorize_call(view, claims, access, target)
             }

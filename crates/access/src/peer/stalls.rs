@@ -21,11 +21,12 @@ pub(crate) struct StreamProgress {
     /// The account to which the memory of the stream's chunks is charged.
     account: Account,
     unwritten_chunks: AtomicU32,
-    /// The checks in a row that have found the stream stalled.
+    /// The number of consecutive watchdog checks that have found the stream stalled.
     stalls: AtomicU32,
 }
 
-/// A chunk that the connection has not written. Dropping it is progress.
+/// A response chunk that the connection has not written yet. Dropping it records that the stream
+/// has made progress.
 pub(crate) struct UnwrittenChunk(Arc<StreamProgress>);
 
 impl ResponseStreams {

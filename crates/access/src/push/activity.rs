@@ -34,7 +34,8 @@ impl WebhookName {
 /// The state of one broker's webhooks.
 #[derive(Default)]
 pub struct PushActivity {
-    /// The gate of each partition with webhooks. An entry lives as long as its [`RequestGate`].
+    /// The [`RequestGate`] that admits each partition's webhook requests. A map entry lives as long
+    /// as its gate.
     gates: Arc<Gates>,
     /// The last failure of each webhook that is backing off.
     outages: Mutex<HashMap<WebhookName, String>>,

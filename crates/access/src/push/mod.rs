@@ -18,7 +18,7 @@ pub use hosts::PushHost;
 use std::sync::Arc;
 use url::Url;
 
-/// Why a webhook posts no messages, or only probes.
+/// Why a webhook posts no messages, or only tests whether its endpoint has recovered.
 pub struct WebhookStall {
     /// The subscription's `why_code`.
     pub code: &'static str,

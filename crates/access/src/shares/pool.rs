@@ -76,7 +76,7 @@ pub struct PoolStatus {
     pub refusals: u64,
 }
 
-/// The amounts of a resource that the catalog keeps, and for which no permit exists.
+/// How much of a resource is used by what the catalog stores. No permit covers these amounts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stored {
     pub total: u64,
@@ -400,7 +400,7 @@ impl Account {
         self.0.refuse_with(remedy)
     }
 
-    /// Checks that this account could take an eighth more than it holds.
+    /// Checks that this account's share would let its current use grow by an eighth.
     ///
     /// # Errors
     /// As [`try_take`](Self::try_take).
@@ -413,7 +413,7 @@ impl Account {
         Err(account.refuse())
     }
 
-    /// Returns a permit of nothing, which can [grow](Permit::try_grow).
+    /// Returns a permit for an amount of zero, which can [grow](Permit::try_grow).
     pub fn empty_permit(&self) -> Permit {
         Permit { account: self.clone(), amount: 0 }
     }

@@ -21,8 +21,9 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(18);
 /// How long a read with a large response waits before it may use the part of its caller's share
 /// that reads normally leave free.
 const HEADROOM_WAIT: Duration = Duration::from_secs(15);
-/// The memory for the largest message, which a read returns even beyond its limit, and 1 MiB for
-/// what the call keeps of earlier reads. A read thus never waits for more while it holds some.
+/// The memory reserved for one read: the largest message, which is returned even beyond the read's
+/// byte limit, plus 1 MiB for the results of the call's earlier reads. A read thus never waits for
+/// more memory while it holds some.
 const READ_LEN: u64 = DELIVERED_LEN_MAX as u64 + (1 << 20);
 
 /// The semaphores that limit one caller's concurrent reads.
@@ -122,7 +123,7 @@ impl ReadBudget {
                 permit = self.beyond_headroom(&account) => permit,
             }
         };
-        // Boxed, so that the calls which never wait here do not carry its timers.
+        // Boxed, to keep these timers out of the futures of calls that never wait for memory.
         let reserved = Box::pin(timeout(MEMORY_TIMEOUT, first_turn)).await;
         reserved.map_err(|_| account.refusal())
     }

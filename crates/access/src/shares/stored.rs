@@ -1,8 +1,8 @@
 //! Limits what each namespace keeps in the catalog.
 //!
-//! The catalog itself says how much is in use, so it takes permits only for changes in
-//! progress. The check runs before a change is proposed, and never when one is applied: brokers can
-//! have different limits, and a catalog that exceeds them still opens.
+//! Current use is read from the catalog, so only changes in progress need permits. Limits are
+//! checked before a change is proposed, and never when one is applied: brokers can have different
+//! limits, and a catalog that exceeds them still opens.
 
 use super::pool::Stored;
 use super::{Holder, Permit, PoolStatus, Resource, Shares};

@@ -1,8 +1,8 @@
 //! Counts memory that this broker's topics keep outside the catalog against their namespaces.
 //!
-//! A topic reserves what it can refuse, and reports its real amount soon afterwards. That amount
-//! can exceed the share, because stored data is always loaded. The excess is not taken from the
-//! pool, so it causes refusals only for its own namespace.
+//! A topic reserves memory before work that it can refuse, and reports its actual use soon
+//! afterwards. That use can exceed the namespace's share, because stored data is always loaded. The
+//! excess is not taken from the pool, so it causes refusals only for its own namespace.
 
 use super::pool::Stored;
 use super::stored::amount;

@@ -30,8 +30,8 @@ const RESERVED_NEWCOMERS: usize = 4;
 /// The memory charged for a connection that is not established yet. It covers an idle connection of
 /// any kind, so a probe needs no more.
 pub(crate) const NEWCOMER_LEN: u64 = 512 << 10;
-/// A listener's slots divided by this is the limit on the connections that this broker opens to
-/// other brokers for callers. Callers can do without them, and each also takes a slot at the other
+/// Connections that this broker opens to other brokers on behalf of callers are limited to a
+/// listener's slots divided by this. They are optional, and each also takes a slot at the other
 /// broker, where no share limits it.
 const OUTGOING_DIVISOR: u64 = 16;
 
@@ -253,16 +253,16 @@ impl Slot {
         Ok(())
     }
 
-    /// Establishes the connection of another broker, which is never refused. The connection can
-    /// still be evicted while it has the last slot that new connections can use.
+    /// Protects another broker's connection from eviction, and never refuses it. The connection
+    /// stays evictable while it has the last slot that new connections can use.
     pub(crate) fn establish_as_broker(&self) {
         if self.is_established() || !self.slots.has_spare_slot() {
             return;
         }
         let mut newcomers = self.slots.newcomers.lock();
         if let Some(permits) = self.permits.lock().as_mut() {
-            // Ignore the results: the operator's account can take all of a pool, including what
-            // this connection gives back.
+            // Moving the permits cannot fail: the operator's account may take all of a pool,
+            // including what this connection gives back.
             let _ = permits.slot.try_move(&self.slots.pool.account(&Holder::Operator));
             let _ = permits.memory.try_move(&self.slots.memory.pool.account(&Holder::Operator));
         }

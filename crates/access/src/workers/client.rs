@@ -14,7 +14,7 @@ use std::net::IpAddr;
 pub enum Protocol {
     Native,
     Compatible,
-    /// Pulls and attached consumers, also in their gRPC form.
+    /// The HTTP API's pull requests and attached consumers, and their gRPC equivalents.
     Http,
     Sqs,
 }
@@ -64,8 +64,8 @@ impl Client {
         }
     }
 
-    /// Returns a key that is the same for all pulls of one worker. If the client does not identify
-    /// its process, each distinct `worker` name counts as a separate worker.
+    /// Returns an identifier that is the same for all pull requests of one worker. If the client
+    /// does not identify its process, each distinct `worker` name counts as a separate worker.
     pub(super) fn identity(&self, worker: Option<&ConsumerName>) -> String {
         let principal = self.principal().map(ToString::to_string).unwrap_or_default();
         match &self.process {

@@ -88,7 +88,8 @@ impl PullCoverage {
     }
 }
 
-/// Returns whether a worker that the bindings of `principal` limit may take messages of `topic`.
+/// Returns whether the role bindings of a worker's `principal` let it consume from `topic`. `None`
+/// is unrestricted.
 pub fn may_consume(view: &Catalog, principal: Option<&Principal>, topic: &TopicName) -> bool {
     principal.is_none_or(|own| view.allows(own, Permission::Consume, Target::Topic(topic)))
 }

@@ -1,8 +1,8 @@
 //! The workers that use this broker: the clients that consume, on any protocol.
 //!
-//! A worker with a stream registers once, and is asked for its consumers on demand. A worker that
-//! pulls is recorded by each pull. It may serve topics whose owner it has not called for long, so
-//! brokers report such workers to each other.
+//! A streaming worker registers once, and its consumers are looked up on demand. A polling worker
+//! is recorded at each pull request. It may serve topics whose owner it has not called for a long
+//! time, so brokers report such workers to each other.
 //!
 //! Invariant: tracking workers never fails a call. A worker beyond its caller's share is served,
 //! and is not listed.
@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 /// How long another broker's report of its live workers stays valid, in milliseconds.
 pub const REPORT_VALID_MS: u64 = 15_000;
-/// How long a snapshot of the live workers is used unless one comes or goes, in milliseconds.
+/// How long a snapshot of the live workers is reused if no worker joins or leaves, in milliseconds.
 const COVERAGE_VALID_MS: u64 = 1_000;
 /// The number of workers above which a snapshot is reused for `COVERAGE_VALID_MS` even if workers
 /// come or go. Otherwise a tenant could make each partition of a request build a new snapshot.
@@ -135,7 +135,7 @@ pub struct PullInProgress<'a> {
     workers: &'a Workers,
     puller: Arc<Puller>,
     end: PullEnd,
-    /// The worker's count of interrupts at the start of the pull.
+    /// How many times the worker had interrupted its long polls when this one began.
     interrupts: u32,
 }
 
@@ -144,8 +144,8 @@ impl PullInProgress<'_> {
         &self.puller
     }
 
-    /// Marks the call as one part of a pull from several topics. The end of such a part does not
-    /// show whether the worker is still live.
+    /// Marks the call as a sub-request of a pull request for several topics. How a sub-request ends
+    /// does not show whether the worker is still live.
     pub fn mark_as_part(&mut self) {
         self.end = PullEnd::Part;
     }
@@ -216,7 +216,7 @@ impl Workers {
         Some(PullInProgress { workers: self, puller, end: PullEnd::Abandoned, interrupts })
     }
 
-    /// Ends the waits of the pulls that `worker` has in progress at this broker.
+    /// Makes the long polls that `worker` has open at this broker stop waiting for messages.
     pub fn interrupt(&self, worker: &PullingClient) {
         let Some(puller) = self.pulls.lock().local.get(&worker.consumer).cloned() else { return };
         let mut activity = puller.activity.lock();
@@ -225,8 +225,8 @@ impl Workers {
         puller.interrupted.notify_waiters();
     }
 
-    /// Records a worker's lease from before its topic was loaded here. Returns `None` if the caller
-    /// has used up its share of the memory for tracking workers.
+    /// Records a lease that a worker got before this broker loaded the topic. Returns `None` if the
+    /// caller has used up its share of the memory for tracking workers.
     pub fn adopt_lease(&self, worker: PullingClient) -> Option<PulledLease> {
         let mut pulls = self.pulls.lock();
         let lease = PulledLease::new(&self.find_or_add(&mut pulls, worker)?);
@@ -234,7 +234,8 @@ impl Workers {
         Some(lease)
     }
 
-    /// Returns the entry of a worker that the caller is about to make live.
+    /// Finds or creates the record of a worker whose pull request or lease is about to be
+    /// registered.
     fn find_or_add(&self, pulls: &mut Pulls, worker: PullingClient) -> Option<Arc<Puller>> {
         let PullingClient { consumer, client, token } = worker;
         let puller = match pulls.local.get(&consumer) {
@@ -304,7 +305,7 @@ impl Workers {
         }
         let consumers = pulls.live_consumers(now);
         let changes = pulls.changes;
-        // Every pull takes the lock, so snapshots are built and freed without it.
+        // Build and free snapshots outside the lock, because every pull request needs it.
         drop(pulls);
         let mut coverage = PullCoverage::default();
         for consumer in &consumers {

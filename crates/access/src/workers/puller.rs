@@ -18,14 +18,14 @@ const LIVE_AFTER_PULL_MS: u64 = 30_000;
 /// The estimated memory of a [`Puller`] and its entries in the tables, without its texts.
 const PULLER_BYTES: usize = 640;
 
-/// One worker's interest in one subscription. Brokers report these to each other.
+/// A worker and one subscription from which it pulls. Brokers report these to each other.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PullConsumer {
     pub source: PullSource,
     pub subscription: SubscriptionName,
     /// The principal whose bindings limit the topics of a pattern; `None` if none do.
     pub principal: Option<Principal>,
-    /// A key that is the same for all pulls of one worker.
+    /// An identifier that is the same for all pull requests of one worker.
     pub identity: String,
     /// The name under which the worker is listed among the subscription's consumers.
     pub name: String,
@@ -71,7 +71,7 @@ impl Puller {
 pub(super) struct Activity {
     pulls: u32,
     leases: u32,
-    /// Counts how often the worker has interrupted its pulls.
+    /// How many times the worker has interrupted its own long polls.
     pub(super) interrupts: u32,
     last_contact: Tick,
     /// The time until which the worker counts as live because of its last answered pull.
@@ -84,8 +84,8 @@ pub(super) enum PullEnd {
     Answered,
     /// The worker has disconnected, or the pull has failed.
     Abandoned,
-    /// The pull was one part of a pull from several topics. The broker that received the whole pull
-    /// records how that ends.
+    /// The call was a sub-request of a pull request for several topics. The broker that received
+    /// the original request records its outcome.
     Part,
 }
 
