@@ -344,9 +344,9 @@ async fn propose(
     }
 }
 
-/// Fills in the offsets that only the log knows: the start offsets of a new subscription on an
-/// existing topic, and the topic's end offsets when a subscription is deleted. A deletion first
-/// waits for pending spawns.
+/// Fills in the offsets that only the topic's log knows: the start offsets of a new subscription on
+/// an existing topic, and the topic's end offsets when a subscription is deleted. A deletion first
+/// waits until pending child tasks are published.
 async fn fill_starts(
     deps: &Arc<AdminDeps>,
     step: &mut ApplyStep,

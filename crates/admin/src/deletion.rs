@@ -12,14 +12,16 @@ use tokio::task::JoinSet;
 /// expires unless it is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Keeps queues from accepting spawns until the outcome of their deletion is known.
+/// Keeps the tasks of queues that are being deleted from spawning children, until the deletion has
+/// succeeded or failed.
 #[derive(Default)]
 pub(crate) struct Deletion {
     renewals: JoinSet<()>,
 }
 
 impl Deletion {
-    /// Stops the new spawns of a topic or of one subscription, and waits for the pending ones.
+    /// Stops the tasks of a topic or of one subscription from spawning children, and waits until
+    /// the pending children are published.
     ///
     /// # Errors
     /// `Precondition` if spawns or deferred tasks remain.
@@ -34,8 +36,8 @@ impl Deletion {
         check_none_deferred(deps, topic, subscription).await?;
         deps.partitions.drain_spawns(topic, subscription).await?;
         check_none_deferred(deps, topic, subscription).await?;
-        // Drain again: a task may have deferred another before spawns were refused, and have ended
-        // just now.
+        // Drain again: a task may have ended just now, and released a deferred task that it
+        // recorded before spawning was stopped.
         deps.partitions.drain_spawns(topic, subscription).await?;
         let partitions = Arc::clone(&deps.partitions);
         let topic = topic.clone();

@@ -88,7 +88,7 @@ impl Admin {
 /// The service type that the RPC macros implement methods for.
 type This = Admin;
 
-/// The calls that the HTTP and SQS APIs make too.
+/// The admin RPCs that the HTTP and SQS APIs also call, without gRPC.
 impl Admin {
     typed!(
         "TopicAdmin", delete_topic, proto::TopicRequest => proto::TopicResponse,

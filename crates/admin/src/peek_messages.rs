@@ -27,8 +27,8 @@ const BYTES_MAX: usize = 8 << 20;
 /// will not return.
 const WORKING_BYTES: usize = 2 * BYTES_MAX;
 
-/// Waits until the caller's share has the memory for one peek at topic `name`. Unlike a smaller
-/// read, a peek needs too much to be allowed beyond the share.
+/// Waits until the caller's share of memory has capacity for one peek at topic `name`. Smaller
+/// reads may exceed the share, but a peek is too large for that.
 pub(super) async fn reserve_memory(
     deps: &AdminDeps,
     caller: &Caller,

@@ -27,7 +27,8 @@ pub(super) async fn call(
             new_start: to.0,
             error: None,
         };
-        // Purge even if nothing is left to remove, because an earlier purge may not be durable yet.
+        // Purge even if the messages are already gone, because the purge that removed them may not
+        // be durable yet.
         if !request.dry_run && to > Offset(0) {
             match deps.partitions.purge(&partition, to).await {
                 Ok(()) => tracing::info!(topic = %partition, %start, %to, "topic purged"),

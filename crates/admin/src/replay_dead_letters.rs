@@ -461,7 +461,8 @@ impl ReplayPlan {
         let mut steps: Vec<(SubscriptionId, ProgressStep)> = offsets
             .map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() }))
             .collect();
-        // Replaying a single dead letter, or discarding some, must not end an interrupted replay.
+        // Replaying a single dead letter, or discarding some, must not mark an earlier, interrupted
+        // replay as complete.
         if self.only.is_none() && !self.discard && batch.response.next >= batch.response.end {
             steps.push((REPLAY_END, ProgressStep::Moved { cursor: Offset(0) }));
         }

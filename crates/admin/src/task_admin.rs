@@ -18,8 +18,8 @@ use danube_wire::task_retry::{self, RetryCalls, RetryRefusal};
 pub struct TaskAdminService {
     pub admin: Admin,
     pub tasks: TaskService,
-    /// Whether this service refuses all calls, which it does where only the admin port tells
-    /// operators from clients.
+    /// Whether this service refuses all calls. Set on the client port if access to the admin port
+    /// is all that distinguishes operators from clients.
     pub is_closed: bool,
 }
 

@@ -50,8 +50,8 @@ pub(super) async fn set(
     Ok(SetWebhookResponse { topics, url })
 }
 
-/// Sets the failure policy of a new webhook while a cluster's upgrade is not finalized. After that,
-/// the change that sets the webhook does it.
+/// Sets the failure policy of a new webhook while a cluster's upgrade is not finalized. Once it is,
+/// the catalog change that sets the webhook also sets its policy.
 async fn set_long_retries(
     deps: &AdminDeps,
     topic: &TopicName,

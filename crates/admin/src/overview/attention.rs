@@ -90,8 +90,8 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
     items.truncate(ATTENTION_ITEMS_MAX);
 }
 
-/// Returns an item if tasks of the partition wait for an answer or a signal. It leaves out their
-/// questions, which need `ReadPayload`.
+/// Returns an attention item if tasks of the partition are parked for an answer or a signal. It
+/// omits what the tasks ask for, because reading that requires `ReadPayload`.
 fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     let depths = part.depths.iter().map(|one| one.depth);
     let count: u64 = depths.map(|depth| depth.parked.saturating_sub(depth.self_resuming)).sum();
@@ -104,7 +104,8 @@ fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     Some(Attention { next, ..attention_item("awaiting_answer", part, &why, count) })
 }
 
-/// Returns an item if tasks are held. It leaves out their reasons, which need `ReadPayload`.
+/// Returns an attention item if tasks are on hold because their workflow code has changed. It omits
+/// each task's reason, because reading that requires `ReadPayload`.
 fn held_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     let count: u64 = part.depths.iter().map(|one| one.depth.held).sum();
     let why = match count {
@@ -120,7 +121,7 @@ fn held_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     Some(Attention { next, ..attention_item("held", part, &why, count) })
 }
 
-/// Returns an item if children or deferred tasks cannot be published.
+/// Returns an attention item if child tasks or deferred tasks cannot be published.
 fn failing_publish(deps: &AdminDeps, part: &PartitionSnapshot<'_>) -> Option<Attention> {
     let (offset, reason) = deps.topics.spawn_board().failing_publish(part.topic.id, ..)?;
     let task = format!("{}@{offset}", part.name);
@@ -129,7 +130,7 @@ fn failing_publish(deps: &AdminDeps, part: &PartitionSnapshot<'_>) -> Option<Att
     Some(Attention { next, ..attention_item("publish_failing", part, &why, 0) })
 }
 
-/// Returns an item if tasks are ready in a queue to which no worker has subscribed.
+/// Returns an attention item if tasks are ready in a queue to which no worker has subscribed.
 fn without_first_worker(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     let depth = part.depths.iter().find(|one| one.subscription.is_none())?.depth;
     let why = no_worker_text(depth.unattended) + ", and the queue has no subscription";
@@ -147,8 +148,8 @@ fn no_worker_text(ready: u64) -> String {
     }
 }
 
-/// Drops an item about a missing consumer if a consumer would get nothing, as when an autoscaler
-/// has stopped the workers of a queue whose tasks are all delayed.
+/// Drops a warning about a missing consumer if no message could be delivered anyway, as when an
+/// autoscaler has stopped the workers of a queue whose tasks are all delayed.
 fn check_against_depth(part: &PartitionSnapshot<'_>, item: Attention) -> Option<Attention> {
     let counted = part.depths.iter().find(|one| {
         one.subscription.as_ref().map(|name| name.as_str()) == item.subscription.as_deref()
@@ -187,7 +188,7 @@ fn pauses(view: &Catalog, part: &PartitionSnapshot<'_>) -> Vec<Attention> {
     pause.since.map(|since| item(None, since)).into_iter().chain(own).collect()
 }
 
-/// Returns whether an item only reports that a paused topic or subscription has no consumer.
+/// Returns whether `item` only warns that a paused topic or subscription has no consumer.
 fn is_caused_by_pause(view: &Catalog, item: &Attention) -> bool {
     let is_paused = || {
         let partition = TopicName::parse(&item.topic).ok()?;

@@ -201,8 +201,9 @@ impl<'a> PartitionSnapshot<'a> {
     }
 }
 
-/// Counts each worker that pulls as a consumer. The gauges have at most one consumer for all pulls
-/// of a subscription or, if the topic is not loaded, one for each pull that waits.
+/// Corrects the consumer count to include each pulling worker. The gauges count all pull requests
+/// of a subscription as at most one consumer or, if the topic is not loaded, each waiting request
+/// as one.
 fn count_pullers(
     gauges: &mut TopicGaugeSnapshot,
     topic: &catalog::Topic,
@@ -329,7 +330,8 @@ fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<Overview
     figures.subscriptions = max_of(|gauges| gauges.sums.subscriptions).unwrap_or(0);
     figures.consumers = max_of(|gauges| gauges.sums.consumers).unwrap_or(0);
     figures.producers = max_of(|gauges| gauges.producers).unwrap_or(0);
-    // A row counts the messages of `<topic>-dlq`. A custom dead-letter topic may serve many rows.
+    // Count only the dead letters in `<topic>-dlq`, because a custom dead-letter topic may be
+    // shared by the topics of many rows.
     let default_named = parts.iter().filter(|part| part.name.is_dead_letter());
     let dead_letters = default_named.map(|part| part.pending_dead_letters()).sum();
     let PartitionSnapshot { topic, partitions, base, is_paused, .. } = parts.first()?;

@@ -43,8 +43,8 @@ impl ReplayPlan {
             })
     }
 
-    /// Checks that a restore has not already given the task of a dead letter another run, unless
-    /// the caller insists on this dead letter.
+    /// Refuses a dead letter whose task was restored from a backup that precedes its failure,
+    /// unless the caller insists on replaying this one.
     fn check_not_undone(
         &self,
         view: &Catalog,
@@ -142,8 +142,8 @@ impl ReplayCandidate {
             return None;
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
-        // Only the dead letters of earlier releases use the producer's publish time. It can precede
-        // the queue's creation, which would make the task's id look reused.
+        // Use the producer's publish time only for dead letters written by earlier releases. That
+        // time can precede the queue's creation, which would make the task's id look reused.
         let stored_at = if retry::predates_unique_ids(|name| record.attribute(name)) {
             plan.log.stored_at(offset, record.publish_time())
         } else {
@@ -198,7 +198,8 @@ impl ReplayCandidate {
             return;
         }
         let may_be_refused = retry::may_be_refused(attributes) || plan.retry.names_steps();
-        // Searches for a dead letter are dry runs, and should not read every task's step log.
+        // Skip planning the retry where possible. A search for a dead letter is a dry run, and
+        // should not read every task's step log.
         if !may_be_refused && (plan.dry_run || !retry::has_steps(attributes)) {
             return;
         }

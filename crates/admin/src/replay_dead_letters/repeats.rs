@@ -1,8 +1,8 @@
 //! Remembers which dead letters may have been replayed, after `--again` has cleared that progress.
 //!
-//! A second retry of a workflow needs new keys that differ from those of its first retry. A later
-//! replay without `--again` publishes that second retry if the replay with `--again` was
-//! interrupted, limited or filtered.
+//! A second retry of a workflow needs new idempotency keys that differ from those of its first
+//! retry. Even a replay without `--again` can publish a second retry, if an earlier one with
+//! `--again` was interrupted, limited or filtered.
 
 use super::REPLAY;
 use danube_core::Offset;

@@ -1,4 +1,5 @@
-//! Combines what the streams, the pulls and the brokers know of one process into one row.
+//! Merges the records of one worker process, from its streams and pull requests at all brokers,
+//! into one row of the worker list.
 //!
 //! Invariant: every broker sorts the rows alike, so the first rows of all brokers give the complete
 //! first rows of the cluster.

@@ -1,7 +1,7 @@
 //! Lists the live processes that consume from the topics which the caller may manage.
 //!
-//! Each broker reports the streams that it serves, the pulls that it has seen, and the running
-//! tasks of its own topics.
+//! Each broker reports the workers that stream or pull from it, and the running tasks of its own
+//! topics.
 
 pub(crate) mod merge;
 mod scope;
