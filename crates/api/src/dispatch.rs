@@ -219,13 +219,13 @@ where
     }
 }
 
-/// A call on this broker.
+/// An RPC that this broker handles itself instead of forwarding it.
 struct Local<'a> {
     dispatcher: &'a Dispatcher,
     method: &'static Method,
     context: &'a CallContext,
     call: &'a mut dyn ErasedCall,
-    /// Whether the call runs only once.
+    /// Whether no retry can follow, so that the handler may consume the request.
     is_last: bool,
 }
 

@@ -28,7 +28,7 @@ impl Registry {
 /// The service type that the method macros refer to.
 type This = Registry;
 
-/// The calls that the HTTP and SQS APIs make too.
+/// The schema registry RPCs that the HTTP and SQS APIs also call, without gRPC.
 impl Registry {
     typed!(
         "SchemaRegistry",

@@ -1,6 +1,6 @@
-//! Passes the cancellation of a parent on to the queues of children that it has not reached: those
-//! in other namespaces, and those that were being published while it searched. The parent's
-//! subscription keeps its step log until that is done, so a crash only delays it.
+//! Propagates a parent task's cancellation to the children that the original request missed: those
+//! in other namespaces, and those that were still being published. The parent's step log is kept
+//! until then, so a crash only delays the propagation.
 //!
 //! Invariant: a queue gets a cancellation tombstone only if the cancelling principal may consume
 //! from it, and the tombstone names a task of the parent's own topic.
@@ -75,7 +75,8 @@ pub(super) async fn pass_on_pending(
     family: &Family,
     parents: Vec<(ParentId, LogHead)>,
 ) -> Result<(), Fault> {
-    // A broker that has just started must not conclude that a tombstone is gone.
+    // Update the catalog first, so that a broker that has just started does not conclude that a
+    // cancellation's tombstone is gone.
     family.deps.catalog.meta().catch_up().await?;
     let mut unavailable = BTreeSet::new();
     let mut done: BTreeMap<SubscriptionId, Vec<Offset>> = BTreeMap::new();
@@ -120,7 +121,7 @@ async fn pass_on_to_all(
     result
 }
 
-/// Returns the topics of the spawns in a step log.
+/// Returns the topics in which a task has spawned children, according to its step log.
 async fn read_targets(family: &Family, head: LogHead) -> Result<BTreeSet<TopicName>, Fault> {
     let budget = family.read_budget();
     let mut targets = BTreeSet::new();

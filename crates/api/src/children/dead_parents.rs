@@ -1,8 +1,8 @@
 //! When a parent task is dead, asks the queues of its unfinished children to archive their
 //! outcomes, so that a retry of the parent finds them even after `keep_finished`.
 //!
-//! Invariant: a list of children stays pending until their partition has stored the request, or is
-//! deleted.
+//! Invariant: a request to archive children's outcomes stays pending until their partition has
+//! stored it, or is deleted.
 
 use crate::tasks::TaskDeps;
 use danube_broker_topics::open_children::OpenChildren;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long one partition may hold up the others.
+/// The timeout of an archive request, which limits how long one partition can delay the others.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Periodically sends the pending archive requests to the children's partitions. Never returns.

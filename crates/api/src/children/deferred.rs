@@ -1,5 +1,5 @@
-//! What sets the publishing of deferred tasks apart from that of children. Their parent has ended
-//! and cannot react to a refusal, so they stay pending until their queue takes them.
+//! Special handling for deferred tasks, which are published when their parent has ended. The parent
+//! can no longer react to a refused publish, so they stay pending until their queue accepts them.
 
 use super::family::Family;
 use danube_core::delivery::task_log::ParentEnd;
@@ -16,7 +16,8 @@ pub(super) async fn ensure_queue(family: &Family, target: &TopicName) -> Result<
         return Ok(());
     }
     let created = deps.topics.create(target, Delivery::Reliable, Some(Intent::TaskQueue)).await;
-    // Loading the new topic fails if another broker has become its owner.
+    // Ignore an error if the topic exists now: loading it fails if another broker has become its
+    // owner.
     if is_missing() { created.map(drop) } else { Ok(()) }
 }
 

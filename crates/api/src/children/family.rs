@@ -1,4 +1,4 @@
-//! Gives a supervisor's jobs access to the partition that holds the parent tasks.
+//! Access to the parent tasks' partition, for the code that publishes and watches their children.
 
 use super::lanes::Spawn;
 use super::watches::ParentId;
@@ -27,7 +27,8 @@ pub(super) struct Family {
 /// The parent, root and ancestor ids by which a cancellation reaches the children of one task.
 pub(super) struct Lineage {
     pub parent: String,
-    /// The parent's ids before a restore under another name, which its earlier children have.
+    /// The ids that the parent had before its queue was restored under another name. Its earlier
+    /// children still refer to them.
     pub former_ids: Vec<TaskId>,
     root: String,
     /// The ids of the children's ancestors, beginning with the parent.
@@ -66,7 +67,7 @@ impl Family {
         })
     }
 
-    /// Returns whether this broker also owns `partition`.
+    /// Returns whether `partition` is on this broker, like the parent tasks' partition.
     pub(super) fn is_neighbour(&self, partition: &TopicName) -> bool {
         let catalog = &self.deps.catalog;
         catalog.view().topic(partition).is_some_and(|topic| topic.owner == catalog.node())

@@ -1,5 +1,6 @@
-//! Ends the spawns and the waits of parents whose steps were lost, as by a forced move of the
-//! steps topic. Their workers then fail them, because their logs cannot be read.
+//! Unblocks parent tasks whose step logs were lost, as by a forced move of the steps topic: fails
+//! their pending spawns and wakes them. Their workers then fail the tasks, because the step logs
+//! cannot be read.
 
 use super::family::Family;
 use super::lanes::Spawn;
@@ -11,7 +12,8 @@ use danube_core::delivery::TaskPhase;
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::task::StepEntry;
 
-/// The type of a lost spawn's error, and the name of the signal that ends a parent's wait.
+/// The error type of a spawn whose step log entry is lost, and the name of the signal that wakes
+/// its parent task.
 const STEPS_LOST: &str = "StepsLost";
 
 /// Fails a pending spawn whose step log entry is lost, because it would block all later spawns.
@@ -24,8 +26,8 @@ pub(super) async fn end_spawn(family: &Family, spawn: &Spawn) -> Result<(), Faul
     wake(family, spawn.parent).await
 }
 
-/// Signals a parent whose steps were lost, which ends its current or next wait. No child's outcome
-/// can end that wait, because the children are unknown.
+/// Wakes a parent task whose step log was lost, with a signal that ends its current or next wait
+/// for children. The children are unknown, so their outcomes would never arrive.
 pub(super) async fn wake(family: &Family, parent: ParentId) -> Result<(), Fault> {
     let view = family.deps.catalog.view();
     let mut subscriptions =

@@ -98,7 +98,8 @@ impl Supervisors {
                     running.left.cancel();
                 }
             } else if self.deps.topics.has_log(id) && has_steps(id) {
-                // A supervisor loads its queue, which applies the cancellations that it has missed.
+                // Starting a supervisor loads the queue, which then applies the task cancellations
+                // that it has missed.
                 self.start(id, |family| family.has_work() || family.needs_actor());
             }
         }

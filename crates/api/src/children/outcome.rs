@@ -5,7 +5,8 @@ use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{StepEntry, Task};
 
-/// What has become of a watched task. An outcome lacks the fields that name its child.
+/// How a watched child task has ended. In an outcome, the fields that identify the child are not
+/// filled in yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
     Outcome(Box<StepEntry>),
@@ -72,7 +73,8 @@ pub(super) fn queue_deleted() -> StepEntry {
     failure(TaskState::Discarded, error(cause.error_type(), cause.message()))
 }
 
-/// Returns the outcome of a duplicate for whose original the parent would wait forever.
+/// Returns the failure of a child that duplicates a task which waits for it. Waiting for that
+/// task's result would deadlock.
 pub(super) fn circular_duplicate() -> StepEntry {
     failure(TaskState::Duplicate, error("Duplicate", "the same job as a task that waits for it"))
 }

@@ -62,8 +62,8 @@ impl ChildCalls for ChildOwner {
                 source,
                 numbered,
             );
-            // A deferred task is refused for good only if an earlier attempt has stored it and the
-            // partition has forgotten its offset.
+            // Failed publishes of a deferred task are retried, unless an earlier attempt has stored
+            // it and the partition has forgotten its offset.
             let may_refuse =
                 |number| !request.is_deferred || self.has_stored(partition, request, number);
             let results = published.await?.into_iter().zip(request.children.keys());

@@ -120,8 +120,9 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
                 prepared.len(),
                 &mut requests,
             )?;
-            // Dropped spawns are confirmed in a round of their own, which calls no target topic.
-            // Otherwise they would stay pending for as long as the next spawn is blocked.
+            // Confirm the spawns that are dropped with an error separately, without calling a
+            // target topic. Otherwise they would stay pending for as long as the next spawn is
+            // blocked.
             let is_dropped = |one: &Prepared| one.spawned.error.is_some();
             if prepared.first().is_some_and(is_dropped) && !is_dropped(&one) {
                 requests.clear();
@@ -135,8 +136,9 @@ pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spaw
             break;
         }
     }
-    // A failover that lost a spawn and kept its children would make the parent spawn them again.
-    // Children on this broker are uploaded after their spawn.
+    // Upload the spawn entries before publishing to another broker: if a failover lost an entry but
+    // kept its children, the parent would spawn them again. Children on this broker are uploaded
+    // after their spawn anyway.
     if requests.keys().any(|partition| !family.is_neighbour(partition)) {
         family.handle().await?.wait_until_shipped().await?;
     }

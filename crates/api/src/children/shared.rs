@@ -1,8 +1,8 @@
 //! Publishes a workflow's child again if it was a duplicate, and its original has been cancelled
 //! with the tree of another parent.
 //!
-//! Invariant: the producer name of each republished child identifies that child and the cancelled
-//! task. A later supervisor follows the same duplicates, so its publish returns the same copy.
+//! Invariant: a child is republished under a producer name that identifies it and the cancelled
+//! task. A restarted supervisor derives the same name, so its publish returns the existing copy.
 
 use super::family::Family;
 use super::watches::{ParentId, SharedChild};
@@ -19,7 +19,8 @@ pub(super) async fn publish_again(
     parent: ParentId,
     children: &[SharedChild],
 ) -> Result<Vec<Option<Offset>>, Fault> {
-    // The children's owner may know a cancellation that this broker has not applied.
+    // Update the catalog first, because the children's broker may know of a cancellation that this
+    // broker has not applied yet.
     family.deps.catalog.meta().catch_up().await?;
     let mut copies = vec![None; children.len()];
     let head = family.find(parent.subscription, |logs| logs.get(parent.task)?.heads().steps);

@@ -1,4 +1,5 @@
-//! Runs the jobs that [`Lanes`] and [`Watches`] ask for, and gives them the results.
+//! The event loop that publishes and watches the children of one partition's tasks. It runs the I/O
+//! that [`Lanes`] and [`Watches`] ask for as background *jobs*, and feeds the results back.
 
 use super::family::Family;
 use super::lanes::{LaneId, Lanes, Round, Spawn};
@@ -20,23 +21,24 @@ use tokio_util::sync::CancellationToken;
 /// How often a supervisor looks for parents that have ended before their children, and for
 /// cancellations to pass on.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
-/// A supervisor ends after this many periodic sweeps without work. If it lacks the capacity to
-/// watch all parents for as many sweeps, it switches to the parents that have been waiting.
+/// A supervisor exits after this many periodic sweeps without work. If it lacks the capacity to
+/// watch all parents' children for as many sweeps, it switches to the unwatched parents.
 const SWEEPS_OF_WAITING: u32 = 5;
 /// Maximum number of unfinished parents that one periodic sweep checks. The next sweep continues
 /// there.
 const PARENTS_PER_SWEEP: usize = 2_048;
 /// This many watched children count as one watcher under the broker's limit on watchers.
 const CHILDREN_PER_WATCHER: usize = 100;
-/// The delay before a call that watches children, per child. A call's work grows with their number,
-/// so results that come one by one would otherwise take quadratic time.
+/// A call that watches children is delayed by this much per child, to batch their results. Each
+/// call's work grows with their number, so one call per result would take quadratic time.
 const DELAY_PER_CHILD: Duration = Duration::from_micros(25);
 /// The delay after a first failure. It doubles up to [`LAST_RETRY_DELAY`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const LAST_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay after a failure on the parents' own partition.
 const LOCAL_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How often the restoration of lost spawns is tried. All other parents wait for it.
+/// Maximum number of attempts to restore the spawns that a crash has lost. No children are
+/// published or watched meanwhile.
 const RESTORE_TRIES: usize = 10;
 /// The number of parents for which children are published again at a time, after the tasks that
 /// those children duplicated were cancelled.
@@ -45,7 +47,7 @@ const CONCURRENT_COPIES: usize = 16;
 /// times, about once a minute.
 const FAILURES_PER_WARNING: u32 = 30;
 
-/// The result of a job.
+/// The result of one of the supervisor's background I/O operations.
 enum Done {
     Read(Vec<(Spawn, Option<TopicName>)>),
     Round(LaneId, Result<Vec<Spawn>, Fault>),
@@ -176,9 +178,9 @@ impl Supervisor {
         }
     }
 
-    /// Resizes the `watchers` permit to match the watched children, and returns whether more
-    /// parents may be read. As much of the share as is in use stays free, for the watch calls
-    /// themselves.
+    /// Resizes the `watchers` permit to match the watched children, and returns whether the
+    /// children of more parents may be watched. An amount equal to the current use stays free, for
+    /// the watch calls themselves.
     fn has_room(&mut self) -> bool {
         let needed = (self.watches.open_children() / CHILDREN_PER_WATCHER) as u64;
         let held = self.watchers.amount();
@@ -215,7 +217,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts a job that loads the queue, which makes it apply the cancellations that it has
+    /// Loads the queue in the background, so that it applies the task cancellations that it has
     /// missed.
     fn start_loading_queue(&mut self) {
         let family = Arc::clone(&self.family);
@@ -322,8 +324,8 @@ impl Supervisor {
         });
     }
 
-    /// Handles the results of all jobs that have ended, so that the resulting work is batched into
-    /// few new jobs.
+    /// Handles the results of all completed background operations together, so that their follow-up
+    /// work is batched.
     fn on_jobs(&mut self, first: Result<Done, JoinError>) {
         let mut next = Some(first);
         while let Some(ended) = next {

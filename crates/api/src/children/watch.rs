@@ -32,8 +32,8 @@ pub(super) struct Found {
 /// parent has ended, has no such children, or has lost its steps.
 pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, Fault> {
     let Load { parent, mut after } = load;
-    // Only a read from the start must wait for pending writes. Any other follows the confirmation
-    // of a spawn, which is durable.
+    // Wait for pending writes only when reading the step log from its start. A later read follows
+    // the confirmation of a spawn, which is already durable.
     if after == 0 {
         family.barrier().await?;
     }
@@ -60,7 +60,7 @@ pub(super) async fn load(family: &Family, load: Load) -> Result<Option<Loaded>, 
     Ok(Some(Loaded { stamp, children }))
 }
 
-/// Updates the open `children` with the next entry of their parent's log.
+/// Applies the next entry of a parent's step log to `children`, those that have no outcome yet.
 fn apply(children: &mut BTreeMap<ChildId, OpenChild>, step: StoredStep) {
     let retry_wait = step.retry_wait().filter(|wait| Clock::wall() < wait.until);
     let entry = step.entry;

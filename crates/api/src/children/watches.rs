@@ -67,7 +67,7 @@ pub(super) struct OpenChild {
     pub name: Arc<str>,
     /// The child's task id, or its outcome if its publish was refused.
     pub task: Result<TaskId, Arc<StepEntry>>,
-    /// Set while its retried parent waits for a retry of the child.
+    /// Set while the parent, which was itself retried, waits for this child to be retried too.
     pub retry_wait: Option<RetryWait>,
 }
 
@@ -104,7 +104,8 @@ pub(super) struct Append {
 
 struct Child {
     open: OpenChild,
-    /// The task that is watched in the child's partition: itself, or the original of a duplicate.
+    /// The offset of the task whose outcome is awaited: the child itself, or the task that it
+    /// duplicates.
     watched: Option<Offset>,
     duplicates: u32,
     /// Whether `watched` is the original of a duplicate.
@@ -214,7 +215,7 @@ impl Watches {
         !self.unread.is_empty()
     }
 
-    /// Returns the watched parent that follows `previous`, or else the first.
+    /// Returns the watched parent that follows `previous`, or the first if `previous` is `None`.
     pub(super) fn parent_after(&self, previous: Option<ParentId>) -> Option<ParentId> {
         let after = previous.map_or(Bound::Unbounded, Bound::Excluded);
         self.parents.range((after, Bound::Unbounded)).next().map(|(id, _)| *id)
@@ -451,8 +452,8 @@ impl Watches {
         self.drop_if_unused(partition);
     }
 
-    /// Sets a dead child aside if it died before its parent was retried, and the parent still waits
-    /// for the child to be retried too.
+    /// Withholds a dead child's failure from its parent, if the parent was retried after the child
+    /// died and still waits for the child to be retried too.
     fn wait_for_retry(
         &mut self,
         parent: ParentId,
@@ -471,8 +472,8 @@ impl Watches {
         true
     }
 
-    /// Watches the dead children again, for the last time if their wait is over. Returns their
-    /// parents.
+    /// Watches the dead children again to see whether they were retried, for the last time if the
+    /// deadline for a retry has passed. Returns their parents.
     pub(super) fn check_dead_children(&mut self, now: WallMs) -> Vec<ParentId> {
         let dead = std::mem::take(&mut self.dead);
         let parents = dead.keys().copied().collect();

@@ -1,8 +1,8 @@
 //! Checks and charges the *entries* (steps and output) in a worker's settlement request, on both
 //! protocols.
 //!
-//! Invariant: an entry that is refused here still reaches the topic, as a refusal. The topic then
-//! skips everything else that the request asks for its task.
+//! Invariant: the topic is told of each step or output entry that is refused here. It then skips
+//! everything else that the request asks for the same task.
 
 mod spawn;
 
@@ -44,8 +44,8 @@ impl Entry {
         }
     }
 
-    /// Returns whether the entry alone exceeds `share`. Entries of the kinds in release 0.2.0 never
-    /// do, because that release documents `Busy` for an exhausted share.
+    /// Returns whether this entry alone exceeds the worker's whole `share` of memory. Always false
+    /// for the kinds of entry that release 0.2.0 had, because it documents `Busy` for that case.
     fn is_too_large_for(&self, share: u64) -> bool {
         self.needs_workflows() && self.encoded_len() as u64 > share
     }

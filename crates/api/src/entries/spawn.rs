@@ -24,7 +24,8 @@ impl EntryAdmission<'_> {
         if self.is_missing(&name) {
             check_each(&mut spawn.messages, |message| check(&name, message, MESSAGE_LEN_MAX))?;
             let created = self.topics.create(&name, Delivery::Reliable, Some(Intent::TaskQueue));
-            // Loading the new topic fails if another broker has become its owner.
+            // Ignore an error if the topic exists now: loading it fails if another broker has
+            // become its owner.
             if let Err(fault) = created.await
                 && self.is_missing(&name)
             {

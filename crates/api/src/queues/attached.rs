@@ -214,8 +214,8 @@ impl Consumer {
                     Ok(Vec::new())
                 }
                 () = sleep_until(deadline) => Ok(Vec::new()),
-                // The session also reports the end of the authorization, but a call for zero
-                // messages does not read the session.
+                // Watch for lost authorization here too. The session reports it, but a keep-alive
+                // call for zero messages does not read from the session.
                 fault = auth.ended(access) => Err(fault),
             };
             let has_ended = result.is_err();

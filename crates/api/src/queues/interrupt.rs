@@ -50,8 +50,8 @@ pub(super) async fn unless_interrupted<F: Future>(
     let Some(pull) = pull else { return Some(wait.await) };
     tokio::select! {
         biased;
-        // Check for the interrupt first, because the wait for a topic at its rate limit is always
-        // ready.
+        // Check for the interrupt first. If a topic is at its rate limit, `wait` is always ready
+        // and would win every time.
         () = pull.interrupted() => None,
         output = wait => Some(output),
     }

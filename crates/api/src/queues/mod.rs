@@ -120,8 +120,8 @@ impl QueueService {
         Box::pin(read::call(self, context, request, pacing))
     }
 
-    /// Like [`read`](Self::read), for a stream that itself waits until its caller has room for the
-    /// page.
+    /// Like [`read`](Self::read), for an event stream, which does its own waiting for response
+    /// memory.
     pub fn read_for_stream<'a>(
         &'a self,
         context: &'a CallContext,
@@ -150,7 +150,7 @@ impl QueueService {
         let method = Operation::Receive.method();
         let handler = |_, request| receive::at_owner(&self.deps, request);
         Box::pin(async move {
-            // A consumer can always close.
+            // Let a consumer close even if its share of response memory is used up.
             if !request.close {
                 check_room_for_response(&self.deps.access, context)?;
             }

@@ -1,4 +1,5 @@
-//! Describes the worker behind a pull or a renewal, for the broker's record of live workers.
+//! Describes the worker that sent a pull request or a lease renewal, for the broker's record of
+//! live workers.
 
 use super::deps::QueueDeps;
 use super::{Pull, PullSource};
@@ -19,9 +20,9 @@ pub(super) fn of_pull(
     of(deps, context, caller, source, request.subscription.clone(), request.worker.as_ref())
 }
 
-/// Returns the pattern or partitioned topic that the client named, if `request` is one part of that
-/// pull. A client can set `part_of` too, and must not thereby pass as a worker of a topic that it
-/// may not consume.
+/// Returns the pattern or partitioned topic of the pull request from which `request` was split. It
+/// is validated, because a client could set `part_of` to pose as a worker of a topic that it may
+/// not consume.
 pub(super) fn whole_source(request: &Pull) -> Option<&PullSource> {
     request.part_of.as_ref().filter(|whole| match (whole, &request.source) {
         (PullSource::Topic(base), PullSource::Topic(part)) => part.base() == *base,

@@ -40,8 +40,8 @@ pub(crate) enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// Returns an error for the whole request, if the message that got `refusal` will be sent
-    /// again. Storing the later messages would use up its sequence number.
+    /// Returns an error that fails the whole request, if the refused message will be sent again.
+    /// Storing the later messages would advance the producer past its sequence number.
     fn postponement(self, refusal: &Fault) -> Option<Fault> {
         let is_transient = matches!(refusal.kind, FaultKind::Retry | FaultKind::Exhausted);
         (self == Source::Deferred || (self == Source::Children && is_transient))

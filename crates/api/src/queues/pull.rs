@@ -56,8 +56,8 @@ pub(super) fn check_max(max: u32) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Only one subscription of a topic may raise its limit, because the leases of all of them must fit
-/// into the topic's state frame.
+/// Checks a requested limit on leases. Only a topic's SQS subscription may raise it, because the
+/// leases of all subscriptions must fit into the topic's state frame.
 pub(super) fn check_leases_max(
     subscription: &SubscriptionName,
     leases_max: u32,

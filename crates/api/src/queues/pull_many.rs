@@ -3,9 +3,9 @@
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
 //!
-//! Each broker's topics are served round-robin: a search begins where the last one ended, and stops
-//! once it can fill the pull. Only a pull that waits, and the first of a series of equal pulls,
-//! list all topics.
+//! Each broker's topics are served round-robin: the search for ready topics resumes where the last
+//! one ended, and stops once it can fill the request. All topics are listed only for a request that
+//! waits for messages, and for the first of a series of equal requests.
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::interrupt::{self, unless_interrupted};

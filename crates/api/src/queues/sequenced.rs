@@ -50,8 +50,9 @@ pub(super) struct Sequence<'a> {
     first: u64,
     /// The position of each message, if it is not its index in the request.
     positions: &'a [u64],
-    /// Whether the producer is a broker that publishes child tasks. The namespace's share does not
-    /// refuse it, because the parents keep their state until the children have run.
+    /// Whether the producer is a broker that publishes child tasks. It is exempt from the
+    /// namespace's memory limit, because the parents free their state only after the children have
+    /// run.
     is_broker: bool,
 }
 

@@ -68,7 +68,8 @@ fn uses_workflows(action: &Action) -> bool {
     }
 }
 
-/// Refuses the tasks that have an unsupported action, and settles the others.
+/// Refuses all settlements of each task that has one for which `is_unsupported` holds, and applies
+/// those of the other tasks.
 async fn refusing(
     this: &QueueService,
     context: &CallContext,

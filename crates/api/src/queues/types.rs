@@ -106,9 +106,9 @@ pub struct Pull {
     /// This pull gets nothing while the subscription has this many leases. `None` takes the
     /// default.
     pub leases_max: Option<u32>,
-    /// Whether a `KeyShared` subscription may give several messages of one key.
+    /// Whether a `KeyShared` subscription may return several messages with the same routing key.
     pub batches_keys: bool,
-    /// Whether a key's oldest message may be redelivered while later ones are leased.
+    /// Whether the oldest message of a routing key may be redelivered while later ones are leased.
     /// `PullRequest.allows_overlap` in `queue.proto` has the full rules.
     pub allows_overlap: bool,
     /// Whether the client runs a *suspect*, a task that may have crashed its workers, alone. It
@@ -165,7 +165,7 @@ pub struct Pulled {
 }
 
 impl Pulled {
-    /// Returns whether the pull has found what it waits for.
+    /// Returns whether messages were leased or, for a peek, are ready.
     pub(super) fn has_found(&self) -> bool {
         self.is_ready || !self.leases.is_empty()
     }
@@ -272,7 +272,8 @@ pub struct Attach {
 pub enum Attached {
     /// Identifies the new consumer in each [`Receive`].
     Handle(String),
-    /// The source is a pattern or has partitions. The client must attach to each of these.
+    /// The topics or partitions behind a pattern or a partitioned topic. The client must attach to
+    /// each.
     Topics(Vec<TopicName>),
 }
 

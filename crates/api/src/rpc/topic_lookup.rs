@@ -18,11 +18,12 @@ use tokio::time::timeout;
 use tonic::Response;
 use tonic::metadata::MetadataValue;
 
-/// How long a broker without its lease delays its answer, which may be outdated. The Rust SDK asks
-/// another broker every 500 ms and takes the first answer. Without a quorum, all brokers are late.
+/// How long a broker delays a lookup response while it has no lease on its topics and may name an
+/// outdated owner. The Rust SDK asks another broker every 500 ms and takes the first response.
+/// Without a quorum, all brokers delay theirs.
 const OUTDATED_ANSWER_DELAY: Duration = Duration::from_millis(1_300);
-/// The header that marks a possibly outdated answer from a broker without its lease, for clients
-/// that ask one broker at a time.
+/// The header that marks a lookup response as possibly outdated, because the broker has no lease on
+/// its topics. It is for clients that ask one broker at a time.
 const NO_LEASE: &str = "x-danube-no-lease";
 
 pub(super) async fn call(

@@ -24,7 +24,7 @@ impl NativeSchemas {
 /// The service type that the method macros refer to.
 type This = NativeSchemas;
 
-/// The calls that the HTTP and SQS APIs make too.
+/// The schema RPCs that the HTTP and SQS APIs also call, without gRPC.
 impl NativeSchemas {
     typed!(
         "Schemas", get_schema, proto::GetSchemaRequest => proto::GetSchemaResponse,

@@ -1,7 +1,7 @@
 //! Counts what decoding adds to a client's frame, for as long as the frame is handled.
 //!
-//! The listener counts the encoded frame. An entry of two bytes can take a hundred times as much
-//! once it is decoded.
+//! The listener charges only the frame's encoded size, but a list element of two bytes can take a
+//! hundred times as much memory once it is decoded.
 
 use danube_broker_access::shares::{Account, Permit};
 use danube_wire::proto::stream as proto;

@@ -77,7 +77,7 @@ impl LocalReplies {
         let next = poll_fn(|cx| self.0.poll_frame(cx)).await;
         next.transpose().map_err(|error| match error {
             SessionError::Broker(fault) => fault,
-            // The client is the broker itself.
+            // This session's client is the broker itself, so a client error is an internal one.
             SessionError::Client(status) => Fault::internal(status.message()),
         })
     }

@@ -37,7 +37,7 @@ pub(super) const MEMBERS_MAX: usize = 100_000;
 /// reading requests.
 const BACKGROUND_TASKS_MAX: usize = 256;
 /// A consumer that joins a moving topic waits for the move only while the session has fewer
-/// background tasks than this. More waits would block the session's other topics.
+/// background tasks than this. More waiting joins would block the session's other topics.
 const WAITING_JOINS: usize = BACKGROUND_TASKS_MAX / 2;
 /// Pattern matches are joined only while fewer background tasks than this run, which leaves
 /// capacity for joins by name.

@@ -211,7 +211,7 @@ fn by_offset<T>(values: HashMap<u64, T>) -> BTreeMap<u64, T> {
     if values.is_empty() { BTreeMap::new() } else { values.into_iter().collect() }
 }
 
-/// Splits `range` so that each offset with a value is a range of its own, and passes each part to
+/// Splits `range` so that each offset in `values` is a range of its own, and passes each part to
 /// `add`.
 fn split<T>(
     mut range: proto::Range,

@@ -99,7 +99,8 @@ pub(crate) async fn call(
             earlier_ids.extend(deps.catalog.view().former_ids(first));
             earlier_ids.extend(retries::first_failed_task(deps, &caller, first).await?);
         }
-        // The children that a retried task submitted before it failed name its earlier id.
+        // Also cancel a retried task's original id, because the children that it submitted before
+        // it failed refer to that id.
         if let Some(first) = retries::first_failed_task(deps, &caller, &task).await? {
             earlier_ids.extend(deps.catalog.view().former_ids(&first));
             earlier_ids.push(first);
@@ -112,7 +113,7 @@ pub(crate) async fn call(
     Ok(response)
 }
 
-/// Cancels the tree `root` on `topic`, with the reason and the author of another tombstone.
+/// Cancels the task tree `root` on `topic`, with the reason and the author of the given tombstone.
 pub(crate) async fn repeat_on(
     deps: &TaskDeps,
     topic: &TopicName,
@@ -123,7 +124,7 @@ pub(crate) async fn repeat_on(
     cancellation.apply(deps, topic, root.to_owned()).await.map(drop)
 }
 
-/// What the tombstones of one call have in common.
+/// The fields that all tombstones of one cancellation request share.
 pub(super) struct Cancellation {
     reason: String,
     by: String,

@@ -60,8 +60,8 @@ pub(super) fn log_of(deps: &TaskDeps, partition: &TopicName) -> Result<TopicLog,
     deps.topics.log_of(partition, view.topic(partition).ok_or_else(deleted)?)
 }
 
-/// Returns the first task of the chain of `task`. That is the task itself if it is no successor, or
-/// if neither its message nor its history is kept.
+/// Returns the first task in the chain of successors to which `task` belongs. That is `task` itself
+/// if it has no predecessor, or if neither its message nor its history is kept.
 pub(super) async fn first_of(
     deps: &TaskDeps,
     caller: &Caller,

@@ -55,7 +55,8 @@ pub(super) async fn list(
     caller.check(&deps.access, ReadPayload, &id.topic)?;
     Ok(ListTasksResponse {
         tasks: vec![row(&id)],
-        // A client cancels a tree on these topics, and so learns that its root has expired.
+        // List the deleted queue, because a client that cancels the tree calls each listed topic,
+        // and thereby learns that the root task has expired.
         topics: vec![id.topic.to_string()],
         knows_paging: true,
         ..ListTasksResponse::default()

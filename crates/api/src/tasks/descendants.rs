@@ -4,7 +4,8 @@
 //! or ancestor, including future ones. To reach the other descendants, their queues and the
 //! intermediate tasks get tombstones too.
 //!
-//! Other namespaces come last and never fail the call, because their tenants decide what is there.
+//! Descendants in other namespaces are cancelled last, and errors there never fail the request,
+//! because other tenants control those queues.
 //!
 //! Invariant: only queues from which the caller may consume get a tombstone.
 

@@ -305,8 +305,8 @@ impl PageReader<'_> {
             len: head.len,
         };
         let steps = self.deps.topics.read_steps(self.topic.id, head, 0, &self.budget).await?;
-        // After a gap, export no entries and leave them to `ReadSteps`, which finds a step log that
-        // has just been copied and reports one that is lost.
+        // If records of the step log are missing, export no entries. The client gets them from
+        // `ReadSteps`, which finds a log that has just been relocated and reports one that is lost.
         if steps.has_gap {
             return Ok(Some(exported));
         }

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// How long a read waits for finished tasks to hand over to their successors or report their unread
 /// signals.
 const WAIT: Duration = Duration::from_secs(1);
-/// How long a listing waits for pending handovers. It is short, because a listing may wait once for
-/// each partition.
+/// How long a listing waits for finished tasks to hand over to their successors or report their
+/// unread signals. It is short, because a listing may wait once for each partition.
 const LISTING_WAIT: Duration = Duration::from_millis(100);
 
 /// Waits briefly for the pending handovers of `tasks`, and updates their states.

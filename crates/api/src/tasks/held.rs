@@ -19,9 +19,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 const METHOD: Method = Method::of("Tasks", "accept_change");
-/// Maximum number of reasons that a listing of held tasks counts.
+/// Maximum number of distinct reasons that a listing counts for tasks on hold after a code change.
 const REASONS_MAX: usize = 20;
-/// The number of held tasks whose code change is accepted in one write.
+/// The number of tasks on hold for which a change of workflow code is accepted in one write.
 const TASKS_AT_ONCE: usize = 128;
 const PARTITIONS_AT_ONCE: usize = 8;
 
@@ -31,8 +31,8 @@ pub(super) struct HeldTask {
     pub(super) reason: Arc<str>,
 }
 
-/// Returns the tasks of a partition that the journal records as held, in one subscription or in
-/// all.
+/// Returns a partition's tasks that the journal records as on hold after a code change, in one
+/// subscription or in all.
 pub(super) fn find(
     topic: &Topic,
     log: &TopicLog,
@@ -64,7 +64,8 @@ pub(super) fn most_frequent(
 }
 
 impl TaskService {
-    /// Accepts the change that holds one task, or the tasks of a queue on all brokers.
+    /// Accepts a change of workflow code, so that the tasks that it put on hold continue. Covers
+    /// one task, or a queue's tasks on all brokers.
     pub fn accept_change<'a>(
         &'a self,
         context: &'a CallContext,
@@ -157,8 +158,8 @@ async fn accept(
         check_exists(deps, task).await?;
     }
     let queue = deps.topics.get(&name).await?;
-    // Wait for pending writes, because the caller may have seen a task as held before that was
-    // journaled.
+    // Wait for pending writes, because the caller may have seen a task on hold before that state
+    // reached the journal.
     queue.barrier().await?;
     let view = deps.catalog.view();
     let topic = view.topic(&name).ok_or_else(|| Fault::retry(format!("`{name}` was deleted")))?;
@@ -188,7 +189,7 @@ async fn accept(
                 Err(fault) => _ = failure.get_or_insert(fault),
             }
         }
-        // Continue only after a full step log, the one error that concerns a single task.
+        // Stop at any error except a full step log, which concerns only a single task.
         if failure.as_ref().is_some_and(|fault| fault.kind != FaultKind::Precondition) {
             break;
         }

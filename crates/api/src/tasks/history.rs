@@ -70,7 +70,8 @@ pub(super) async fn rows(
             task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
         let pending = task.handover.take();
         let handed_over = history.handover.take().or_else(|| {
-            // The name table knows the first task of a chain for longer than the history does.
+            // If the task's history has expired, look up its last successor in the table of task
+            // names, which remembers the first task of a chain for longer.
             let has_expired = history.is_truncated && history.events.is_empty();
             let last = has_expired.then(|| sessions::last_link(&log, task.offset))??;
             let first_task = task.offset.0;

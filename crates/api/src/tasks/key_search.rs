@@ -1,4 +1,5 @@
-//! Finds the tasks with a key by reading a queue's log and its history, newest first.
+//! Finds the tasks with a given fairness, routing or deduplication key, by reading a queue's
+//! messages and its history, newest first.
 //!
 //! There is no index by key, because it would slow every publish. The reads of each log and the
 //! duration of a whole search are bounded, and the response says what was left out.
@@ -22,7 +23,8 @@ use tokio::time::Instant;
 
 /// Number of matches in one partition after which the search ends.
 const MATCHES_MAX: usize = 1_000;
-/// The longest search on one broker. It is well below the time for which another broker waits.
+/// The time limit of a search on one broker. It is well below the timeout of the broker that
+/// collects the results.
 const SEARCH_MS_MAX: u64 = 1_500;
 /// Number of reads that are made even after `SEARCH_MS_MAX`, so that a busy broker still searches
 /// small queues completely.
@@ -33,7 +35,7 @@ const FIRST_BLOCK_LEN: u64 = 64;
 
 /// The search of one call, over all partitions on this broker.
 pub(super) struct KeySearch<'a> {
-    /// The key to search for. Empty if the call has none.
+    /// The fairness, routing or deduplication key to search for. Empty if the request has none.
     key: &'a str,
     deadline: Instant,
     reads: usize,
@@ -41,7 +43,7 @@ pub(super) struct KeySearch<'a> {
     skipped: usize,
 }
 
-/// The tasks of one partition that have the key.
+/// The tasks of one partition that match the search.
 #[derive(Default)]
 pub(super) struct Matches {
     pub(super) offsets: BTreeSet<Offset>,
@@ -73,7 +75,8 @@ impl<'a> KeySearch<'a> {
         KeySearch { key, deadline, reads: 0, skipped: 0 }
     }
 
-    /// Returns whether `task` has the key. Without a key, every task is accepted.
+    /// Returns whether the fairness, routing or deduplication key of `task` matches. An empty
+    /// search key matches every task.
     pub(super) fn accepts(&self, task: &Task) -> bool {
         let keys: [&str; 3] = [&task.key, &task.routing_key, &task.dedup_key];
         self.key.is_empty() || keys.contains(&self.key)
@@ -117,7 +120,7 @@ impl<'a> KeySearch<'a> {
         Ok(found)
     }
 
-    /// Adds the tasks with the key from the queue's history, which outlives their messages.
+    /// Adds the matching tasks from the queue's history, which outlives their messages.
     async fn find_in_history(
         &mut self,
         deps: &TaskDeps,

@@ -1,5 +1,6 @@
-//! Lists task states: all unfinished tasks, the latest finished ones, a single task, a task
-//! tree, or those with a key. Each broker reports on the topics that it owns.
+//! Lists task states: all unfinished tasks, the latest finished ones, a single task, a task tree,
+//! or those with a given fairness, routing or deduplication key. Each broker reports on the topics
+//! that it owns.
 //!
 //! Trees are found by scanning the newest part of each log, because an index would slow every
 //! publish for the sake of an occasional query. Reads are bounded, and the response states what was
@@ -58,7 +59,7 @@ pub(super) async fn call(
         deps.catalog.partitions(&only)?;
     }
     let budget = deps.access.shares().read_budget(caller.holder());
-    // The lookup of a name reserves its own memory.
+    // Reserve memory for reads, except for a lookup by task name, which reserves its own.
     if query.name.is_none() {
         budget.hold().await?;
     }
@@ -165,7 +166,7 @@ pub(super) fn wants_latest(request: &ListTasksRequest) -> bool {
     request.task.is_empty() && request.root.is_empty() && filter(request).is_outcome()
 }
 
-/// Returns whether the request asks for all held tasks.
+/// Returns whether the request asks for all tasks that are on hold after a code change.
 fn wants_held(request: &ListTasksRequest) -> bool {
     filter(request) == StateFilter::Held
         && request.task.is_empty()
@@ -367,7 +368,8 @@ impl PartitionTaskQuery<'_> {
         Ok(())
     }
 
-    /// Adds the held tasks to the counts of `response`, and returns the oldest ones.
+    /// Counts in `response` the tasks that are on hold after a code change, and returns the oldest
+    /// ones.
     fn count_held(&self, response: &mut ListTasksResponse) -> Vec<Offset> {
         let held = held::find(self.topic, &self.log, None);
         response.total = response.total.map(|total| total + held.len() as u64);
@@ -379,8 +381,9 @@ impl PartitionTaskQuery<'_> {
         offsets.into_iter().take(limit(self.request)).collect()
     }
 
-    /// Finds the tasks with the requested key. In a long queue the search does not reach the tasks
-    /// that are running or have just ended, so it then also checks those that a listing would show.
+    /// Finds the tasks that match the request's `key` filter. In a long queue, the newest-first
+    /// search stops before the tasks that are running or have just ended, so those that a plain
+    /// listing would show are checked too.
     async fn find_by_key(&self, search: &mut KeySearch<'_>) -> Result<Matches, Fault> {
         let PartitionTaskQuery { deps, name, topic, request, .. } = *self;
         let mut found = search.find(deps, name, topic, &self.log).await?;

@@ -61,7 +61,7 @@ pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskS
 /// The service type that the RPC macros implement methods for.
 type This = TaskService;
 
-/// The calls that the HTTP and SQS APIs make too.
+/// The task RPCs that the HTTP and SQS APIs also call, without gRPC.
 impl TaskService {
     /// Lists the tasks on all brokers.
     pub fn list_tasks<'a>(
@@ -169,7 +169,7 @@ impl TaskService {
         })
     }
 
-    /// Returns the id of the task that has a name, or of a task's last retry or successor.
+    /// Resolves a task name to its task's id, or a task id to that of its last retry or successor.
     pub fn resolve_task<'a>(
         &'a self,
         context: &'a CallContext,
@@ -288,7 +288,7 @@ impl TaskService {
         })
     }
 
-    /// Cancels a tree of tasks, or the task that has a name.
+    /// Cancels a tree of tasks, or the task with the given task name.
     pub fn cancel_tasks<'a>(
         &'a self,
         context: &'a CallContext,

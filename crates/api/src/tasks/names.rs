@@ -55,9 +55,9 @@ pub(crate) async fn look_up(
 ) -> Result<NameState, Fault> {
     let queue = deps.topics.get(partition).await?;
     for _ in 0..LOOKUPS_MAX {
-        // Take a time strictly before the history is read. If the task's end record expired just
-        // then, the name would look free, and the next lookup would find it taken again, because
-        // the sweep of the name table has recorded a later end time.
+        // Judge the name's expiry by a time strictly before the history is read. Otherwise, if the
+        // record of the task's outcome expired just then, the name would look free now but taken at
+        // the next lookup, once the name table's sweep has recorded a later end time.
         let as_of = WallMs(Clock::wall().0.saturating_sub(1));
         let Some(entry) = queue.name_entry(name) else {
             return Ok(NameState { latest: None, holder: None });
@@ -96,7 +96,7 @@ pub(crate) async fn look_up(
     Err(changes_too_fast())
 }
 
-/// Returns whether the finished task of `entry` still has its name.
+/// Returns whether the task name of `entry` is still reserved for its finished task.
 fn is_kept(
     deps: &TaskDeps,
     partition: &TopicName,
@@ -112,7 +112,8 @@ fn is_kept(
     entry.aged(true, as_of, kept_ms).is_some()
 }
 
-/// Returns the task that has a name, if any does. Call it at the owner of the name's `partition`.
+/// Returns the task that currently has `name`, if any. Call it at the owner of the name's
+/// `partition`.
 pub(super) async fn holder(
     deps: &TaskDeps,
     caller: &Caller,

@@ -15,7 +15,7 @@ use danube_wire::proto::task::Task;
 pub(super) struct Outcome {
     discard: Option<DiscardReason>,
     duplicate_of: Option<Offset>,
-    /// Whether the history has the end of the task.
+    /// Whether the task's history records how it ended.
     is_recorded: bool,
     is_unknown: bool,
 }

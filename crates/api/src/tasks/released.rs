@@ -24,7 +24,8 @@ impl ResultsClient {
         }
     }
 
-    /// Keeps the SDK's `Client::task` from following retries. It is the only call without a wait.
+    /// Keeps `Client::task` of the old Rust SDK from following retries. It is recognised as that
+    /// SDK's only call with a `wait_ms` of 0.
     pub(super) fn adapt_request(self, mut request: GetResultsRequest) -> GetResultsRequest {
         request.ignores_retries |= self == ResultsClient::ReleasedSdk && request.wait_ms == 0;
         request

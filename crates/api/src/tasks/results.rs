@@ -64,7 +64,8 @@ pub(super) async fn look_up(
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
     let waits = request.wait_ms > 0;
     let changed = Arc::new(Notify::new());
-    // An answer is a task's input, like its payload, which other producers may not read.
+    // Answers to a parked task are its input, like its payload, so other producers may not read
+    // them.
     let shows_answers = caller.check(&deps.access, Permission::ReadPayload, &name).is_ok();
     let holder = caller.holder();
     let auth = caller.into_stream_authorization();
@@ -124,7 +125,8 @@ pub(super) async fn look_up(
             history::rows(deps, &name, topic, tasks, &messages, Detail::Full, &budget).await?;
         let mut tasks = Vec::from_iter(rows.into_iter().map(|row| row.task));
         if waits && !tasks.is_empty() {
-            // A task whose successor is not published yet has no outcome after all.
+            // A task that has ended still shows as waiting until its successor is published, so do
+            // not report it yet.
             tasks.retain(|task| task.state() != TaskState::Waiting);
             if tasks.is_empty() && unknown.is_empty() && Instant::now() < deadline {
                 continue;
@@ -144,7 +146,8 @@ pub(super) async fn look_up(
     }
 }
 
-/// Completes the tasks whose end was recorded while their message was not in memory.
+/// Fills in message details, such as the publish time, for tasks whose outcome was recorded while
+/// their message was not in memory.
 async fn add_missing_summaries(
     name: &TopicName,
     log: &TopicLog,

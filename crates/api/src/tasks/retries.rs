@@ -99,7 +99,7 @@ pub(super) async fn results_when(
 struct Chains {
     /// The latest known task of each chain, by the requested offset.
     ends: BTreeMap<Offset, Offset>,
-    /// The subscription in which each retry continues its task.
+    /// The subscription in which each retry replaces its failed task.
     subscriptions: BTreeMap<Offset, SubscriptionName>,
     /// The requested tasks whose chains have a successor.
     continued: BTreeSet<Offset>,

@@ -12,15 +12,16 @@ use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
 use danube_wire::record::header::{FIRST_TASK, TASK_NAME};
 
-/// How long a held task must have been running again before it shows as running, in milliseconds.
-/// By then its replay has probably passed the point where it was held, and is in a new step.
+/// How long a task on hold after a code change must have been running again before it shows as
+/// running, in milliseconds. By then its replay has probably passed the mismatch with its step log,
+/// and is in a new step.
 const RECHECK_MS: u64 = 10_000;
 
 /// A task as clients receive it, and what only its broker knows about it.
 pub(super) struct Row {
     pub(super) task: proto::Task,
-    /// Whether the task has finished, and either its outcome is unknown or only its ack is left.
-    /// Listings of finished tasks leave it out.
+    /// Whether the task has finished, and its outcome is unknown or no record of it remains except
+    /// the ack. Listings of finished tasks omit such a task.
     pub(super) is_forgotten: bool,
     /// The ancestors that the history has besides the root and the parent.
     pub(super) recorded_ancestors: Vec<String>,
@@ -184,8 +185,8 @@ pub(super) fn with_signals(task: proto::Task) -> proto::Task {
     proto::Task { signals: names, has_unnamed_signals: !is_complete, ..task }
 }
 
-/// Shows a held task as parked, even while it runs again to check whether the code now fits its
-/// step log.
+/// Shows a task that is on hold after a code change as parked, even while it runs again to check
+/// whether the code now fits its step log.
 fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
     let until = match &phase {
         TaskPhase::Running { lease: Some((since, _)), .. }
@@ -203,8 +204,8 @@ fn held_phase(phase: TaskPhase, hold: &Hold, now: WallMs) -> TaskPhase {
 /// Names the retry in the row of a task, unless a seek has run the task again since.
 pub(super) fn link_to_retry(row: &mut Row, retry: &TaskId) {
     let task = &mut row.task;
-    // The link to the retry is newer than the records of the failure and outlasts them, so it also
-    // applies to an expired task.
+    // An expired task gets the link to its retry too, because the link is newer than the records of
+    // the failure and outlasts them.
     if task.state() == TaskState::DeadLettered || task.is_expired {
         if row.is_forgotten {
             row.is_forgotten = false;

@@ -57,7 +57,8 @@ pub(super) async fn call(
 }
 
 impl Sending<'_> {
-    /// Signals exactly this task. Returns false if it has ended, once any successor can be found.
+    /// Signals this task, without following retries or successors. If it has ended, waits until any
+    /// successor is published and returns false.
     pub(super) async fn send(&self, task: Offset) -> Result<bool, Fault> {
         let budget = self.deps.access.shares().read_budget(self.caller.holder());
         self.deps.topics.inherit_steps(self.queue, task, &budget).await?;
@@ -72,7 +73,8 @@ impl Sending<'_> {
     /// Refuses a signal for a task that has ended, unless the task has recently received it. The
     /// sender may be retrying the signal that ended the task.
     async fn refuse_unless_taken(&self, task: Offset) -> Result<(), Fault> {
-        // Without sessions, a task that has ended refuses every signal, as release 0.2.0 documents.
+        // In a queue without named tasks, a task that has ended refuses even a repeated signal, as
+        // release 0.2.0 documents.
         if self.queue.runner().is_some()
             && self.signal.is_among(&self.deps.topics.recent_signals(self.queue, task).await?)
         {
@@ -125,7 +127,7 @@ impl Sending<'_> {
             if is_accepted {
                 return Ok(());
             }
-            // The task may have continued since it was looked up.
+            // Look the task up again, because a successor may have replaced it meanwhile.
             refused_by = Some(last);
         }
         Err(names::changes_too_fast())

@@ -64,13 +64,14 @@ fn check(request: &StartTaskRequest, queue: &TopicName) -> Result<Message, Fault
     Ok(message)
 }
 
-/// Returns the partition of a name, and creates its queue if that is missing.
+/// Returns the partition to which a task name belongs, and creates the queue if it is missing.
 async fn open_queue(deps: &TaskDeps, named: &NamedTask) -> Result<TopicHandle, Fault> {
     let is_missing = || deps.catalog.view().partitions(&named.queue).is_empty();
     deps.catalog.view().check_publishable(&named.queue)?;
     if is_missing() {
         let created = deps.topics.create(&named.queue, Delivery::Reliable, Some(Intent::TaskQueue));
-        // Loading the new topic fails if it has partitions, or another broker owns it.
+        // Ignore an error if the topic exists now: loading it fails if it has partitions, or
+        // another broker owns it.
         if let Err(fault) = created.await
             && is_missing()
         {
@@ -141,7 +142,7 @@ impl Starting<'_> {
         TaskId { topic: self.named.queue.clone(), offset }
     }
 
-    /// Returns the response of a request that has written nothing.
+    /// Returns the response for a request that needed neither a new task nor a new signal.
     async fn unchanged(&self, task: Offset, is_new: bool) -> Result<StartTaskResponse, Fault> {
         names::confirm(self.deps, &self.named.queue).await?;
         Ok(StartTaskResponse { task: self.id(task).to_string(), is_new })
@@ -175,7 +176,7 @@ impl Starting<'_> {
         Err(names::changes_too_fast())
     }
 
-    /// Publishes the task. Returns `None` if another has taken the name meanwhile.
+    /// Publishes the named task. Returns `None` if a different task has taken the name meanwhile.
     async fn start(&self, found: &NameState) -> Result<Option<StartTaskResponse>, Fault> {
         let now = Clock::wall().0;
         let mut log = Vec::new();

@@ -18,7 +18,8 @@ pub(super) async fn read(
 ) -> Result<ReadStepsResponse, Fault> {
     let task = chain::resolve(deps, &caller, &request.task).await?;
     let subscription = parse_subscription(&request.subscription)?;
-    // The time is taken first, so that a reader has every entry that was durable by then.
+    // Read the clock before the step log, so that the reader gets every entry that was durable at
+    // the reported time.
     let empty = ReadStepsResponse { now: Clock::wall().0, ..ReadStepsResponse::default() };
     if deleted::is_expired(deps, &task).await {
         return Ok(ReadStepsResponse { is_expired: true, ..empty });
@@ -47,8 +48,8 @@ pub(super) async fn read(
             deps.topics.confirm_ownership(&task.topic).await?;
             return Ok(ReadStepsResponse { is_expired: true, ..empty });
         }
-        // The step log may have been copied, and its old records removed, since its last position
-        // was read.
+        // The gap may only mean that the step log was copied to new offsets, and its old records
+        // removed, since its position was looked up.
         let again = deps.topics.task_logs(&topic, query(), &budget).await?;
         if again.log.is_some_and(|log| log.heads().steps == Some(head)) {
             return Err(steps_lost(&task));

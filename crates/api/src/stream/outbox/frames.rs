@@ -137,8 +137,8 @@ impl OutboxState {
         let needs_credit = |queue: u32| {
             queues.get(&queue).is_some_and(|entry| match &entry.attachment {
                 QueueAttachment::Attached(_, reader) => reader.needs_take(&entry.waker),
-                // A dormant queue needs credit, because it is reattached to its topic when the
-                // scheduler picks it.
+                // Ask for credit for a dormant delivery queue too, because it is reattached to its
+                // topic when the scheduler picks it to send.
                 QueueAttachment::Dormant { is_reattaching, .. } => !is_reattaching,
             })
         };

@@ -57,7 +57,8 @@ impl Wake for QueueWaker {
     }
 }
 
-/// Reattaches a worker's dormant queue when its topic is needed, whether or not it has credit.
+/// Reattaches a worker's dormant delivery queue when its unloaded topic is needed again, even if
+/// the worker has no credit.
 struct ReattachWaker {
     outbox: Weak<Outbox>,
     queue: u32,

@@ -20,17 +20,17 @@ const DEFAULT_PART: &str = "main";
 pub(super) enum EventId {
     /// The reader has no event yet.
     Start,
-    /// The `begin` of a record whose chunks are still to come.
+    /// The `begin` event of an output record whose chunks are still to come.
     Begin {
         position: u32,
         record: Offset,
     },
-    /// The last event of a record.
+    /// The last of the events that one output record produces.
     Record {
         position: u32,
         record: Offset,
     },
-    /// A `gap` that skips this many records from the start.
+    /// A `gap` event, which skips this many records at the start of the output.
     Gap {
         skipped: u32,
     },
@@ -100,7 +100,7 @@ pub(super) enum Next {
     Nothing,
     /// The output no longer has the reader's position.
     Lost,
-    /// The records of this log after [`EventId::records_read`].
+    /// The reader continues with the records of this output log after [`EventId::records_read`].
     Page(LogHead),
 }
 

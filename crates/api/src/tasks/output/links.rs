@@ -102,8 +102,8 @@ impl ChainRead<'_> {
     /// Decides which task of the chain to read after the current one, whose final state is `row`.
     async fn next_link(&self, row: &Task, logs: &TaskLogs) -> Result<Option<NextLink>, Fault> {
         let Read { deps, caller, task, after, .. } = &self.read;
-        // Follow a retry only within a chain. The output of a task that has never continued ends
-        // with its failure.
+        // Follow a retry only within a chain of successors. The output of any other task ends with
+        // its failure.
         let retry = offset_of(&row.retried_as).filter(|_| !row.first_task.is_empty());
         let next = offset_of(&row.continued_as).max(retry);
         if next.is_none() && !logs.is_expired {

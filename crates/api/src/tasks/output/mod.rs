@@ -38,7 +38,8 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// Who makes a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A client, or a broker that forwards the call. It counts as a reader while it waits.
+    /// A client, or a broker that forwards its call. The call counts against the limit on readers
+    /// while it waits for output.
     Call,
     /// An event stream of this broker, which counts as a reader itself and paces its own reads.
     Stream,
@@ -179,8 +180,8 @@ impl Read<'_> {
                 events::of_page(self.after, head, page)
             }
         };
-        // The output may have been copied, and its old records removed, since its last position was
-        // read.
+        // A gap may only mean that the output was copied to new offsets, and its old records
+        // removed, since its position was looked up.
         if events.first().is_some_and(events::is_gap) && first_kept(&logs).is_some() {
             let again = Box::pin(topics.task_logs(&topic, query(), &budget)).await?;
             if first_kept(&again) != first_kept(&logs) {
@@ -190,7 +191,8 @@ impl Read<'_> {
         Ok((logs, events))
     }
 
-    /// Returns the record of the reader's last event, if the output has a copy of it.
+    /// Returns the original offset of the reader's last record, if the output now has a copy of
+    /// that record at the same position.
     async fn copied_record(
         &self,
         topic: &TopicHandle,

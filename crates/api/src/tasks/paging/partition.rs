@@ -22,7 +22,8 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The longest scan on one broker. It is well below the time for which another broker waits.
+/// The time limit of a scan on one broker. It is well below the timeout of the broker that collects
+/// the results.
 const SCAN_MS_MAX: u64 = 1_000;
 /// The number of tasks whose messages are read together.
 const BATCH_LEN: usize = 256;

@@ -11,13 +11,14 @@ use danube_wire::proto::task::{ListTasksRequest, Task};
 pub(in crate::tasks) struct TaskQuery {
     pub(in crate::tasks) filter: TaskFilter,
     pub(in crate::tasks) name: Option<TaskName>,
-    /// The key that tasks must have. Empty if the request has none.
+    /// The fairness, routing or deduplication key that tasks must have. Empty if the request has
+    /// none.
     key: String,
     /// The requested root and its former ids, if there is one.
     roots: Vec<String>,
 }
 
-/// Returns whether the request selects tasks by the answer or signal that they need.
+/// Returns whether the request selects tasks that wait for outside input, or for a given signal.
 pub(in crate::tasks) fn is_by_input(request: &ListTasksRequest) -> bool {
     request.needs_input || !request.signal.is_empty()
 }
@@ -70,7 +71,8 @@ impl TaskQuery {
         })
     }
 
-    /// Returns whether the task `id` has the key and is in the tree. Its message alone shows that.
+    /// Returns whether the task `id` passes the `key` and `root` filters, which need only its
+    /// message.
     pub(super) fn accepts_message(&self, id: &str, task: &Task) -> bool {
         self.accepts_lineage(id, task, &task.ancestors)
     }
