@@ -55,7 +55,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Broker {
     parts: Arc<Parts>,
     addresses: Addresses,
-    /// The options of this start, with the ports that were bound.
+    /// The options with which the broker was started, with the ports that it actually bound.
     options: BrokerOptions,
     edge: EdgeServices,
     servers: JoinSet<()>,
@@ -117,8 +117,8 @@ impl Broker {
             opened = opening => opened?,
             error = report => return Err(error),
         };
-        // Registering cancels the failovers of this broker's topics, so the log must be usable
-        // first.
+        // Register with the cluster only once the log is usable, because registering cancels the
+        // failovers of this broker's topics.
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
             let raft = membership.raft_address.clone();
             let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);

@@ -88,9 +88,9 @@ impl RemoteLog {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
-        // Ignore a remote log that was given up, unless the local log was repaired. Until the first
-        // upload after a replacement, the remote log may have the only copy of what the repair
-        // removed.
+        // Ignore a remote log that the local log was allowed to replace, unless the local log was
+        // repaired. Until the first upload after a replacement, the remote log may have the only
+        // copy of what the repair removed.
         if danube_tier::is_given_up(&location, dir, end.last_start)
             && !danube_tier::is_marked_repaired(dir)
         {

@@ -72,8 +72,8 @@ struct Rebuilt {
 
 impl RemoteLog {
     /// Replaces the closed log in `dir` with this remote log, and returns the last broker start
-    /// that the new log covers. Unless the operator accepts a loss, the log stays marked as
-    /// outdated until startup is complete, so that a crash cannot pass for that consent.
+    /// that the new log covers. Unless the operator has accepted data loss, the log stays marked as
+    /// outdated until startup is complete, so that a crash cannot bypass the need for that consent.
     pub(crate) async fn replace_local(
         &self,
         meta: &Meta,
@@ -88,8 +88,8 @@ impl RemoteLog {
         let may_differ = danube_tier::is_given_up(&self.location, dir, self.end.last_start);
         let rebuilt = self.rebuild(&view, dir, replacement).await;
         let rebuilt = rebuilt.inspect_err(|_| drop(remove_dir(&restoring)))?;
-        // Carry the confirmed end over to the new log. Without it, writes that a later failover
-        // loses would not be recognised as acknowledged.
+        // Carry over the record of how far uploads were confirmed. Without it, writes that a later
+        // failover loses would not be recognised as acknowledged.
         let confirmed_end = danube_tier::read_confirmed_end(dir).min(rebuilt.end);
         danube_tier::write_confirmed_end(&restoring, confirmed_end).map_err(interrupted)?;
         let mut replaced = swap::run(dir).map_err(interrupted)?;
